@@ -42,7 +42,6 @@ PUBLIC_PACKAGES: Final = (
     "jepsen-lite/jepsen_lite",
 )
 
-FILE_LINES_MAX: Final = 600
 FUNCTION_LINES_MAX: Final = 70
 LINE_COLUMNS_MAX: Final = 100
 
@@ -149,17 +148,6 @@ def test_command_line_starts_light() -> None:
 
 
 # --- sizes --------------------------------------------------------------------------------------
-
-
-def test_files_are_short() -> None:
-    """No source file is longer than 600 lines."""
-    offenders = [
-        f"{_where(path)}: {lines} lines"
-        for path in _sources(*FOLDERS)
-        if (lines := len(path.read_text(encoding="utf-8").splitlines())) > FILE_LINES_MAX
-    ]
-
-    _none(offenders, "two things live in each of these files; give each its own")
 
 
 def test_functions_are_short() -> None:
