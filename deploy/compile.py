@@ -111,7 +111,10 @@ def groups(copy: Copy = PRODUCT) -> list[tuple[list[str], str | None]]:
             for package in compiled | more
         }
     return [
-        ([f"{package.replace('.', '/')}/{name}.py" for name in names], package.replace(".", "_"))
+        (
+            [f"{package}.{name}".replace(".", "/") + ".py" for name in names],
+            package.replace(".", "_"),
+        )
         for package, names in compiled.items()
     ]
 
@@ -120,7 +123,9 @@ def digest(copy: Copy) -> str:
     """Of all that the extension modules depend on: what they import lies in the same packages."""
     state = hashlib.sha256(Path(__file__).read_bytes() + (ROOT / "bench/training.py").read_bytes())
     state.update(repr([groups(copy), sys.version, metadata.version("mypy")]).encode())
-    for folder in sorted({Path(file).parent for files, _ in groups(copy) for file in files}):
+    for folder in sorted(
+        {Path(*Path(file).parts[:2]) for files, _ in groups(copy) for file in files}
+    ):
         for source in sorted((ROOT / folder).rglob("*.py")):
             state.update(f"{source.relative_to(ROOT)}\n".encode() + source.read_bytes())
     return state.hexdigest()
