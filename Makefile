@@ -11,8 +11,8 @@
 #                       lines executed, planted bugs; up to an hour. SCHEDULES=500: a part of it;
 #                       LEDGER=FILE: as a part of that campaign; PACE=0: on a machine that is slow
 #   make sim SEED=17    replay one simulated cluster;  make sim PLAN=FILE  the plans of a file
-#   make campaign       a longer search (TOTAL=100000 schedules), which goes on where the committed
-#                       ledger ends, or LEDGER=FILE
+#   make campaign       a longer search (TOTAL=100000 schedules), resumed from the ledger
+#                       .sim/campaign.jsonl, or LEDGER=FILE
 #   make crash          5,000 crash images of the real store, 100 of them served, and the controls;
 #                       needs gcc and root (IMAGES=… SERVED=…)
 #   make damage         files of one node damaged at random: 1,060 trials (TRIALS=… SEED=…)
@@ -162,7 +162,7 @@ endif
 
 campaign: simulator
 	@$(SIMULATED) -m tests.sim.campaign --total $(TOTAL) --workers $(WORKERS) \
-	  --ledger $(or $(LEDGER),docs/campaigns/2026-11.jsonl)
+	  --ledger $(or $(LEDGER),.sim/campaign.jsonl)
 
 simulator: $(VENV)/.has-test
 	@$(BIN)/python -m deploy.compile --simulator
@@ -193,13 +193,13 @@ jepsen-ci: $(VENV)/.has-test
 jepsen-campaign: $(VENV)/.has-test
 	@$(BIN)/python -m jepsen_lite matrix --campaign --nodes 3,5 --time 60 --ok 500 --again 1 \
 	  --rate 300 --parallel $(WORKERS) \
-	  --ledger docs/campaigns/jepsen.jsonl
+	  --ledger jepsen-runs/campaign.jsonl
 
 zk-differential: $(VENV)/.has-test
 	@$(BIN)/python -m tests.differential --sequences $(SEQUENCES) $(if $(SEED),--seed $(SEED))
 
 bench: $(VENV)/.has-compiler
-	@$(BIN)/python -m bench.run --compiled $(or $(BENCH),--json docs/performance.json --docs)
+	@$(BIN)/python -m bench.run --compiled $(or $(BENCH),--json bench/results/performance.json --docs)
 
 BASE ?= python:3.12-slim-bookworm
 IMAGE ?= coord:local

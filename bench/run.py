@@ -3,7 +3,7 @@
     make bench                                       the whole comparison, and docs/performance.md
     python -m bench.run --quick                      one short round of everything
     python -m bench.run --case set-64x1 --system coord --system zookeeper
-    python -m bench.run --case set-1x1 --renew --json docs/performance.json --docs
+    python -m bench.run --case set-1x1 --renew --json bench/results/performance.json --docs
                                                      some of it again, on the page too
     python -m bench.run --write-docs RESULTS         the page and its chart from earlier results
     python -m bench.run --strace                     system calls of one of our nodes under writes

@@ -25,7 +25,7 @@ coord.cli       the command ``coord``                                   all abov
 =============== ======================================================= =======================
 
 The client library is the package ``coord_client``; it stands on ``coord.model`` and
-``coord.protocol`` alone. ``docs/architecture.md`` draws the picture.
+``coord.protocol`` alone. ``docs/internals/architecture.md`` draws the picture.
 """
 
 from __future__ import annotations

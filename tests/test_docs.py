@@ -17,6 +17,7 @@ PAGES: Final = sorted(
     for path in ROOT.glob(pattern)
 )
 _FENCE: Final = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
+_TOCTREE: Final = re.compile(r"^```\{toctree\}(.*?)^```", re.MULTILINE | re.DOTALL)
 _CODE: Final = re.compile(r"`[^`\n]*`")
 _LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 _HEADING: Final = re.compile(r"^#{1,6} +(.+?) *#*$", re.MULTILINE)
@@ -61,8 +62,30 @@ def test_a_dead_link_is_seen(tmp_path: Path) -> None:
     assert [it for it in links(page) if not _exists(page, it)] == ["#other", "none.md"]
 
 
-def test_every_page_is_in_the_site() -> None:
-    """What nobody is led to is not read."""
-    index = (ROOT / "docs" / "index.md").read_text(encoding="utf-8").split()
-    pages = {path.stem for path in (ROOT / "docs").glob("*.md")} - {"index"}
-    assert pages <= set(index), f"not in docs/index.md: {pages - set(index)}"
+def unlisted(docs):
+    """Pages at any depth that no chain of toctrees reaches from index.md."""
+    left, todo = set(docs.rglob("*.md")), [docs / "index.md"]
+    while todo:
+        page = todo.pop()
+        if page in left:
+            left.remove(page)
+            for tree in _TOCTREE.findall(page.read_text(encoding="utf-8")):
+                for entry in re.findall(r"^[^:\s]\S*$", tree, re.MULTILINE):
+                    found = list(page.parent.glob(f"{entry}.md"))
+                    assert found, f"{page} lists {entry}, which does not exist"
+                    todo += found
+    return sorted(page.relative_to(docs).as_posix() for page in left)
+
+
+def test_every_page_is_in_the_site():
+    """Readers can reach every page from docs/index.md."""
+    assert not unlisted(ROOT / "docs")
+
+
+def test_an_unlisted_page_in_a_subfolder_is_seen(tmp_path):
+    """The test above can fail, even if a listed page has the same name."""
+    (tmp_path / "index.md").write_text("```{toctree}\n:glob:\n\nlisted/*\n```\n")
+    for folder in ("listed", "other"):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "page.md").touch()
+    assert unlisted(tmp_path) == ["other/page.md"]

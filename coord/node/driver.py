@@ -4,8 +4,9 @@ One flush serves everything that arrived in one turn of the loop: proposals beco
 entries, messages one frame per peer, durable work one transaction of the log writer, committed
 entries one transaction of the tree. Nothing here is paid per request.
 
-Order of durability (docs/raft.md): ``messages`` leave at once, ``messages_after`` only when every
-write submitted before them is durable; entries are applied only once durable on this node.
+Order of durability (docs/internals/raft.md): ``messages`` leave at once, ``messages_after`` only
+when every write submitted before them is durable; entries are applied only once durable on this
+node.
 """
 
 from __future__ import annotations
@@ -388,7 +389,7 @@ class Driver:
                 return
             if error is not None:
                 # EIO, ENOSPC and short writes look alike: what the disk holds is unknown, so
-                # nothing may be acknowledged from here on (docs/storage.md).
+                # nothing may be acknowledged from here on (docs/internals/storage.md).
                 self.fail(error)
                 return
             turn.durable = True

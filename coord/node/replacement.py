@@ -3,7 +3,7 @@
 A node that comes back with another incarnation has lost its disk: it may have voted and
 acknowledged entries that it no longer knows. It is therefore somebody else. One committed change
 gives its id to the new incarnation, as a joining learner; the Raft core makes that a voter by
-another once it has caught up (docs/raft.md, *identity*).
+another once it has caught up (docs/internals/raft.md, *identity*).
 
 A member that is still the same and says that it has other addresses is listed under those: it has
 been started again elsewhere.

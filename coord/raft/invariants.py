@@ -3,7 +3,7 @@
 ``require`` is used by the core itself, in production too. ``check_node`` looks at one node.
 ``ClusterChecker`` watches a whole cluster: whoever runs several nodes in one process (the
 simulators, the tests) tells it what happens, and it raises InvariantViolation at the first event
-after which a property no longer holds. ``docs/raft.md`` lists the names.
+after which a property no longer holds. ``docs/internals/raft.md`` lists the names.
 """
 
 from __future__ import annotations

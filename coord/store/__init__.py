@@ -17,7 +17,7 @@ a simulated disk; both stand on the seams ``kv`` and ``tree_home``. Only ``lmdb_
 LMDB.
 
 Called by ``coord.node`` (through ``store.MemberStore``) and ``coord.app``, which opens it. May
-import ``coord.model`` and ``coord.raft``. Every byte on disk: ``docs/storage.md``.
+import ``coord.model`` and ``coord.raft``. Every byte on disk: ``docs/internals/storage.md``.
 
 Reading order: ``kv`` → ``log_records`` → ``raft_log`` → ``log_writer``; ``schema`` → ``records`` →
 ``tree`` → ``state_machine``; ``trust`` → ``tree_keeper`` → ``snapshot_file`` → ``snapshot_store`` →

@@ -1,4 +1,4 @@
-"""docs/raft.md names what there is, and nothing else."""
+"""docs/internals/raft.md names what there is, and nothing else."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.broken.raft_mutants import MUTANTS
 
 ROOT = Path(__file__).parents[2]
-TEXT = (ROOT / "docs" / "raft.md").read_text()
+TEXT = (ROOT / "docs" / "internals" / "raft.md").read_text()
 
 
 def _table(title: str) -> list[list[str]]:

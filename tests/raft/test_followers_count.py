@@ -1,4 +1,4 @@
-"""Followers count too: docs/decisions/0045-followers-count-too.md, one test per claim."""
+"""Followers count too: docs/internals/decisions/0045-followers-count-too.md, one test per claim."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A long search that can be interrupted: a ledger says what has been run, on which commit.
 
-    python -m tests.sim.campaign --ledger docs/campaigns/2026-11.jsonl --total 100000
+    python -m tests.sim.campaign --ledger .sim/campaign.jsonl --total 100000
 
 Each line of a ledger is one block of seeds: its commit, its range, what it added up to and which
 seeds failed. The next run goes on behind the last line. Only committed code is run: the working
