@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 
+from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, MisuseError, TooLargeError
 from coord.model.limits import DATA_BYTES_MAX, TTL_MS_MAX
 from coord.model.paths import check_path
@@ -26,6 +28,19 @@ def checked_data(data: bytes) -> bytes:
     if len(data) > DATA_BYTES_MAX:
         raise TooLargeError(f"data of {len(data)} bytes is above the {DATA_BYTES_MAX} allowed")
     return bytes(data)
+
+
+def checked_acl(acl: Iterable[Acl] | None) -> tuple[Acl, ...] | None:
+    """An optional ACL that is kept for later requests. Raises BadArgumentsError."""
+    if acl is None:
+        return None
+    try:
+        entries = tuple(Acl(*entry) for entry in acl)
+    except TypeError:
+        entries = ()
+    if not entries or not all(all(map(isinstance, entry, (int, str, str))) for entry in entries):
+        raise BadArgumentsError("an ACL is a non-empty list of Acl(perms, scheme, id)")
+    return entries
 
 
 def ttl_ms_of(mode: CreateMode, ttl_s: float | None) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Coroutine, Iterable
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
@@ -23,7 +24,7 @@ from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord.protocol.native_client import Reply
 from coord_client.admin import Admin
-from coord_client.arguments import checked_data, checked_path, milliseconds, ttl_ms_of
+from coord_client.arguments import checked_acl, checked_data, checked_path, milliseconds, ttl_ms_of
 from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread
 from coord_client.credentials import checked_credential, checked_credentials
 from coord_client.forks import fork_count
@@ -77,6 +78,7 @@ class Client:
         spread: Callable[[], float] = random_spread,
         auth: Iterable[tuple[str, str | bytes]] = (),
         machine: Callable[..., Session] = Session,
+        default_acl: Iterable[Acl] | None = None,
     ) -> None:
         """``dial``, ``clock_ms``, ``spread``: network, clock, randomness; ``machine``: Session."""
         address = parse_connect_string(hosts)
@@ -105,6 +107,8 @@ class Client:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._forks = fork_count()
         self._auth = checked_credentials(auth)
+        self.default_acl: Final = checked_acl(default_acl)
+        """The ACL of znodes that are created without ``acl``; None if no default was given."""
         self.admin: Final = Admin(self._ask_admin, self._full)
 
     # --- life ----------------------------------------------------------------------------------
@@ -330,16 +334,19 @@ class Client:
         data: bytes = b"",
         *,
         mode: CreateMode = CreateMode.PERSISTENT,
-        acl: tuple[Acl, ...] = OPEN,
+        acl: tuple[Acl, ...] | None = None,
         make_parents: bool = False,
         ttl_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Created:
         """Create a node, exactly once. ``make_parents`` also creates what is missing above it.
 
+        ``acl`` defaults to the client's ``default_acl``, or OPEN. Parents always get that default.
         Raises NodeExistsError, NoNodeError (no parent), NoChildrenForEphemeralsError.
         """
         checked_path(path, sequential=mode.is_sequential)
+        default = self.default_acl or OPEN
+        acl = default if acl is None else acl
         request = rq.Create(self._full(path), checked_data(data), acl, mode, ttl_ms_of(mode, ttl_s))
         for attempt in range(RACES_MAX):
             try:
@@ -349,7 +356,9 @@ class Client:
                     raise
                 await create_above(
                     lambda above: self._call(
-                        rq.Create(above, b"", OPEN, CreateMode.PERSISTENT, 0), Kind.WRITE, timeout_s
+                        rq.Create(above, b"", default, CreateMode.PERSISTENT, 0),
+                        Kind.WRITE,
+                        timeout_s,
                     ),
                     request.path,
                 )
@@ -419,6 +428,7 @@ class Client:
             lambda multi, timeout_s: self._call(multi, Kind.WRITE, timeout_s, bounded=bounded),
             self._full,
             self._strip,
+            self.default_acl or OPEN,
         )
 
     # --- watches, history ----------------------------------------------------------------------
@@ -485,6 +495,18 @@ class Client:
         return await self.admin.why_session(session_id)
 
     # --- for recipes ---------------------------------------------------------------------------
+
+    def server_path(self, path: str) -> str:
+        """``path`` with the chroot in front. Raises BadArgumentsError."""
+        return self._full(checked_path(path))
+
+    def client_path(self, path: str) -> str:
+        """The inverse of :meth:`server_path`."""
+        return self._strip(path)
+
+    async def submit(self, request: rq.Request, kind: Kind) -> Reply:
+        """Send a request whose paths include the chroot, and wait without a time limit."""
+        return await self._call(request, kind, math.inf)
 
     def returning(self) -> Transaction:
         """A transaction that gives back what is held: sent however much waits in this client."""

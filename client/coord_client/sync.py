@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
-from coord.model.acl import OPEN, Acl
+from coord.model.acl import Acl
 from coord.model.errors import MisuseError, OperationTimeoutError
 from coord.model.limits import SESSION_TIMEOUT_MS
 from coord.model.types import ReadLevel
@@ -55,6 +55,7 @@ def connect(
     session: bool = True,
     tls: ssl.SSLContext | None = None,
     auth: Iterable[tuple[str, str | bytes]] = (),
+    default_acl: Iterable[Acl] | None = None,
 ) -> SyncClient:
     """A client of the service at ``hosts``; use it with ``with``, or start() and close().
 
@@ -69,6 +70,7 @@ def connect(
             session=session,
             tls=tls,
             auth=auth,
+            default_acl=default_acl,
         )
     )
 
@@ -164,6 +166,11 @@ class SyncClient:
         """See Client.hold_remaining_s."""
         return self.read(lambda inner: inner.hold_remaining_s)
 
+    @property
+    def default_acl(self) -> tuple[Acl, ...] | None:
+        """See Client.default_acl."""
+        return self.read(lambda inner: inner.default_acl)
+
     def on_state(self, callback: Callable[[ConnectionState], None]) -> Callable[[], None]:
         """Like Client.on_state; ``callback`` runs on the background thread and must not block."""
         stop = self.read(lambda inner: inner.on_state(callback))
@@ -231,7 +238,7 @@ class SyncClient:
         data: bytes = b"",
         *,
         mode: CreateMode = CreateMode.PERSISTENT,
-        acl: tuple[Acl, ...] = OPEN,
+        acl: tuple[Acl, ...] | None = None,
         make_parents: bool = False,
         ttl_s: float | None = None,
         timeout_s: float | None = None,
@@ -336,20 +343,20 @@ class SyncClient:
 
     # --- recipes -------------------------------------------------------------------------------
 
-    def lock(self, path: str, data: bytes = b"") -> SyncLock:
+    def lock(self, path: str, data: bytes = b"", *, acl: Iterable[Acl] | None = None) -> SyncLock:
         """See coord_client.Lock."""
         background, inner = self._started()
-        return SyncLock(background, inner, Lock(inner, path, data))
+        return SyncLock(background, inner, Lock(inner, path, data, acl=acl))
 
-    def election(self, path: str, identity: str) -> SyncLock:
+    def election(self, path: str, identity: str, *, acl: Iterable[Acl] | None = None) -> SyncLock:
         """See coord_client.LeaderElection."""
         background, inner = self._started()
-        return SyncLock(background, inner, LeaderElection(inner, path, identity))
+        return SyncLock(background, inner, LeaderElection(inner, path, identity, acl=acl))
 
-    def group(self, path: str) -> SyncGroup:
+    def group(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncGroup:
         """See coord_client.Group."""
         background, inner = self._started()
-        return SyncGroup(background, inner, Group(inner, path))
+        return SyncGroup(background, inner, Group(inner, path, acl=acl))
 
 
 class SyncTransaction(Operations):
@@ -358,7 +365,7 @@ class SyncTransaction(Operations):
     def __init__(self, client: SyncClient) -> None:
         self._client = client
         inner = client.read(lambda inner: inner.transaction())
-        super().__init__(inner.full, inner.strip)
+        super().__init__(inner.full, inner.strip, inner.default_acl)
         self._inner = inner
 
     def commit(self, timeout_s: float | None = None) -> list[Result]:

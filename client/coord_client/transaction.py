@@ -32,10 +32,16 @@ Result = Created | Stat | None
 class Operations:
     """Collects the operations of a transaction. Each method returns the collection itself."""
 
-    def __init__(self, full: Callable[[str], str], strip: Callable[[str], str]) -> None:
+    def __init__(
+        self,
+        full: Callable[[str], str],
+        strip: Callable[[str], str],
+        default_acl: tuple[Acl, ...] = OPEN,
+    ) -> None:
         """``full`` and ``strip`` add and remove the chroot."""
         self.full = full
         self.strip = strip
+        self.default_acl = default_acl
         self._operations: list[Operation] = []
         self.results: list[Result] | None = None
         """One for each operation, once committed."""
@@ -73,11 +79,12 @@ class Operations:
         data: bytes = b"",
         *,
         mode: CreateMode = CreateMode.PERSISTENT,
-        acl: tuple[Acl, ...] = OPEN,
+        acl: tuple[Acl, ...] | None = None,
         ttl_s: float | None = None,
     ) -> Self:
         """Create a node; result: Created."""
         checked_path(path, sequential=mode.is_sequential)
+        acl = self.default_acl if acl is None else acl
         create = Create(path, checked_data(data), acl, mode, ttl_ms_of(mode, ttl_s))
         return self.add(create)
 
@@ -128,9 +135,10 @@ class Transaction(Operations):
         send: Callable[[Multi, float | None], Awaitable[Reply]],
         full: Callable[[str], str],
         strip: Callable[[str], str],
+        default_acl: tuple[Acl, ...] = OPEN,
     ) -> None:
         """``send`` performs the write."""
-        super().__init__(full, strip)
+        super().__init__(full, strip, default_acl)
         self.send = send
 
     async def commit(self, timeout_s: float | None = None) -> list[Result]:

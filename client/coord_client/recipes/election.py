@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
+from coord.model.acl import Acl
 from coord.model.paths import join
 from coord.model.recipes import HOLDER, refuse_beside_line
 from coord_client.client import Client
@@ -23,9 +24,11 @@ class LeaderElection(Lock):
 
     KIND = "election"
 
-    def __init__(self, client: Client, path: str, identity: str) -> None:
-        """``identity`` is what others see as the leader's name."""
-        super().__init__(client, path, identity.encode())
+    def __init__(
+        self, client: Client, path: str, identity: str, *, acl: Iterable[Acl] | None = None
+    ) -> None:
+        """``identity`` is what others see as the leader's name. ``acl``: as for :class:`Lock`."""
+        super().__init__(client, path, identity.encode(), acl=acl)
 
     async def campaign(self, timeout_s: float | None = None) -> Hold:
         """Wait to be elected; see :meth:`Lock.acquire`."""
@@ -52,7 +55,7 @@ class LeaderElection(Lock):
 
         Raises ForeignPathError if candidates of another library stand on the path.
         """
-        await claim(self._client, self._path, self.KIND)
+        await claim(self._client, self._path, self.KIND, self._acl)
         refuse_beside_line(self._path, self.KIND, await self._client.children(self._path))
         with contextlib.closing(self._client.watch(join(self._path, HOLDER))) as stream:
             await stream.wait_established()

@@ -6,10 +6,11 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import MappingProxyType, TracebackType
 from typing import Final, Self
 
+from coord.model.acl import Acl
 from coord.model.errors import (
     OK,
     BadArgumentsError,
@@ -24,7 +25,7 @@ from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
 from coord.model.recipes import ForeignPathError, kind_of, refuse_beside_members
 from coord.model.znode import CreateMode, Stat
-from coord_client.arguments import checked_data
+from coord_client.arguments import checked_acl, checked_data
 from coord_client.client import Client
 from coord_client.recipes.hold import give_back, outcome_of
 from coord_client.recipes.sequence import claim, wait_gone, wait_session_end
@@ -40,7 +41,9 @@ class Group:
 
     KIND = "group"
 
-    def __init__(self, client: Client, path: str) -> None:
+    def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
+        """``acl``: as for :class:`Lock`. It must grant WRITE for :meth:`Membership.update`."""
+        self._acl = checked_acl(acl)
         self._client = client
         self._path = path
 
@@ -54,10 +57,10 @@ class Group:
             raise BadArgumentsError(f"{name!r} is not a member's name: one path segment is wanted")
         if kind := kind_of(name):
             raise BadArgumentsError(f"{name!r} is not a member's name: {kind} names its nodes so")
-        await claim(self._client, self._path, self.KIND)
+        await claim(self._client, self._path, self.KIND, self._acl)
         names = await self._client.children(self._path, timeout_s=math.inf)
         refuse_beside_members(self._path, names)
-        membership = Membership(self._client, join(self._path, name), data)
+        membership = Membership(self._client, join(self._path, name), data, self._acl)
         await membership.enter(wait=wait)
         return membership
 
@@ -79,13 +82,16 @@ class Group:
 
     def view(self) -> GroupView:
         """A live view, to be used with ``async with``."""
-        return GroupView(self._client, self._path)
+        return GroupView(self._client, self._path, self._acl)
 
 
 class Membership:
     """One member, until :meth:`leave` (or the end of ``async with``)."""
 
-    def __init__(self, client: Client, path: str, data: bytes) -> None:
+    def __init__(
+        self, client: Client, path: str, data: bytes, acl: tuple[Acl, ...] | None = None
+    ) -> None:
+        self._acl = acl
         self._client = client
         self._path = path
         self._data = data
@@ -108,7 +114,7 @@ class Membership:
         while True:
             self._told = self._data
             create = self._client.create(
-                self._path, self._told, mode=CreateMode.EPHEMERAL, timeout_s=math.inf
+                self._path, self._told, mode=CreateMode.EPHEMERAL, acl=self._acl, timeout_s=math.inf
             )
             creating = self._client.spawn(create, "coord-group-enter")
             try:
@@ -153,7 +159,7 @@ class Membership:
                 await self._tell(self._stat)
             await wait_session_end(self._client, self._stat.ephemeral_owner)
         if is_refused:  # Perhaps because the group's own node is gone.
-            await claim(self._client, parent_of(self._path), Group.KIND)
+            await claim(self._client, parent_of(self._path), Group.KIND, self._acl)
         await self._create(wait=True)
 
     async def update(self, data: bytes) -> None:
@@ -214,7 +220,8 @@ class Membership:
 class GroupView:
     """The members, kept up to date in the background; see ``members`` and ``wait_changed``."""
 
-    def __init__(self, client: Client, path: str) -> None:
+    def __init__(self, client: Client, path: str, acl: tuple[Acl, ...] | None = None) -> None:
+        self._acl = acl
         self._client = client
         self._path = path
         self._members: dict[str, bytes] = {}
@@ -259,7 +266,7 @@ class GroupView:
             self._changed.set()  # Whoever waits asks the stream what has ended it.
 
     async def __aenter__(self) -> Self:
-        await claim(self._client, self._path, Group.KIND)
+        await claim(self._client, self._path, Group.KIND, self._acl)
         listing, self._stream = await self._client.list_and_watch(self._path)
         self._apply(WatchBatch(listing.revision, (), listing.nodes))
         try:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Iterable
 from types import TracebackType
 from typing import NamedTuple
 
+from coord.model.acl import Acl
 from coord.model.errors import MisuseError, NoNodeError
 from coord.model.paths import join
 from coord.model.recipes import HOLDER
+from coord_client.arguments import checked_acl
 from coord_client.client import Client
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.sequence import acquire, acquire_nowait
@@ -32,11 +35,19 @@ class Lock:
 
     KIND = "lock"
 
-    def __init__(self, client: Client, path: str, data: bytes = b"") -> None:
-        """``data`` tells others who holds."""
+    def __init__(
+        self, client: Client, path: str, data: bytes = b"", *, acl: Iterable[Acl] | None = None
+    ) -> None:
+        """``data`` tells others who holds.
+
+        ``acl`` is given to every znode that the lock creates. By default its ephemeral znodes
+        inherit the ACL of ``path``. A missing ``path`` gets the client's ``default_acl``, or
+        inherits from its nearest existing ancestor.
+        """
         self._client = client
         self._path = path
         self._data = data
+        self._acl = checked_acl(acl)
         self._is_entered = False
         self._hold: Hold | None = None
 
@@ -48,7 +59,7 @@ class Lock:
         """
         try:
             async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
-                return await acquire(self._client, self._path, self.KIND, self._data)
+                return await acquire(self._client, self._path, self.KIND, self._data, self._acl)
         except TimeoutError:
             raise self._client.timed_out(f"acquire {self._path}", timeout_s) from None
 
@@ -61,7 +72,9 @@ class Lock:
         limit_s = self._client.limit_s(timeout_s)
         try:
             async with asyncio.timeout(limit_s):
-                return await acquire_nowait(self._client, self._path, self.KIND, self._data)
+                return await acquire_nowait(
+                    self._client, self._path, self.KIND, self._data, self._acl
+                )
         except TimeoutError:
             raise self._client.timed_out(f"acquire {self._path}", limit_s) from None
 

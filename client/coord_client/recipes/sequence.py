@@ -14,6 +14,7 @@ import math
 from collections.abc import Awaitable
 from typing import Any
 
+from coord.model.acl import Acl
 from coord.model.errors import (
     OK,
     BadVersionError,
@@ -47,7 +48,7 @@ class PlaceLostError(Exception):
     """The contender is gone (its session ended, or someone deleted it): stand in line again."""
 
 
-async def claim(client: Client, path: str, kind: str) -> None:
+async def claim(client: Client, path: str, kind: str, acl: tuple[Acl, ...] | None = None) -> None:
     """Make ``path`` the home of a recipe. Raises ForeignPathError if it is something else.
 
     A session that ends meanwhile is no obstacle: the next one looks again. Whoever finds the home
@@ -65,7 +66,7 @@ async def claim(client: Client, path: str, kind: str) -> None:
                     raise wrong_content(path, kind, node.data, names)
                 await client.set(path, mark, version=node.stat.version, timeout_s=math.inf)
             except NoNodeError:
-                await client.create(path, mark, make_parents=True, timeout_s=math.inf)
+                await client.create(path, mark, acl=acl, make_parents=True, timeout_s=math.inf)
             return
 
 
@@ -116,11 +117,19 @@ class Place:
     the service has undone it.)
     """
 
-    def __init__(self, client: Client, parent: str, kind: str, data: bytes) -> None:
+    def __init__(
+        self,
+        client: Client,
+        parent: str,
+        kind: str,
+        data: bytes,
+        acl: tuple[Acl, ...] | None = None,
+    ) -> None:
         self._client = client
         self._parent = parent
         self._kind = kind
         self._data = data
+        self._acl = acl
         self._creating: asyncio.Task[Created] | None = None
         self._granting: asyncio.Task[list[Any]] | None = None
         self._path = ""
@@ -132,6 +141,7 @@ class Place:
             join(self._parent, CONTENDER),
             self._data,
             mode=CreateMode.EPHEMERAL_SEQUENTIAL,
+            acl=self._acl,
             timeout_s=math.inf,
         )
         self._creating = self._client.spawn(create, "coord-join-line")
@@ -178,7 +188,7 @@ class Place:
         record = join(self._parent, HOLDER)
         while True:
             txn = self._client.transaction().check(self._path)
-            txn.create(record, self._data, mode=CreateMode.EPHEMERAL)
+            txn.create(record, self._data, mode=CreateMode.EPHEMERAL, acl=self._acl)
             self._granting = self._client.spawn(txn.commit(math.inf), "coord-take-grant")
             try:
                 _, created = await outcome_of(self._granting)
@@ -221,11 +231,13 @@ class Place:
             await self._client.returning().delete(created.path).commit(math.inf)
 
 
-async def acquire(client: Client, parent: str, kind: str, data: bytes) -> Hold:
+async def acquire(
+    client: Client, parent: str, kind: str, data: bytes, acl: tuple[Acl, ...] | None = None
+) -> Hold:
     """Stand in line until granted. Cancelled, it leaves nothing behind."""
-    await claim(client, parent, kind)
+    await claim(client, parent, kind, acl)
     while True:
-        place = Place(client, parent, kind, data)
+        place = Place(client, parent, kind, data, acl)
         try:
             await place.join()
             await place.wait_first()
@@ -237,10 +249,12 @@ async def acquire(client: Client, parent: str, kind: str, data: bytes) -> Hold:
             raise
 
 
-async def acquire_nowait(client: Client, parent: str, kind: str, data: bytes) -> Hold | None:
+async def acquire_nowait(
+    client: Client, parent: str, kind: str, data: bytes, acl: tuple[Acl, ...] | None = None
+) -> Hold | None:
     """Be granted at once, or None if others stand in line."""
-    await claim(client, parent, kind)
-    place = Place(client, parent, kind, data)
+    await claim(client, parent, kind, acl)
+    place = Place(client, parent, kind, data, acl)
     try:
         await place.join()
         if await place.is_first() and await client.exists(join(parent, HOLDER)) is None:
