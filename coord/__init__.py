@@ -1,9 +1,9 @@
 """A coordination service: a replicated tree of small nodes, for leaders, locks and membership.
 
-Data goes round one way::
+The path of a write::
 
-    client bytes → protocol (Request) → session → node.pipeline (Command) → raft (Entry)
-                 → store.apply (Result, Changes) → watch (WatchEvent) → protocol → client bytes
+    client bytes → protocol (request) → gateway (command) → forwarding → driver → raft (entry)
+                 → store (result, changes) → gateway (events, reply) → protocol → client bytes
 
 Packages in reading order, each importing only what stands before it or beside nothing:
 

@@ -1,4 +1,4 @@
-"""Path rules of the tree, as ZooKeeper has them (``field-notes`` 5.7): absolute, no empty
+"""Path rules of the tree, as ZooKeeper has them: absolute, no empty
 segment, no ``.`` or ``..``, no control or private-use characters.
 
 Invariant: every path that entered the log passed :func:`check_path`; apply does not check again.
@@ -83,5 +83,5 @@ def join(parent: str, name: str) -> str:
 
 
 def sequence_suffix(counter: int) -> str:
-    """Suffix of a sequential node: ten digits, sign kept on overflow (``field-notes`` 5.7)."""
+    """Suffix of a sequential node: ten digits, sign kept on overflow."""
     return f"{counter:0{SEQUENCE_WIDTH}d}"

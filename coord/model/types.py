@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import NewType
 
 Revision = NewType("Revision", int)
-"""Raft index = zxid = revision: one number for everything; it only grows (design decision)."""
+"""Raft index = zxid = revision: one number for everything; it only grows."""
 
 SessionId = NewType("SessionId", int)
 """The index of the entry that created the session; 0 means no session."""

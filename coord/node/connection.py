@@ -56,7 +56,7 @@ class Connection:
 
     Invariant: ``waiting`` holds only requests that came after everything in ``in_flight``; a
     read in it therefore runs when ``in_flight`` is empty, and a write behind a read is not
-    proposed before that read is served (design promise 3, session order).
+    proposed before that read is served (guarantee 3 in docs/guide/guarantees.md).
     """
 
     __slots__ = (

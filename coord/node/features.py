@@ -1,8 +1,8 @@
 """Raises the cluster's feature level once every member can follow.
 
 The level is replicated; it gates entry types, results and layouts that an older version would not
-understand, so that a mixed cluster never writes one (rolling upgrades, design promise 11). It is
-never lowered: before the level is raised, every member can be replaced by the older version.
+understand, so that a mixed cluster never writes one (guarantee 11 in docs/guide/guarantees.md). It
+is never lowered: before the level is raised, every member can be replaced by the older version.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Heartbeats of sessions, both sides: this node's gateway tells the leader whom it has heard, and,
 while this node leads, its policy decides whose silence has lasted too long.
 
-Heartbeats do not go through the log; ends of sessions do (design section 6).
+Heartbeats do not go through the log; ends of sessions do (guarantee 4 in docs/guide/guarantees.md).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The leader's policy: whose contact counts, and who is proposed to end. Pure.
 
-Rules (``design.md`` 6, Heartbeats):
+Rules (for guarantee 4 in docs/guide/guarantees.md):
   1. Contact counts only while this node leads and has applied its own term's first entry; from
      that moment every session has its whole timeout again.
   2. The end of a session is proposed at deadline + grace, naming its generation. From then on its

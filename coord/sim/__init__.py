@@ -6,8 +6,7 @@ be cut; ``SimLogWriter`` is a disk with group commit; ``SimTransport`` is a node
 over that network; ``Trace`` hashes what happened.
 
 What it does not: decide which faults happen, run clients or judge results. That is up to
-``coord.testing`` and to ``tests/sim``. It never touches lmdb, aiohttp, sockets, threads or real
-time.
+``tests/sim``. It never touches lmdb, aiohttp, sockets, threads or real time.
 
 Who calls it: test harnesses. It imports ``coord.node.ports`` and what stands below it.
 

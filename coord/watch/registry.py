@@ -1,6 +1,6 @@
 """Watches of one node's connections, by path; matching applied changes with them.
 
-Rules (ZooKeeper's, ``field-notes`` 5.6):
+Rules (the same as ZooKeeper's):
   * A creation is CREATED for watches of the path, then CHILDREN for those of the parent; a deletion
     is DELETED, then CHILDREN of the parent; a new value is DATA; a new ACL is nothing.
   * One-shot watches are removed by firing. Data and exist watches share a table: an exist watch

@@ -23,7 +23,7 @@ class Edit:
 class Mutant:
     """A bug of a class that other systems have shipped.
 
-    ``bugs``: numbers of the classes in ``docs/testing.md`` (0: not in that list). ``focus``: the
+    ``bugs``: numbers of the classes in ``README.md`` (0: not in that list). ``focus``: the
     kind of run that shows it soonest (``focus.FOCUSES``), "" for any. ``drill``: it is also to be
     found on real processes, from outside. ``side``: whose code it is in.
     """

@@ -1,9 +1,9 @@
 """One-line bugs of the Raft core, each of a class that other systems have shipped.
 
-``bug`` is the number of the class in the list of known consensus bugs (``docs/internals/raft.md``
-repeats it beside each name). ``found_by`` is a run that shows it: a seed of ``tests/raft/chaos.py``
-with its cluster size and whether the membership changes, or a scenario of
-``tests/raft/scenarios.py``. ``caught_by`` are the invariants that may be the first to notice.
+``bug`` is the number of the class in ``tests/broken/README.md``. ``found_by`` is a run that shows
+it: a seed of ``tests/raft/chaos.py`` with its cluster size and whether the membership changes, or a
+scenario of ``tests/raft/scenarios.py``. ``caught_by`` are the invariants that may be the first to
+notice.
 
 ``python -m tests.broken.raft_mutants [NAME…]`` looks for the cheapest seed of each.
 """

@@ -142,8 +142,8 @@ def test_enough_that_are_noticed_can_be_found_from_outside() -> None:
 
 
 def test_the_documentation_lists_the_figures() -> None:
-    """docs/testing.md has the table that the ledger makes."""
-    assert ledger.table() in Path("docs/testing.md").read_text()
+    """tests/broken/README.md has the table that the ledger makes."""
+    assert ledger.table() in Path(__file__).with_name("README.md").read_text()
 
 
 @pytest.mark.simulation

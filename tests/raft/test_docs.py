@@ -1,4 +1,4 @@
-"""docs/internals/raft.md names what there is, and nothing else."""
+"""The documented Raft invariants and planted bugs match the code."""
 
 from __future__ import annotations
 
@@ -8,19 +8,18 @@ from pathlib import Path
 from tests.broken.raft_mutants import MUTANTS
 
 ROOT = Path(__file__).parents[2]
-TEXT = (ROOT / "docs" / "internals" / "raft.md").read_text()
 
 
-def _table(title: str) -> list[list[str]]:
+def _table(page: str, title: str) -> list[list[str]]:
     """Cells of the rows of the table in a section, without its head."""
-    section = TEXT.split(f"## {title}\n")[1].split("\n## ")[0]
+    section = (ROOT / page).read_text().split(f"## {title}\n")[1].split("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("|")]
     return [[cell.strip() for cell in row.strip("|").split("|")] for row in rows[2:]]
 
 
 def test_every_planted_bug_is_listed() -> None:
     """Name, class, rule and invariants, as planted."""
-    listed = {tuple(row) for row in _table("Planted bugs")}
+    listed = {tuple(row) for row in _table("tests/broken/README.md", "Raft alone")}
 
     assert listed == {
         (mutant.name, str(mutant.bug), mutant.rule, ", ".join(mutant.caught_by))
@@ -41,7 +40,7 @@ def test_every_invariant_is_listed() -> None:
 
     listed = {
         name
-        for row in _table("Properties and where they are checked")
+        for row in _table("docs/internals/raft.md", "Invariants")
         for name in row[0].split(", ")
     }
 

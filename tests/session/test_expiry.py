@@ -1,4 +1,4 @@
-"""The leader's policy, one test for each rule of design section 6 on heartbeats."""
+"""The leader's policy, one test for each rule in ``coord/session/expiry.py``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Watch rules, one test each; ``field-notes`` 5.6 is ZooKeeper's list of them."""
+"""One test for each watch rule in ``coord/watch/registry.py``."""
 
 from __future__ import annotations
 
