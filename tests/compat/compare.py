@@ -1,0 +1,30 @@
+"""Compares a release's records with today's, allowing additions."""
+
+from __future__ import annotations
+
+REQUIRED = "(required)"
+"""Key of a list of names that a caller must supply. The list may shrink but not grow."""
+
+
+def breaks(released, current, where=""):
+    """One line for each incompatible change. Maps may gain keys; lists keep their length."""
+    if isinstance(released, dict) and isinstance(current, dict):
+        found = []
+        for key, value in released.items():
+            place = f"{where} {key}".strip()
+            if key not in current:
+                found.append(f"{place}: removed")
+            elif key == REQUIRED:
+                found += [f"{where} {n}: now required" for n in current[key] if n not in value]
+            else:
+                found += breaks(value, current[key], place)
+        return found
+    if isinstance(released, list) and isinstance(current, list) and len(released) == len(current):
+        return breaks(dict(enumerate(released)), dict(enumerate(current)), where)
+    return [] if released == current else [f"{where}: was {released!r}, is {current!r}"]
+
+
+def assert_compatible(released, current):
+    """Fail with the list of incompatible changes."""
+    found = breaks(released, current)
+    assert not found, "\n".join(["incompatible with the release:", *found])

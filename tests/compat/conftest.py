@@ -1,0 +1,29 @@
+"""Runs each test once for every pinned release."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.compat.releases import MissingCommitError, check_out, releases
+
+pytest.register_assert_rewrite("tests.compat.contents")
+
+
+@pytest.fixture(scope="session", params=releases(), ids=lambda each: each.directory.name)
+def release(request):
+    """The recorded files of a release."""
+    return request.param
+
+
+@pytest.fixture(scope="session")
+def released_source(release, tmp_path_factory):
+    """The code of the release. A missing commit is treated like a missing tool."""
+    try:
+        return check_out(release.commit, tmp_path_factory.mktemp("release"))
+    except MissingCommitError:
+        reason = f"needs commit {release.commit[:7]}: use a git clone; git fetch --unshallow"
+    if {"all", "git"} & set(os.environ.get("COORD_REQUIRE", "").replace(" ", "").split(",")):
+        pytest.fail(reason, pytrace=False)
+    pytest.skip(reason)

@@ -1,0 +1,98 @@
+"""Pins a release: ``python -m tests.compat.pin NAME COMMIT``. Needs git and GNU tar."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import gzip
+import json
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from tests.compat import contents, surface
+from tests.compat.releases import PINNED, ROOT, check_out
+from tests.compat.servers import Server
+
+FILE_BYTES_MAX = 512 * 1024
+
+
+def _compress(path, data):
+    for local in (path.parents[1], ROOT):
+        assert bytes(local) not in data, f"{path.name} contains the path {local}"
+    size = path.write_bytes(gzip.compress(data, mtime=0))
+    assert size < FILE_BYTES_MAX, f"{path.name} has {size} bytes"
+
+
+async def _pin_data(source, server, ending, target):
+    server.serve(source)
+    writers, sessions = {}, {}
+    for root in ("/compacted", "/in-snapshot", "/in-log"):
+        writers[root] = await contents.fill(server, root)
+        sessions[root] = contents.open_sessions(server, root)
+        if root != "/in-log":
+            async with server.superuser() as client:
+                await client.admin.snapshot()
+        if root == "/in-snapshot" and ending == "stopped":
+            _compress(target / "backup.gz", server.http("GET", "/v1/backup").content)
+            expected = {"roots": list(writers), "znodes": await contents.read_znodes(server)}
+            _compress(target / "backup.json.gz", json.dumps(expected).encode())
+    state = await contents.read_state(server, writers)
+    if ending == "stopped":
+        server.stop()
+    else:
+        server.kill()
+    expected = {"writers": writers, "sessions": sessions, "state": state}
+    _compress(target / f"{ending}.json.gz", json.dumps(expected).encode())
+    _compress(target / f"{ending}.tar.gz", _archive(server.directory))
+
+
+def _archive(directory):
+    anonymous = ["--owner=0", "--group=0", "--numeric-owner", "--mtime=2000-01-01"]
+    return subprocess.check_output(["tar", "-c", "--sparse", *anonymous, "-C", directory, "."])
+
+
+def _one_entry_per_line(sections):
+    def block(entries):
+        return "{\n" + ",\n".join(f"{json.dumps(key)}: {text}" for key, text in entries) + "\n}"
+
+    return block(
+        (name, block((key, json.dumps(value)) for key, value in entries.items()))
+        for name, entries in sections.items()
+    )
+
+
+def _pin(commit, scratch):
+    target = scratch / "pinned"
+    target.mkdir()
+    (scratch / "source").mkdir()
+    source = check_out(commit, scratch / "source")
+    for ending in ("stopped", "killed"):
+        with Server(scratch / ending) as server:
+            asyncio.run(_pin_data(source, server, ending, target))
+    with Server(scratch / "surface") as server:
+        server.serve(source)
+        described = surface.describe(source, server, scratch)
+    (target / "surface.json").write_text(_one_entry_per_line(described) + "\n")
+    (target / "commit").write_text(commit + "\n")
+    return target
+
+
+def _main():
+    parser = argparse.ArgumentParser(prog="python -m tests.compat.pin", description=__doc__)
+    parser.add_argument("name", help="version of the release, such as 0.2.0")
+    parser.add_argument("commit", help="its commit or tag")
+    options = parser.parse_args()
+    if (PINNED / options.name).exists():
+        parser.error(f"{options.name} is already pinned, and pinned files must not change")
+    command = ["git", "-C", ROOT, "rev-parse", "--verify", f"{options.commit}^{{commit}}"]
+    found = subprocess.run(command, capture_output=True, text=True, check=False)
+    if found.returncode:
+        parser.error(f"{options.commit} is not a commit of this repository")
+    with tempfile.TemporaryDirectory() as scratch:
+        shutil.copytree(_pin(found.stdout.strip(), Path(scratch)), PINNED / options.name)
+
+
+if __name__ == "__main__":
+    _main()

@@ -1,0 +1,95 @@
+"""The pinned releases: their recorded files, and their source code from git history."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+PINNED = HERE / "pinned"
+SOURCE_DIRECTORIES = ("coord", "client", "jepsen-lite", "examples")
+
+
+class MissingCommitError(Exception):
+    """The checkout has no git history, or the history lacks the release."""
+
+
+@dataclass(frozen=True)
+class Source:
+    """A source tree that child processes import instead of the installed packages."""
+
+    root: Path
+
+    @property
+    def environment(self):
+        paths = (self.root, self.root / "client", self.root / "jepsen-lite")
+        return {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONSAFEPATH": "1"}
+
+    def run(self, *arguments, environment=None, cwd=None):
+        inherited = {k: v for k, v in os.environ.items() if not k.startswith("COORD_")}
+        return subprocess.run(
+            [sys.executable, *map(str, arguments)],
+            env=inherited | self.environment | (environment or {}),
+            cwd=cwd,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+
+    def output(self, *arguments):
+        done = self.run(*arguments)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+
+CURRENT = Source(ROOT)
+
+
+def check_out(commit, directory):
+    """Extract the source of a commit into an existing directory."""
+    command = ["git", "-C", ROOT, "archive", commit, *SOURCE_DIRECTORIES]
+    try:
+        archive = subprocess.run(command, capture_output=True, check=True).stdout
+    except (FileNotFoundError, subprocess.CalledProcessError) as error:
+        raise MissingCommitError(commit) from error
+    subprocess.run(["tar", "-xC", directory], input=archive, check=True)
+    source = Source(directory)
+    # If the installed packages took precedence, the tests would compare them with themselves.
+    script = "import coord, coord_client; print(coord.__file__); print(coord_client.__file__)"
+    for imported in source.output("-c", script).splitlines():
+        assert Path(imported).is_relative_to(directory), imported
+    return source
+
+
+@dataclass(frozen=True)
+class Release:
+    """One directory under ``pinned/``."""
+
+    directory: Path
+
+    @property
+    def commit(self):
+        return (self.directory / "commit").read_text().strip()
+
+    def read(self, name):
+        data = (self.directory / name).read_bytes()
+        return json.loads(gzip.decompress(data) if name.endswith(".gz") else data)
+
+    def unpack(self, name, directory):
+        directory.mkdir()
+        subprocess.run(["tar", "-xzf", self.directory / name, "-C", directory], check=True)
+
+
+def releases():
+    """Every pinned release."""
+    found = [Release(path.parent) for path in sorted(PINNED.glob("*/commit"))]
+    assert found, f"no release is pinned in {PINNED}"
+    return found

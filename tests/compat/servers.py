@@ -1,0 +1,54 @@
+"""Server processes that run either a release or the current source."""
+
+from __future__ import annotations
+
+import requests
+
+from coord_client import connect, digest_id
+from tests.integration.processes import HOST, ServedNode, free_port
+
+SUPERUSER = ("super", "compat")
+
+
+class Server(ServedNode):
+    """A server with an HTTP listener and a superuser, killed at the end of ``with``."""
+
+    def __init__(self, directory, node=1):
+        super().__init__(node, directory)
+        self.http_address = f"{HOST}:{free_port()}"
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.kill()
+
+    @property
+    def address(self):
+        return HOST, int(self.client.rpartition(":")[2])
+
+    def launch(self, source, members=()):
+        settings = {
+            "COORD_NODE_HTTP": self.http_address,
+            "COORD_ZOOKEEPER_SUPER_DIGEST": digest_id(*SUPERUSER),
+            "COORD_TREE_REAP_INTERVAL_MS": "100",
+            # Compact the log, so that recovery has to read a snapshot.
+            "COORD_STORAGE_LOG_ENTRIES_KEPT": "0",
+        }
+        initial = ",".join(f"{m.id}={m.peer}/{m.client}" for m in members or [self])
+        self.start(initial, environment=source.environment | settings)
+
+    def serve(self, source, members=()):
+        self.launch(source, members)
+        self.wait_ready()
+
+    def superuser(self, name="superuser"):
+        return connect(self.client, client_name=name, auth=[("digest", ":".join(SUPERUSER))])
+
+    def http(self, method, path, **options):
+        with requests.Session() as session:
+            session.trust_env = False
+            url = f"http://{self.http_address}{path}"
+            response = session.request(method, url, auth=SUPERUSER, timeout=60, **options)
+        assert response.ok, f"{method} {path}: {response.text}"
+        return response

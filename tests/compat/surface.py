@@ -1,0 +1,130 @@
+"""Describes the public interfaces of a source tree and of a server that runs it."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+
+from tests.compat.compare import REQUIRED
+from tests.compat.releases import HERE
+from tests.compat.servers import SUPERUSER
+from tests.integration.processes import HOST, free_port
+
+SECTIONS = ("python", "commands", "settings", "http", "metrics", "jepsen-lite names", "results")
+JOB_VARIABLES = ("COORD_TOKEN", "COORD_ROLE", "COORD_PATH", "COORD_GUARD", "COORD_HOSTS")
+COMMAND_LINES = (
+    "coord create --json /cli value",
+    "coord create /cli",
+    "coord set --json /cli other",
+    "coord get --json /cli",
+    "coord get /missing",
+    "coord get --no-such-flag",
+    "coord get --hosts {closed} --timeout 0.2 /cli",
+    "coord stat --json /cli",
+    "coord ls --json /",
+    "coord tree --json /cli",
+    "coord history --json /cli",
+    "coord acl get --json /cli",
+    "coord txn --json 'set /cli third'",
+    "coord status --json",
+    "coord digest --json",
+    "coord member list --json",
+    "coord snapshot --json",
+    "coord version --json",
+    f"coord lock /lock -- printenv {' '.join(JOB_VARIABLES)}",
+    "coord elect /election -- sh -c 'exit 42'",
+    "coord lock /lock -- ./no-such-program",
+    "coord lock /lock -- ./valid.edn",
+    "coord serve --set no.such=1",
+    "coord repair --hosts {hosts} --dir {data}",
+    "coord restore valid.edn --dir restored",
+    "jepsen_lite check --format knossos --model register --min-ok 1 --json valid.edn",
+    "jepsen_lite check --format knossos --model register --min-ok 1 invalid.edn",
+    "jepsen_lite check --format knossos --model register --min-ok 9 valid.edn",
+    "jepsen_lite check --no-such-flag",
+)
+"""Run in this order. Later releases may append lines, but must not change these."""
+HISTORY = """\
+{:process 0, :type :invoke, :f :write, :value 1}
+{:process 0, :type :ok, :f :write, :value 1}
+{:process 1, :type :invoke, :f :read, :value nil}
+{:process 1, :type :ok, :f :read, :value %d}
+"""
+
+
+def describe(source, server, scratch, *pinned):
+    """Every section of ``surface.json``. See ``introspect.py`` for ``pinned``."""
+    settings = source.output("-m", "coord", "config", "keys", "--json").splitlines()
+    names = json.loads(source.output("-m", "jepsen_lite", "list", "--json"))
+    return json.loads(source.output(HERE / "introspect.py", *pinned)) | {
+        "settings": {
+            each["key"]: {"default": each["default"], "variable": each["variable"]}
+            for each in map(json.loads, settings)
+        },
+        "http": _http(server),
+        "metrics": dict(
+            re.findall(r"# TYPE (coord\w+) (\w+)", server.http("GET", "/metrics").text)
+        ),
+        "jepsen-lite names": {kind: dict.fromkeys(each, True) for kind, each in names.items()},
+        "results": dict(_results(source, server, scratch)),
+    }
+
+
+def _results(source, server, scratch):
+    """The exit code of each command line, and the keys of its JSON output."""
+    (scratch / "valid.edn").write_text(HISTORY % 1)
+    (scratch / "invalid.edn").write_text(HISTORY % 2)
+    environment = {"COORD_HOSTS": server.client, "COORD_AUTH": ":".join(("digest", *SUPERUSER))}
+    values = {"closed": f"{HOST}:{free_port()}", "data": server.directory, "hosts": server.client}
+    for line in COMMAND_LINES:
+        words = [word.format(**values) for word in shlex.split(line)]
+        done = source.run("-m", *words, environment=environment, cwd=scratch)
+        result = {"exit code": done.returncode}
+        if "--json" in words and done.stdout:
+            result["keys"] = _keys(json.JSONDecoder().raw_decode(done.stdout)[0])
+        yield line, result
+
+
+def _keys(value):
+    if isinstance(value, dict):
+        return {key: _keys(each) for key, each in value.items() if key.isidentifier()}
+    return {"[]": _keys(value[0])} if isinstance(value, list) and value else {}
+
+
+def _http(server):
+    found = {
+        f"GET {path}": server.http("GET", path).status_code for path in ("/", "/livez", "/readyz")
+    }
+    document = server.http("GET", "/v1/openapi.json").json()
+    for name, schema in document["components"]["schemas"].items():
+        found[f"schema {name}"] = _schema(schema, is_input=False)
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            route = f"{method.upper()} {path}"
+            parameters = {f"{each['in']} {each['name']}": each for each in operation["parameters"]}
+            found[route] = {REQUIRED: [n for n, each in parameters.items() if each.get("required")]}
+            for name, each in parameters.items():
+                found[route][name] = _schema(each["schema"], is_input=True)
+            bodies = {"request": operation.get("requestBody", {}), **operation["responses"]}
+            for name, body in bodies.items():
+                for kind, content in body.get("content", {}).items():
+                    schema = _schema(content["schema"], is_input=name == "request")
+                    found[f"{route} {name} {kind}"] = schema
+    return found
+
+
+def _schema(schema, *, is_input):
+    """The parts of a JSON schema that programs depend on, with sets as maps so they can grow."""
+    found = {key: schema[key] for key in ("$ref", "const", "default") if key in schema}
+    choices = [*schema.get("anyOf", ()), *schema.get("oneOf", ())]
+    for key in ("type", "enum"):
+        values = schema.get(key, [])
+        found |= {f"{key} {v}": True for v in ([values] if isinstance(values, str) else values)}
+    parts = {f".{name}": each for name, each in schema.get("properties", {}).items()}
+    parts |= {f"choice {number}": each for number, each in enumerate(choices)}
+    if "items" in schema:
+        parts["[]"] = schema["items"]
+    if is_input and "properties" in schema:
+        found[REQUIRED] = schema.get("required", [])
+    return found | {name: _schema(each, is_input=is_input) for name, each in parts.items()}

@@ -1,0 +1,74 @@
+"""Data directories and backups written by a release open with the same contents."""
+
+from __future__ import annotations
+
+import gzip
+
+import pytest
+
+from tests.compat import contents
+from tests.compat.compare import assert_compatible
+from tests.compat.releases import CURRENT
+from tests.compat.servers import Server
+
+pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
+
+
+@pytest.mark.parametrize("ending", ["stopped", "killed"])
+async def test_data_directory_opens(release, ending, tmp_path):
+    """Znodes, stats, ACLs, history and sessions are unchanged, and the server accepts writes.
+
+    A server rebuilds the tree of a copied directory from snapshot and log. ``test_upgrade.py``
+    covers tree files that are opened in place.
+    """
+    expected = release.read(f"{ending}.json.gz")
+    with Server(tmp_path / "data") as server:
+        release.unpack(f"{ending}.tar.gz", server.directory)
+        server.serve(CURRENT)
+        state = await contents.read_state(server, expected["writers"])
+        assert_compatible(expected["state"], state)
+        assert state["znodes"].keys() == expected["state"]["znodes"].keys()
+        for root, sessions in expected["sessions"].items():
+            contents.resume_sessions(server, root, sessions)
+        for root in expected["writers"]:
+            await contents.check_behaviour(server, root)
+        server.stop()
+        CURRENT.output(
+            "-m", "coord", "repair", "--check", "--dir", server.directory, "--hosts", server.client
+        )
+
+
+@pytest.mark.parametrize("kind", ["backup", "directory"])
+async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
+    """A restore ends the sessions and changes nothing else in the tree."""
+    source = tmp_path / "source"
+    if kind == "backup":
+        source.write_bytes(gzip.decompress((release.directory / "backup.gz").read_bytes()))
+        expected = release.read("backup.json.gz")
+        roots, before = expected["roots"], expected["znodes"]
+    else:
+        release.unpack("killed.tar.gz", source)
+        expected = release.read("killed.json.gz")
+        roots, before = expected["writers"], expected["state"]["znodes"]
+    last_revision = max(znode["stat"]["mzxid"] for znode in before.values())
+    _delete_ephemerals(before)
+
+    with Server(tmp_path / "data") as server:
+        CURRENT.output("-m", "coord", "restore", source, "--dir", server.directory)
+        server.serve(CURRENT)
+        after = await contents.read_znodes(server)
+        assert_compatible(before, after)
+        assert after.keys() == before.keys()
+        for root in roots:
+            await contents.check_behaviour(server, root)
+        async with server.superuser() as client:
+            assert (await client.create("/new")).stat.czxid > last_revision
+
+
+def _delete_ephemerals(znodes):
+    for path in [path for path, znode in znodes.items() if znode["stat"]["ephemeral_owner"]]:
+        del znodes[path]
+        parent = znodes[path.rpartition("/")[0]]["stat"]
+        parent["num_children"] -= 1
+        parent["cversion"] += 1
+        parent.pop("pzxid", None)  # The restore chooses the revision of the deletion.

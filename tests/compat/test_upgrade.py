@@ -1,0 +1,108 @@
+"""Released and current clients and servers work together."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+
+import pytest
+
+from coord_client import Lock, connect
+from tests.compat import contents
+from tests.compat.compare import assert_compatible
+from tests.compat.releases import CURRENT, HERE
+from tests.compat.servers import Server
+
+pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
+
+
+@contextlib.asynccontextmanager
+async def running_program(source, hosts):
+    """Run ``program.py`` with the client of ``source``. It holds its lock during the block."""
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, HERE / "program.py", hosts),
+        env=os.environ | source.environment,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    try:
+        assert await process.stdout.readline() == b"holding\n"
+        yield
+        async with connect(hosts) as client:
+            assert await Lock(client, "/program/lock").acquire_nowait() is None
+            await client.create("/program/finish")
+        assert await process.stdout.read() == b"done\n"
+        assert await process.wait() == 0
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()
+
+
+@pytest.mark.parametrize("released", ["client", "server", "program only"])
+async def test_released_program_runs(released_source, released, tmp_path):
+    """The application and a released example run whichever side is upgraded first."""
+    client = released_source if released == "client" else CURRENT
+    with Server(tmp_path / "data") as server:
+        server.serve(released_source if released == "server" else CURRENT)
+        async with running_program(client, server.client):
+            example = released_source.root / "examples" / "blocking.py"
+            assert client.output(example, server.client).startswith("run 1,")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+async def test_rolling_upgrade(released_source, tmp_path):
+    """Replicas stay equal and sessions stay open under leaders of either version."""
+    with contextlib.ExitStack() as stack:
+        servers = [stack.enter_context(Server(tmp_path / f"data-{n}", n)) for n in (1, 2, 3)]
+        first, second, third = servers
+        for server in servers:
+            server.launch(released_source, servers)
+        for server in servers:
+            server.wait_ready()
+        writers = {"/before": await contents.fill(first, "/before")}
+        sessions = contents.open_sessions(first, "/before")
+        steps = [
+            # (restarted server, how it ends, its next version, leader, server used by the writer)
+            (first, Server.stop, CURRENT, third, first),
+            (second, Server.kill, CURRENT, second, third),
+            (second, Server.stop, released_source, first, second),
+            (second, Server.stop, CURRENT, None, None),
+            (third, Server.stop, CURRENT, third, first),
+        ]
+        async with running_program(released_source, ",".join(each.client for each in servers)):
+            for number, (server, end, version, leader, entry) in enumerate(steps):
+                before = await contents.read_state(server, writers)
+                end(server)
+                server.serve(version, servers)
+                after = await contents.read_state(server, writers)
+                older, newer = (before, after) if version is CURRENT else (after, before)
+                for part in ("znodes", "history", "ended"):
+                    assert_compatible(older[part], newer[part])
+                contents.resume_sessions(server, "/before", sessions)
+                if leader:
+                    await _make_leader(leader)
+                    await contents.fill(entry, f"/step-{number}", batches=1)
+                await _assert_equal_digests(servers)
+        await contents.check_behaviour(third, "/before")
+
+
+async def _make_leader(server):
+    async with asyncio.timeout(60), server.superuser() as client:
+        while (await client.admin.status())["leader"] != server.id:
+            await client.admin.transfer(server.id)
+            await client.sync()
+
+
+async def _assert_equal_digests(servers):
+    async def digest(server):
+        async with connect(server.client, session=False) as client:
+            return await client.admin.digest()
+
+    async with asyncio.timeout(60):
+        digests = []
+        while len({each.revision for each in digests}) != 1:
+            digests = await asyncio.gather(*map(digest, servers))
+    assert len({each.digest for each in digests}) == 1, digests
