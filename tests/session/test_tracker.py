@@ -38,6 +38,17 @@ def test_contact_extends() -> None:
     assert tracker.overdue(1_700) == [Overdue(1, 1, 1_700, 700)]
 
 
+@pytest.mark.parametrize("timeout_ms", [1_000, 9_000])
+def test_contact_after_a_reattach_extends_by_the_new_timeout(timeout_ms: int) -> None:
+    """The client counts on the timeout granted last: expiring earlier would give two holders."""
+    tracker = SessionTracker()
+    tracker.opened(1, 1, 4_000, 0)
+    tracker.opened(1, 2, timeout_ms, 100)
+    assert tracker.touch(1, 700)
+    assert tracker.overdue(699 + timeout_ms) == []
+    assert tracker.overdue(700 + timeout_ms) == [Overdue(1, 2, 700 + timeout_ms, 700)]
+
+
 def test_every_deadline_can_be_asked_for() -> None:
     """Contact and pauses included."""
     tracker = SessionTracker()
