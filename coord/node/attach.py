@@ -1,7 +1,8 @@
 """Opens sessions and attaches them to connections of this node.
 
 Both are entries in the log, so that every node agrees on which attach is the newest. A handshake
-ahead of this node's applied index waits for it, bounded, and is then sent elsewhere.
+ahead of this node's applied index waits for it, bounded, and is then sent elsewhere. If it is ahead
+of the whole cluster, the cluster was restored or recreated, and the session has expired.
 """
 
 from __future__ import annotations
@@ -319,7 +320,11 @@ class Attachments:
     def expire(self) -> None:
         """Give up on handshakes that waited too long; the client tries another node."""
         now_ms = self._now()
-        late = [entry for entry in self._behind.values() if entry.deadline_ms <= now_ms]
+        late = [
+            entry
+            for entry in self._behind.values()
+            if entry.deadline_ms <= now_ms or self._is_foreign(entry)
+        ]
         for entry in late:
             self._behind.pop(entry.conn, None)
             self._fail(entry.conn, entry.xid, self._too_late(entry))
@@ -331,14 +336,24 @@ class Attachments:
             text = "no leader accepted the session in time; try again"
             self._fail(pending.conn, pending.xid, NotReadyError(text))
 
+    def _is_foreign(self, entry: _Behind) -> bool:
+        """Whether the session has seen a revision that this cluster never committed. A lagging or
+        isolated server cannot confirm the round, so it never concludes this."""
+        return (
+            entry.request.session_id != NO_SESSION
+            and self._rounds.confirmed >= entry.round
+            and entry.revision > self._store.machine.applied_index
+        )
+
     def _too_late(self, entry: _Behind) -> CoordError:
-        request, applied = entry.request, self._store.machine.applied_index
-        is_known = request.session_id <= applied or self._rounds.confirmed < entry.round
-        if request.last_revision > applied or is_known:
+        if not self._is_foreign(entry):
             return NotReadyError(
                 f"this node has not applied revision {entry.revision} yet; try another node"
             )
-        return SessionExpiredError(f"session {request.session_id:#x} is not of this cluster")
+        return SessionExpiredError(
+            f"session {entry.request.session_id:#x} has seen revision {entry.revision}, which this"
+            " cluster has not reached: the cluster was restored or recreated"
+        )
 
     def lost(self, conn: Connection) -> None:
         """The client has gone. Without a quorum thousands come and go: nothing is searched."""

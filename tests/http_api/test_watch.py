@@ -112,6 +112,27 @@ async def test_what_is_no_longer_kept_is_said(api: Api) -> None:
         assert (await stream.change()).data["changes"][0]["path"] == "/w"
 
 
+@pytest.mark.parametrize("ahead", [0, 1_000])
+async def test_an_id_from_before_the_cluster_was_recreated_does_not_resume(api, ahead):
+    """Both clusters were bootstrapped, so only their cluster ids differ."""
+    await api.post("/v1/nodes/w", {})
+    async with watching(api, "w") as stream:
+        history, revision = (await stream.next()).id.split(".")
+    api.single.store.machine.cluster_id = b"recreated-cluster"
+    async with watching(api, f"w?resume={history}.{int(revision) + ahead}") as stream:
+        assert (await stream.next()).event == "compacted"
+
+
+async def test_an_id_of_the_first_release_resumes(api):
+    """It has the stored history id in place of the cluster's."""
+    await api.post("/v1/nodes/w", {})
+    revision = api.single.node.reader.revision
+    await api.ask("PUT", "/v1/nodes/w", {"value": "x"})
+    async with watching(api, f"w?resume=1.{revision}") as stream:
+        assert (await stream.next()).event == "open"
+        assert (await stream.change()).data["changes"][0]["path"] == "/w"
+
+
 @pytest.mark.parametrize("token", ["x", "1", "1.x", "-1.5", f"1.{2**60}", "1.1.1"])
 async def test_ids_of_nobody_are_refused(api: Api, token: str) -> None:
     """Before a stream is opened."""

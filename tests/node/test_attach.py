@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from coord.model import requests as rq
+from coord.model.errors import NotReadyError, SessionExpiredError
 from tests.node.single import Peer, Single
+from tests.node.zookeeper import ZooPeer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -78,3 +80,31 @@ def test_clients_that_give_up_cost_no_search_for_their_handshakes() -> None:
     assert not pending
     assert not behind
     assert pending.walks == behind.walks == 0
+
+
+def test_a_session_ahead_of_the_whole_cluster_has_expired() -> None:
+    """Both protocols are told before a client gives up on the handshake."""
+    single = Single()
+    native, zookeeper = Peer(single), ZooPeer(single)
+    (asked,) = native.send(rq.Connect(2, b"x" * 16, 10_000, 5_000, "test"))
+    zookeeper.shake(2, b"x" * 16, last_zxid=5_000, timeout_ms=10_000)
+    single.pass_ms(1_000)
+
+    assert native.reply(asked).code == SessionExpiredError.code
+    assert "restored or recreated" in str(native.reply(asked).error())
+    assert zookeeper.shaken().session == 0
+
+
+def test_a_lagging_server_expires_no_session(monkeypatch) -> None:
+    """It has not reached the leader's commit index, so the revision may well exist."""
+    single = Single()
+    monkeypatch.setattr(single.node.rounds, "next_id", 10**6)
+    native, zookeeper = Peer(single), ZooPeer(single)
+    (asked,) = native.send(rq.Connect(2, b"x" * 16, 10_000, 5_000, "test"))
+    zookeeper.shake(2, b"x" * 16, last_zxid=5_000, timeout_ms=10_000)
+    monkeypatch.undo()  # The round that both have joined is never confirmed.
+    single.pass_ms(2_500)
+
+    assert native.reply(asked).code == NotReadyError.code
+    assert zookeeper.is_closed()
+    assert zookeeper.shaken() is None

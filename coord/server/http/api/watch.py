@@ -30,6 +30,7 @@ from coord.server.http.api.forms import KINDS, stat_or_none, value_fields
 from coord.server.http.api.refusals import word_of
 from coord.server.http.api.schemas import FLAG, TEXT
 from coord.server.http.api.waiting import send, wait_applied
+from coord.server.http.event_ids import event_history
 from coord.watch.registry import StreamMode
 
 if TYPE_CHECKING:
@@ -129,7 +130,8 @@ async def watch(call: Call) -> web.StreamResponse:
     try:
         async with services.callers.of_its_own(call.asked, "http watch") as caller:
             caller.on_end = feed.end
-            first, history = await _establish(caller, feed, wanted)
+            history = event_history(call.node)
+            first = await _establish(caller, feed, wanted, history)
             return await _tell(call, caller, feed, _Teller(wanted, history), first)
     finally:
         services.feeds.discard(feed)
@@ -139,7 +141,11 @@ def _wanted(call: Call) -> Wanted:
     query = call.query
     mode = StreamMode.RECURSIVE if query.is_set("recursive") else StreamMode.PERSISTENT
     token = call.request.headers.get("Last-Event-ID") or query.text("resume")
-    return Wanted(call.path, mode, query.is_set("values"), _resume_of(token) if token else None)
+    resume = _resume_of(token) if token else None
+    # Ids from the first release carry the stored history id and need no translation.
+    if resume is not None and resume[0] == event_history(call.node):
+        resume = call.node.store.machine.history_id, resume[1]
+    return Wanted(call.path, mode, query.is_set("values"), resume)
 
 
 def _resume_of(token: str) -> Resume:
@@ -153,18 +159,16 @@ def _resume_of(token: str) -> Resume:
     return found
 
 
-async def _establish(caller: Caller, feed: Feed, wanted: Wanted) -> tuple[bytes, int]:
-    """(first message, history id). What is no longer kept is said, and skipped."""
+async def _establish(caller: Caller, feed: Feed, wanted: Wanted, history: int) -> bytes:
+    """Open the stream and return its first message: ``compacted`` if it cannot resume."""
     try:
         _, reply = await caller.listen(wanted.request(), feed.push)
     except CompactedError as error:
         _, reply = await caller.listen(wanted._replace(resume=None).request(), feed.push)
-        history = reply.body[0]
         told = {"revision": reply.revision, "detail": str(error)}
-        return _message("compacted", told, (history, reply.revision)), history
-    history = reply.body[0]
+        return _message("compacted", told, (history, reply.revision))
     revision = reply.revision if wanted.resume is None else wanted.resume[1]
-    return _message("open", {"revision": revision}, (history, revision)), history
+    return _message("open", {"revision": revision}, (history, revision))
 
 
 async def _tell(
@@ -204,7 +208,7 @@ class _Teller:
             if not isinstance(error, CompactedError):
                 raise error
             afresh = self._wanted._replace(resume=None)
-            first, self._history = await _establish(caller, feed, afresh)
+            first = await _establish(caller, feed, afresh, self._history)
             return first.replace(b"event: open", b"event: compacted", 1)
         at = (self._history, push.revision) if push.complete else None
         if not push.changes:
