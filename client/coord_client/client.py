@@ -606,7 +606,7 @@ class Client:
 
     def on_attached(self) -> None:
         """Part of Observer."""
-        self._watches.renew()
+        self._watches.renew(self._session.epoch)
 
     def on_state_change(self, state: ConnectionState) -> None:
         """Part of Observer."""

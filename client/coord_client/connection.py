@@ -9,28 +9,35 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import ssl
 import time
-from collections.abc import Awaitable, Callable
-from typing import Final, Protocol, cast
+from collections.abc import Callable
+from typing import Final, Protocol
 
 from coord.model.errors import ProtocolError
+from coord_client.clusters import Action, ClusterChoice
 from coord_client.hosts import Host, Rotation
 from coord_client.operations import NEVER_MS
-from coord_client.resolver import Resolver
 from coord_client.session import ConnectionState, Session
+from coord_client.survey import survey_hosts
+from coord_client.transport import DIAL_ERRORS, DIAL_S, Dial, Link, TcpDialer, reason_of
+
+__all__ = [
+    "DIAL_S",
+    "TIMER_MAX_S",
+    "Connector",
+    "Dial",
+    "Link",
+    "Observer",
+    "TcpDialer",
+    "boot_clock_ms",
+    "random_spread",
+]
 
 _log: Final = logging.getLogger("coord_client")
-
-DIAL_S: Final = 1.5
-"""How long a name may take to resolve, and one address to accept a connection."""
 
 TIMER_MAX_S: Final = 0.5
 """Longest single wait on a loop's timer for a moment of the boot clock: the timer stands still
 while the machine sleeps."""
-
-Dial = Callable[[Host, "Link"], Awaitable[None]]
-"""Connects a Link to a host; raises OSError. Tests and simulations put their network here."""
 
 
 def boot_clock_ms() -> int:
@@ -59,93 +66,6 @@ class Observer(Protocol):
     def on_attached(self) -> None:
         """A connection was attached; nothing has been sent on it since."""
         ...
-
-
-class Link(asyncio.Protocol):
-    """One connection: hands bytes to the connector and says when it is gone."""
-
-    def __init__(self, connector: Connector) -> None:
-        self._connector = connector
-        self._transport: asyncio.Transport | None = None
-        self.can_write = True
-        self.is_gone: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Part of asyncio.Protocol."""
-        self._transport = cast(asyncio.Transport, transport)
-
-    def data_received(self, data: bytes) -> None:
-        """Part of asyncio.Protocol."""
-        self._connector.received(self, data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """Part of asyncio.Protocol."""
-        self._gone(f"the connection was lost ({exc})" if exc else "the node closed the connection")
-
-    def pause_writing(self) -> None:
-        """Part of asyncio.Protocol."""
-        self.can_write = False
-
-    def resume_writing(self) -> None:
-        """Part of asyncio.Protocol."""
-        self.can_write = True
-        self._connector.flush_soon()
-
-    def write(self, data: bytes) -> None:
-        """Send bytes; void once the connection is gone."""
-        if self._transport is not None:
-            self._transport.write(data)
-
-    def abort(self, why: str) -> None:
-        """Close without waiting for anything."""
-        if self._transport is not None:
-            self._transport.abort()
-        self._gone(why)
-
-    def _gone(self, why: str) -> None:
-        if not self.is_gone.done():
-            self.is_gone.set_result(why)
-            self._connector.link_lost(self, why)
-
-
-class TcpDialer:
-    """Dials over TCP (or TLS), resolving the name every time.
-
-    A name with several addresses is tried from another one at each dial.
-    """
-
-    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
-        self._tls = tls
-        self._resolver = Resolver()
-        self._dials = 0
-
-    async def __call__(self, host: Host, link: Link) -> None:
-        """Connect ``link`` to ``host``. Raises OSError if no address accepts."""
-        addresses = await self._resolver.addresses(host, DIAL_S)
-        offset = self.turn(len(addresses))
-        error: OSError | None = None
-        for address in addresses[offset:] + addresses[:offset]:
-            try:
-                await self._connect(host, address, link)
-            except OSError as failure:  # TimeoutError is one
-                error = failure
-            else:
-                return
-        assert error is not None
-        raise error
-
-    def turn(self, count: int) -> int:
-        """Which of ``count`` addresses to begin with this time."""
-        self._dials += 1
-        return (self._dials - 1) % count
-
-    async def _connect(self, host: Host, address: str, link: Link) -> None:
-        loop = asyncio.get_running_loop()
-        name = host.name if self._tls else None
-        async with asyncio.timeout(DIAL_S):
-            await loop.create_connection(
-                lambda: link, address, host.port, ssl=self._tls, server_hostname=name
-            )
 
 
 class Connector:
@@ -179,7 +99,11 @@ class Connector:
         self._timer_ms = NEVER_MS
         self._flush_is_due = False
         self._state = session.state
-        self._attaches = 0
+        self._attaches = self._epoch = 0
+        self._choice = ClusterChoice()
+        self._conflict = ""
+        """Why no host may be used, according to the last survey."""
+        self._warned = ""
         self.host: Host | None = None
         """The host of the current or last connection."""
         self.failures: dict[Host, str] = {}
@@ -207,28 +131,88 @@ class Connector:
     # --- dialling ------------------------------------------------------------------------------
 
     async def _keep_connected(self) -> None:
-        while self._session.wants_connection:
+        session = self._session
+        skipped: dict[Host, str] | None = None  # from a survey, valid for one round of the hosts
+        while session.wants_connection:
             host, pause_ms = self._rotation.next_host(self._spread())
             if pause_ms:
                 await asyncio.sleep(pause_ms / 1_000)
-            link = Link(self)
-            self.host = host
-            try:
-                await self._dial(host, link)
-            except (OSError, UnicodeError) as error:  # the latter: a name that cannot be one
-                self._failed(host, str(error) or type(error).__name__)
+                skipped = None
+            if skipped is None and session.wants_survey:
+                skipped = await self._survey(is_retry=bool(pause_ms))
+            if skipped and host in skipped:
+                self._failed(host, skipped[host])
                 continue
-            if link.is_gone.done():
-                self._failed(host, link.is_gone.result())
-                continue
-            self._link, self._is_proven = link, False
-            self._session.opened(self._clock_ms())
+            before = session.session_id, session.attaches, session.epoch
+            await self._use(host)
+            if before != (session.session_id, session.attaches, session.epoch):
+                skipped = None
+
+    async def _use(self, host: Host) -> None:
+        """Connect to ``host`` and return when the connection has ended."""
+        link = Link(self)
+        self.host = host
+        try:
+            await self._dial(host, link)
+        except DIAL_ERRORS as error:
+            self._failed(host, reason_of(error))
+            return
+        if link.is_gone.done():
+            self._failed(host, link.is_gone.result())
+            return
+        self._link, self._is_proven = link, False
+        self._session.opened(self._clock_ms())
+        self._after_input()
+        why = await asyncio.shield(link.is_gone)
+        if self._is_proven:
+            _log.info("connection to %s ended: %s", host, why)
+        else:
+            self._failed(host, why)
+
+    async def _survey(self, *, is_retry: bool) -> dict[Host, str]:
+        """Choose the session's cluster. Returns the hosts to skip, each with the reason."""
+        session, hosts = self._session, self._rotation.hosts
+        own = session.cluster if session.last_revision else ""
+        survey = await survey_hosts(hosts, self._dial, own, session.attach_ms / 1_000)
+        action, session.cluster = self._choice.decide(
+            survey,
+            own,
+            has_session=bool(session.session_id),
+            # Another client's last heartbeat can be one interval later than ours.
+            alive_until_ms=session.hold_until_ms + session.timeout_ms // 3,
+            now_ms=self._clock_ms(),
+        )
+        found, self._conflict = survey.describe(), ""
+        if action is Action.LEAVE:
+            session.abandon(f"cluster {own} was restored or recreated: found cluster {found}")
             self._after_input()
-            why = await asyncio.shield(link.is_gone)
-            if self._is_proven:
-                _log.info("connection to %s ended: %s", host, why)
-            else:
-                self._failed(host, why)
+            return await self._survey(is_retry=False)
+        if action is Action.REFUSE:
+            self._conflict = (
+                f"the hosts belong to different clusters: {found};"
+                " stop the wrong servers or remove them from the connect string"
+            )
+            self._warn(f"not opening a session: {self._conflict}")
+            return dict.fromkeys(hosts, "the hosts belong to different clusters")
+        if action is Action.SUSPECT:
+            session.drop_holds()
+            self._warn(f"giving up locks: cluster {own} is unavailable; found cluster {found}")
+        elif len(survey.clusters(with_quorum=False)) > 1:
+            self._warn(f"the hosts belong to different clusters: {found}; using {session.cluster}")
+        usable = {host for host, each in survey.answers if each.cluster == session.cluster}
+        foreign = {
+            host: f"the server is not in cluster {session.cluster}"
+            for host, _ in survey.answers
+            if host not in usable
+        }
+        # After a failed round, a host that was too slow for the survey may be the one that works.
+        return foreign if is_retry and usable else foreign | survey.silent
+
+    def _warn(self, text: str) -> None:
+        """Log a finding once, not at every retry."""
+        if text != self._warned:
+            self._warned = text
+            _log.warning("%s", text)
 
     def _failed(self, host: Host, why: str) -> None:
         _log.debug("no session through %s: %s", host, why)
@@ -243,6 +227,8 @@ class Connector:
 
     def describe_failures(self) -> str:
         """One line for people: what each host said."""
+        if self._conflict:
+            return self._conflict
         return "; ".join(f"{host}: {why}" for host, why in self.failures.items()) or "no answer yet"
 
     # --- what the link and the client call -----------------------------------------------------
@@ -282,7 +268,11 @@ class Connector:
         if session.attaches != self._attaches:
             self._attaches = session.attaches
             _log.info("session %d attached through %s", session.session_id, self.host)
+            self._choice.attached()
             self._observer.on_attached()
+        if session.epoch != self._epoch:
+            self._epoch = session.epoch
+            _log.warning("%s; watches will list again", session.epoch_reason)
         if session.state is not self._state:
             self._state = session.state
             if session.state is ConnectionState.EXPIRED:

@@ -69,6 +69,11 @@ class Rotation:
         self._next = first % len(hosts)
         self._failures = 0
 
+    @property
+    def hosts(self) -> tuple[Host, ...]:
+        """All hosts, in the order of the connect string."""
+        return self._hosts
+
     def next_host(self, spread: float) -> tuple[Host, int]:
         """(host, pause before dialling it in milliseconds). ``spread``: randomness in [0, 1)."""
         rounds, within = divmod(self._failures, len(self._hosts))

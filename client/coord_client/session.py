@@ -5,6 +5,7 @@ while the machine sleeps) come in as arguments, bytes and resolved operations co
 driver (``connection.py``) and a simulator run the same code. The driver's duties:
 
 1. When ``wants_connection``: dial a host; once the bytes can flow, call :meth:`Session.opened`.
+   If it also ``wants_survey``, first ask the hosts for their cluster id and set ``cluster``.
 2. Feed what arrives to :meth:`Session.receive`; pushes go to ``on_push`` in their order among the
    replies, so that an event is known before any reply that reflects it.
 3. After any call, write :meth:`Session.take_output` to the connection.
@@ -36,6 +37,7 @@ from coord.protocol.native_client import (
     Reply,
     encode_request,
 )
+from coord_client.clusters import IDENTIFY, Identity
 from coord_client.credentials import Credentials
 from coord_client.liveness import Due, Liveness
 from coord_client.operations import NEVER_MS, Fate, Kind, Operation, Waiter
@@ -52,6 +54,7 @@ OUTPUT_BYTES: Final = 1 << 20
 """What one take_output encodes at most: a slow socket must not pile up copies in memory."""
 REFUSALS_BEFORE_MOVING: Final = 4
 """So many transient refusals in a row, and another host is tried."""
+ENDED_IDS_KEPT: Final = 64
 _PROBE: Final = Admin(MEMBERS, {})
 """A node that is slow answers it too: from memory, ahead of all that waits."""
 
@@ -104,6 +107,15 @@ class Session:
         self.drop_reason: str | None = None
         self.attaches = 0
         """Counts successful attaches: a change tells the driver to renew its watches."""
+        self.cluster = ""
+        """Id of the only cluster whose servers are believed; empty: any."""
+        self.epoch = 0
+        """Counts replacements of the cluster. Revisions of different epochs are unrelated."""
+        self.epoch_reason = ""
+        self._identify_xid = 0
+        """Nonzero until the connection's server has reported the right cluster."""
+        self._met_stray = False
+        self._ended_ids: deque[int] = deque(maxlen=ENDED_IDS_KEPT)
         self._secret = b""
         self._phase = _Phase.DISCONNECTED
         self._codec = ClientCodec()
@@ -133,6 +145,16 @@ class Session:
         return self._phase is _Phase.DISCONNECTED and self.state is not ConnectionState.CLOSED
 
     @property
+    def wants_survey(self) -> bool:
+        """Whether a session is to be opened, or a server of another cluster has answered."""
+        return bool(self._settings.timeout_ms) and (not self.session_id or self._met_stray)
+
+    @property
+    def attach_ms(self) -> int:
+        """How long a server may take to answer the handshake."""
+        return self._settings.attach_ms
+
+    @property
     def is_attached(self) -> bool:
         """Whether requests can be sent now."""
         return self._phase is _Phase.ATTACHED
@@ -149,6 +171,17 @@ class Session:
     def let_go(self) -> None:
         """The session is about to be ended: from now on the service may give everything away."""
         self._lets_go = True
+
+    def drop_holds(self) -> None:
+        """Another cluster may grant our locks: nothing counts as held until the next attach."""
+        self._liveness.ended()
+
+    def abandon(self, reason: str) -> None:
+        """The cluster was replaced: end the session and forget the revisions seen."""
+        self._expire()
+        self.last_revision = 0
+        self.epoch += 1
+        self.epoch_reason = reason
 
     @property
     def wake_at_ms(self) -> int:
@@ -265,9 +298,14 @@ class Session:
         """A new connection can carry bytes: say hello and attach."""
         assert self._phase is _Phase.DISCONNECTED, "one connection at a time"
         self._codec = ClientCodec()
+        self._urgent = [OPENING]
+        self._identify_xid = 0
+        if self.cluster:  # First, so that it is answered before anything that we would act on.
+            self._xid = self._identify_xid = self._xid + 1
+            self._urgent.append(encode_request(self._xid, IDENTIFY))
         proofs = list(self._credentials.frames(self._xid))
         self._xid += len(proofs)
-        self._urgent = [OPENING, *proofs]
+        self._urgent += proofs
         self.drop_reason = None
         if not self._settings.timeout_ms:
             self._liveness.opened(now_ms)
@@ -314,6 +352,10 @@ class Session:
         self._liveness.heard(now_ms)
         pending = self._pending
         for message in self._codec.feed(data):
+            if self._identify_xid:
+                if self._is_own_cluster(message):
+                    continue
+                break
             self.last_revision = max(self.last_revision, message.revision)
             if type(message) is not Reply:
                 self._pushed(message)
@@ -359,6 +401,27 @@ class Session:
 
     # --- answers -------------------------------------------------------------------------------
 
+    def _is_own_cluster(self, message: Incoming) -> bool:
+        """Check the connection's first message, and drop the connection if it is not."""
+        if type(message) is not Reply or message.xid != self._identify_xid:
+            self._drop("the server did not report its cluster")
+        elif Identity.of(message).cluster != self.cluster:
+            self._met_stray = True
+            self._drop(f"the server is not in cluster {self.cluster}")
+        else:
+            self._identify_xid = 0
+        return not self._identify_xid
+
+    def _is_rolled_back(self, refusal: Reply) -> bool:
+        """Whether a refused CONNECT proves that our own cluster has lost history that we saw.
+        A server that merely lags answers NotReady."""
+        if not self.cluster:
+            return False
+        if refusal.code == errors.AuthFailedError.code:
+            return bool(self.session_id)  # The id has been issued again.
+        is_expired = refusal.code == errors.SessionExpiredError.code
+        return is_expired and refusal.revision < self.last_revision
+
     def _control_reply(self, reply: Reply, now_ms: int) -> None:
         if self._liveness.is_ping(reply.xid):
             if reply.code == errors.OK:
@@ -368,6 +431,8 @@ class Session:
         elif reply.xid == self._connect_xid and self._phase is _Phase.ATTACHING:
             if reply.code == errors.OK:
                 self._attached(reply, now_ms)
+            elif self._is_rolled_back(reply):
+                self.abandon(f"cluster {self.cluster} was started from older data: {reply.error()}")
             else:
                 self._session_refused(reply)
         elif self._credentials.is_about(reply) and (refusal := self._credentials.judged(reply)):
@@ -379,6 +444,11 @@ class Session:
             raise errors.ProtocolError(
                 f"the node knows writes up to {last_seq}, {self._applied_seq} were answered"
             )
+        if self.epoch and session_id in self._ended_ids:
+            # Callers detect a lost session by its id. This one owns nothing and will time out.
+            self._drop("the new cluster issued the id of an earlier session")
+            return
+        self._met_stray = False
         self.session_id, self._secret, self.generation = session_id, secret, generation
         self.timeout_ms, self.info = timeout_ms, info
         drift_ppm = max(self._settings.drift_ppm, info.get("drift_ppm", 0))
@@ -555,6 +625,7 @@ class Session:
         """The service ended the session: learn the fate of its writes, then open another."""
         self._drop("the session has expired")
         ended = self.session_id
+        self._ended_ids.append(ended)
         writes: list[Operation] = []
         kept: list[Operation] = []
         for operation in (*self._returned, *self._pending.values(), *self._queue):

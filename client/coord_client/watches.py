@@ -57,6 +57,7 @@ class WatchTable:
         self.strip = strip
         self.position = position
         self.walk = walk
+        self._epoch = 0
         self._by_id: dict[int, Subscription] = {}
         self._all: dict[Subscription, None] = {}
 
@@ -112,8 +113,15 @@ class WatchTable:
                 subscription.watch_id = 0
                 subscription.set_exception(push.error())
 
-    def renew(self) -> None:
-        """A new connection knows no streams: ask for all of them before anything else is sent."""
+    def renew(self, epoch: int = 0) -> None:
+        """A new connection knows no streams: ask for all of them before anything else is sent.
+
+        In a new ``epoch`` the cluster has been replaced, and every stream lists again.
+        """
+        if epoch != self._epoch:
+            self._epoch = epoch
+            for subscription in self._all:
+                subscription.start_over()
         self._by_id.clear()
         for subscription in reversed(self._all):
             subscription.watch_id = 0
@@ -204,6 +212,21 @@ class Subscription:
             self.note_beginning()
         elif self._resume is None and not self._wants_listing and self._held_back is None:
             self._resume = self._beginning
+            assert self.question is not None
+            self.question.request = self.request()
+
+    def start_over(self) -> None:
+        """The stream's revisions belong to a replaced cluster: continue with a listing."""
+        for batch in self._held_back or ():
+            self._release(batch)
+        if self._held_back is not None and not self._buffer:
+            self.is_behind = False
+        self._held_back, self.listing_revision = None, 0
+        self._beginning = self._table.position()
+        if not self._wants_listing:
+            # With a position, a missing znode is an empty listing instead of an error.
+            self._resume, self._wants_listing = self._beginning, True
+        if self.is_asked:
             assert self.question is not None
             self.question.request = self.request()
 
@@ -353,10 +376,13 @@ class Subscription:
 
     def _take(self) -> WatchBatch:
         batch = self._buffer.popleft()
+        self._release(batch)
+        return batch
+
+    def _release(self, batch: WatchBatch) -> None:
         changes, size = _weight(batch)
         self._buffered_changes -= changes
         self._buffered_bytes -= size
-        return batch
 
     async def _wait(self) -> None:
         if self._wake is not None and not self._wake.done():

@@ -9,6 +9,7 @@ virtual time are deterministic. Faults are methods (``kill``, ``lose_next_reply`
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from coord_client.hosts import Host
 
 HISTORY_ID = 77
+_SECRETS = itertools.count(1)
 WRITES = (rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Multi, rq.Close)
 
 
@@ -86,7 +88,9 @@ class Stream:
 class FakeCluster:
     """State and faults."""
 
-    def __init__(self, hosts: int = 3) -> None:
+    def __init__(self, hosts: int = 3, cluster_id: str = "c1") -> None:
+        self.cluster_id = cluster_id
+        self.has_quorum = True
         self.revision = 0
         self.tree = FakeTree(self._is_open)
         self.sessions: dict[int, FakeSession] = {}
@@ -327,7 +331,8 @@ class FakeConnection(asyncio.Transport):
                 self._take(item)
 
     def _take(self, item: tuple[int, Any, int, int]) -> None:
-        if self._cluster.requests_to_lose and not isinstance(item[1], rq.Connect):
+        is_handshake = isinstance(item[1], rq.Connect) or item[1] == rq.Admin(rq.STATUS, {})
+        if self._cluster.requests_to_lose and not is_handshake:
             self._cluster.requests_to_lose -= 1
             self.reset()
             return
@@ -374,14 +379,17 @@ class FakeConnection(asyncio.Transport):
         cluster = self._cluster
         if cluster.attach_refusals:
             raise cluster.attach_refusals.popleft()
+        if request.session_id and request.session_id not in cluster.sessions:
+            raise SessionExpiredError(f"session {request.session_id} is unknown")
         cluster.revision += 1
         if request.session_id == 0:
-            secret = cluster.revision.to_bytes(16, "big")
+            secret = next(_SECRETS).to_bytes(16, "big")
             session = FakeSession(cluster.revision, secret, request.timeout_ms, request.client)
             cluster.sessions[session.id] = session
         else:
             session = cluster.sessions[request.session_id]
-            assert session.secret == request.secret
+            if session.secret != request.secret:
+                raise AuthFailedError("the session's secret does not match")
             if not session.is_open:
                 raise SessionExpiredError(f"session {session.id} has ended")
         old, session.conn = session.conn, self
@@ -515,8 +523,9 @@ class FakeConnection(asyncio.Transport):
 def cluster_admin(cluster: FakeCluster, op: int, arguments: dict[str, Any]) -> tuple[Any, ...]:
     """The admin operations that the client's tests need."""
     if op == rq.RESULT_OF:
-        session = cluster.sessions[arguments["session"]]
-        assert session.secret == arguments["secret"]
+        session = cluster.sessions.get(arguments["session"])
+        if session is None or session.secret != arguments["secret"]:
+            raise SessionExpiredError("the session is unknown")
         seq = arguments["seq"]
         if seq > session.last_seq:
             return "not applied", 0, 0, []
@@ -528,5 +537,7 @@ def cluster_admin(cluster: FakeCluster, op: int, arguments: dict[str, Any]) -> t
     if op == rq.MEMBERS:
         return [], False, []
     if op == rq.STATUS:
-        return ({"role": "leader"},)
+        return (
+            {"role": "leader", "cluster": cluster.cluster_id, "leader": int(cluster.has_quorum)},
+        )
     raise from_code(-6, f"the fake does not know admin operation {op}")

@@ -90,6 +90,7 @@ async def test_what_has_no_encoding_fails_alone(
     cluster = FakeCluster()
     async with client_of(cluster) as client:
         await client.create("/a")
+        cluster.dials.clear()
         _, refused, _ = await asyncio.wait_for(
             asyncio.gather(
                 client.set("/a", b"1"), call(client), client.set("/a", b"2"), return_exceptions=True
@@ -101,4 +102,4 @@ async def test_what_has_no_encoding_fails_alone(
         assert isinstance(refused, BadArgumentsError)
         assert refused.definite
         assert last.version == 3
-        assert len(cluster.dials) == 1, "a gap among the numbers costs the connection"
+        assert not cluster.dials, "a gap among the numbers costs the connection"

@@ -18,6 +18,7 @@ from coord.model.errors import (
     OperationTimeoutError,
 )
 from coord_client import Client, ConnectionState, digest_id, errors
+from coord_client.clusters import IDENTIFY
 from coord_client.credentials import CREDENTIALS_MAX
 from coord_client.settings import SessionSettings
 from coord_client.sync import SyncClient
@@ -41,8 +42,8 @@ def with_auth(cluster: FakeCluster, *auth: tuple[str, str | bytes]) -> Client:
 
 
 def asked(cluster: FakeCluster) -> list[type]:
-    """Kinds of the requests received, in order."""
-    return [type(request) for _, request, _, _ in cluster.received]
+    """Kinds of the requests received, in order, apart from the check of the cluster id."""
+    return [type(request) for _, request, _, _ in cluster.received if request != IDENTIFY]
 
 
 @in_virtual_time

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from coord.model.errors import OperationTimeoutError
-from coord_client import Client, connect, connection
+from coord_client import Client, connect, transport
 from coord_client.connection import TcpDialer, boot_clock_ms, random_spread
 from coord_client.hosts import Host
 from coord_client.resolver import Resolver
@@ -109,7 +109,7 @@ async def test_names_are_resolved_at_every_dial(
     async with served(cluster) as port, connect(f"coord.test:{port}") as client:
         await client.sync()
 
-    assert asked == ["coord.test", "coord.test"]
+    assert asked == ["coord.test"] * 3, "a failed survey, a good one, the session"
 
 
 async def test_every_address_of_a_name_is_tried(
@@ -162,7 +162,7 @@ async def test_a_silent_name_server_takes_no_thread_of_the_program(
 ) -> None:
     """The loop's executor is the program's, and its threads are waited for at the end."""
     names = SilentNames(monkeypatch)
-    monkeypatch.setattr(connection, "DIAL_S", 0.01)
+    monkeypatch.setattr(transport, "DIAL_S", 0.01)
     with pytest.raises(OperationTimeoutError, match="not resolved"):
         await connect("coord.test").start(timeout_s=0.3)
     threads = [thread.name for thread in threading.enumerate()]

@@ -113,7 +113,8 @@ async def test_node_without_a_leader_is_left_while_the_session_lives(
         host = cluster.host_of(client.session_id)
         cluster.withhold_pings = True
         before_ms = now_ms()
-        await until(lambda: len(cluster.dials) > 1)
+        cluster.dials.clear()
+        await until(lambda: cluster.dials)
         assert now_ms() - before_ms == pytest.approx(2_000, abs=5)
 
         await client.sync()
@@ -386,7 +387,7 @@ async def test_hold_ends_a_timeout_after_the_last_confirmed_heartbeat(
 async def test_client_without_session_reads_and_asks(cluster: FakeCluster) -> None:
     """session=False needs no attach: admin calls work, writes are refused."""
     async with client_of(cluster, timeout_ms=0) as client:
-        assert await client.admin.status() == {"role": "leader"}
+        assert await client.admin.status() == {"role": "leader", "cluster": "c1", "leader": 1}
         with pytest.raises(MisuseError, match="no session"):
             await client.create("/a")
 

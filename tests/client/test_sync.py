@@ -86,7 +86,11 @@ def test_operations(client: SyncClient) -> None:
         client.get("/a")
     assert client.state is ConnectionState.CONNECTED
     assert client.hold_remaining_s > 0
-    assert client.call(lambda inner: inner.admin.status()) == {"role": "leader"}
+    assert client.call(lambda inner: inner.admin.status()) == {
+        "role": "leader",
+        "cluster": "c1",
+        "leader": 1,
+    }
 
 
 def test_transaction(client: SyncClient) -> None:

@@ -16,6 +16,7 @@ from coord.model.errors import (
     NoNodeError,
 )
 from coord_client import ChangeKind, WatchBatch, WatchStream, watches
+from coord_client.clusters import IDENTIFY
 from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of, settle, until
 from tests.client.virtual import in_virtual_time
@@ -366,7 +367,7 @@ async def test_streams_are_renewed_before_anything_else_in_their_order(
         cluster.received.clear()
         await client.create("/d")
 
-        sent = [request for _, request, _, _ in cluster.received]
+        sent = [request for _, request, _, _ in cluster.received if request != IDENTIFY]
         assert isinstance(sent[0], rq.Connect)
         assert [getattr(request, "path", "") for request in sent[1:]] == ["/a", "/b", "/c", "/d"]
         for stream in streams:

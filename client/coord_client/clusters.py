@@ -1,0 +1,118 @@
+"""Decides which cluster a client uses when its hosts report different cluster ids. Pure.
+
+Two clusters grant the same lock independently, so a client opens no session while its hosts lead
+to more than one. Choosing the larger would not do: the holder may be in the smaller one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Any, Final, NamedTuple
+
+from coord.model.errors import OK
+from coord.model.requests import STATUS, Admin
+from coord.protocol.native_client import Reply
+from coord_client.hosts import Host
+from coord_client.retry import BACKOFF_MS_MAX
+
+IDENTIFY: Final = Admin(STATUS, {})
+"""Servers of every release answer this without a session or a quorum."""
+
+SWITCH_MS: Final = 2 * BACKOFF_MS_MAX
+"""Minimum time from finding a replacement cluster to using it. Other clients retry at least once
+in this time, so a holder gives up its lock before this client can acquire it again."""
+
+
+class Identity(NamedTuple):
+    """A server's answer to IDENTIFY."""
+
+    cluster: str
+    """Empty if the server reported none."""
+    has_quorum: bool
+    """The server has a leader, or reaches enough voters to elect one."""
+
+    @classmethod
+    def of(cls, reply: Reply) -> Identity:
+        """Read the reply."""
+        status: Any = reply.body[0] if reply.code == OK and reply.body else None
+        if not isinstance(status, dict) or not status.get("cluster"):
+            return cls("", False)
+        voters = [each for each in status.get("members", ()) if each["role"] == "voter"]
+        reached = sum(each["reachable"] for each in voters)
+        return cls(status["cluster"], bool(status.get("leader")) or 2 * reached > len(voters))
+
+
+class Survey(NamedTuple):
+    """The answers of all hosts. A name with several addresses may have several."""
+
+    answers: Sequence[tuple[Host, Identity]]
+    silent: dict[Host, str]
+    """Hosts without any answer, and the reason."""
+
+    def clusters(self, *, with_quorum: bool) -> list[str]:
+        """The reported cluster ids; ``with_quorum``: only those that can grant a lock."""
+        found = {each.cluster for _, each in self.answers if each.has_quorum or not with_quorum}
+        return sorted(found - {""})
+
+    def describe(self) -> str:
+        """Each cluster with its hosts."""
+        return " and ".join(
+            f"{cluster} at {self._hosts_of(cluster)}"
+            for cluster in self.clusters(with_quorum=False)
+        )
+
+    def _hosts_of(self, cluster: str) -> str:
+        hosts = {str(host) for host, each in self.answers if each.cluster == cluster}
+        return ",".join(sorted(hosts))
+
+
+class Action(Enum):
+    """What a client does after a survey."""
+
+    USE = auto()
+    """Connect to the chosen cluster."""
+    REFUSE = auto()
+    """Open no session: there are several clusters."""
+    SUSPECT = auto()
+    """The client's cluster seems to have been replaced. Give up locks, which the other cluster
+    can grant already, but keep the session in case its cluster returns."""
+    LEAVE = auto()
+    """The client's cluster has been replaced: its session and revisions are void."""
+
+
+class ClusterChoice:
+    """Turns one client's surveys into actions."""
+
+    def __init__(self) -> None:
+        self._suspected_ms: int | None = None
+        self._alive_until_ms = 0
+
+    def attached(self) -> None:
+        """The client has reached its cluster."""
+        self._suspected_ms = None
+
+    def decide(
+        self, survey: Survey, own: str, *, has_session: bool, alive_until_ms: int, now_ms: int
+    ) -> tuple[Action, str]:
+        """(action, cluster to connect to).
+
+        ``own``: the cluster that the client has used, empty if none. ``alive_until_ms``: how long
+        to wait for that cluster while some of its hosts may merely be down.
+        """
+        # A server without a quorum, such as a survivor from before a restore, counts as down.
+        working = survey.clusters(with_quorum=True)
+        reported = survey.clusters(with_quorum=False)
+        if own and working and own not in working:
+            if self._suspected_ms is None:
+                self._suspected_ms = now_ms
+            self._alive_until_ms = max(self._alive_until_ms, alive_until_ms)
+            may_return = (survey.silent or own in reported) and now_ms < self._alive_until_ms
+            if may_return or now_ms < self._suspected_ms + SWITCH_MS:
+                return Action.SUSPECT, own
+            return Action.LEAVE, ""
+        self._suspected_ms = None
+        candidates = working or reported
+        if len(candidates) > 1 and not has_session:
+            return Action.REFUSE, own
+        return Action.USE, own or next(iter(candidates), "")

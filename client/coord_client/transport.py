@@ -1,0 +1,136 @@
+"""A client's connections: dialling over TCP or TLS, and moving bytes."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, Protocol, cast
+
+from coord_client.hosts import Host
+from coord_client.resolver import Resolver
+
+DIAL_S: Final = 1.5
+"""How long a name may take to resolve, and one address to accept a connection."""
+
+DIAL_ERRORS: Final = (OSError, UnicodeError)
+"""UnicodeError: the host name is malformed."""
+
+Dial = Callable[[Host, "Link"], Awaitable[None]]
+"""Connects a Link to a host; raises OSError. Tests and simulations put their network here."""
+
+
+def reason_of(error: Exception) -> str:
+    """Why a dial failed; a timeout has no message of its own."""
+    return str(error) or type(error).__name__
+
+
+class LinkOwner(Protocol):
+    """Receives the events of a Link."""
+
+    def received(self, link: Link, data: bytes) -> None:
+        """Bytes arrived."""
+        ...
+
+    def link_lost(self, link: Link, why: str) -> None:
+        """The connection has closed."""
+        ...
+
+    def flush_soon(self) -> None:
+        """The connection accepts writes again."""
+        ...
+
+
+class Link(asyncio.Protocol):
+    """One connection: hands bytes to the connector and says when it is gone."""
+
+    def __init__(self, connector: LinkOwner) -> None:
+        self._connector = connector
+        self._transport: asyncio.Transport | None = None
+        self.can_write = True
+        self.is_gone: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Part of asyncio.Protocol."""
+        self._transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Part of asyncio.Protocol."""
+        self._connector.received(self, data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Part of asyncio.Protocol."""
+        self._gone(f"the connection was lost ({exc})" if exc else "the node closed the connection")
+
+    def pause_writing(self) -> None:
+        """Part of asyncio.Protocol."""
+        self.can_write = False
+
+    def resume_writing(self) -> None:
+        """Part of asyncio.Protocol."""
+        self.can_write = True
+        self._connector.flush_soon()
+
+    def write(self, data: bytes) -> None:
+        """Send bytes; void once the connection is gone."""
+        if self._transport is not None:
+            self._transport.write(data)
+
+    def abort(self, why: str) -> None:
+        """Close without waiting for anything."""
+        if self._transport is not None:
+            self._transport.abort()
+        self._gone(why)
+
+    def _gone(self, why: str) -> None:
+        if not self.is_gone.done():
+            self.is_gone.set_result(why)
+            self._connector.link_lost(self, why)
+
+
+class TcpDialer:
+    """Dials over TCP (or TLS), resolving the name every time.
+
+    A name with several addresses is tried from another one at each dial.
+    """
+
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
+        self._tls = tls
+        self._resolver = Resolver()
+        self._dials = 0
+
+    async def __call__(self, host: Host, link: Link) -> None:
+        """Connect ``link`` to ``host``. Raises OSError if no address accepts."""
+        addresses = await self._resolver.addresses(host, DIAL_S)
+        offset = self.turn(len(addresses))
+        error: OSError | None = None
+        for address in addresses[offset:] + addresses[:offset]:
+            try:
+                await self._connect(address, host, link)
+            except OSError as failure:  # TimeoutError is one
+                error = failure
+            else:
+                return
+        assert error is not None
+        raise error
+
+    async def routes(self, host: Host) -> list[Dial]:
+        """One Dial for each address of ``host``. Raises OSError."""
+        if type(self).__call__ is not TcpDialer.__call__:
+            return [self]  # A subclass may reach the host in another way.
+        addresses = await self._resolver.addresses(host, DIAL_S)
+        return [partial(self._connect, address) for address in addresses]
+
+    def turn(self, count: int) -> int:
+        """Which of ``count`` addresses to begin with this time."""
+        self._dials += 1
+        return (self._dials - 1) % count
+
+    async def _connect(self, address: str, host: Host, link: Link) -> None:
+        loop = asyncio.get_running_loop()
+        name = host.name if self._tls else None
+        async with asyncio.timeout(DIAL_S):
+            await loop.create_connection(
+                lambda: link, address, host.port, ssl=self._tls, server_hostname=name
+            )

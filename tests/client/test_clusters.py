@@ -1,0 +1,212 @@
+"""Replaced clusters, and connect strings that lead to more than one cluster."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from coord.model.errors import NotReadyError, OperationTimeoutError, SessionExpiredError
+from coord.protocol.native_client import Reply
+from coord_client import Client, ConnectionState, Group, Lock
+from coord_client.clusters import Identity
+from coord_client.survey import GRACE_S
+from tests.client.fake_server import FakeCluster
+from tests.client.helpers import client_of, settle, until
+from tests.client.virtual import fast_in_virtual_time, now_ms
+
+
+class Network:
+    """Hosts n1 to n3 lead to cluster ``old`` until they are moved to ``new``."""
+
+    def __init__(self, new_id="new"):
+        self.old, self.new = FakeCluster(3, "old"), FakeCluster(3, new_id)
+        self.moved = set()
+
+    def move(self, *hosts):
+        for host in hosts or ("n1", "n2", "n3"):
+            self.moved.add(host)
+            self.old.kill(host)
+
+    async def dial(self, host, link):
+        await (self.new if host.name in self.moved else self.old).dial(host, link)
+
+    def client(self, spread=0.0):
+        return Client("n1,n2,n3", dial=self.dial, clock_ms=now_ms, spread=lambda: spread)
+
+
+@pytest.mark.parametrize("listing_max", [1, 100])
+@pytest.mark.parametrize("writes", [0, 100])
+@pytest.mark.parametrize(("new_id", "reason"), [("new", "restored or"), ("old", "older data")])
+@fast_in_virtual_time
+async def test_a_replaced_cluster_ends_the_session_and_watches_list_again(
+    new_id, reason, writes, listing_max, caplog
+):
+    """With a lower or a higher revision, listed at once or in pages."""
+    net = Network(new_id)
+    net.new.listing_max = listing_max
+    async with client_of(net.new) as admin, net.client() as client:
+        for _ in range(1 + writes):
+            await admin.put("/config/mode", b"new", make_parents=True)
+        for _ in range(20):
+            await client.put("/config/mode", b"old", make_parents=True)
+        hold = await Lock(client, "/lock").acquire()
+        _, listed = await client.list_and_watch("/config")
+        states = []
+        client.on_state(states.append)
+        net.move()
+        unanswered = client.watch("/lock")
+
+        batch = await asyncio.wait_for(anext(listed), 5)
+
+        assert [node.data for node in batch.listing] == [b"", b"new"]
+        assert (await asyncio.wait_for(anext(unanswered), 5)).listing == ()
+        assert [state.name for state in states] == ["SUSPENDED", "EXPIRED", "CONNECTED"]
+        assert not hold.is_held
+        assert reason in caplog.text
+        await admin.set("/config/mode", b"newer")
+        assert (await anext(listed)).changes[0].data == b"newer"
+
+
+@fast_in_virtual_time
+async def test_a_cluster_that_lost_revisions_is_noticed_without_a_new_id():
+    """The server reports expiry at a revision below one that the client has seen."""
+    net = Network("old")
+    async with net.client() as client:
+        for _ in range(20):
+            await client.put("/a", b"")
+        _, stream = await client.list_and_watch("/a")
+        net.move()
+
+        assert (await asyncio.wait_for(anext(stream), 5)).listing == ()
+
+
+@fast_in_virtual_time
+async def test_a_write_in_flight_is_not_repeated_in_the_new_cluster():
+    """The old cluster may have applied it."""
+    net = Network()
+    async with net.client() as client:
+        net.old.freeze("n1")
+        write = asyncio.create_task(client.create("/once"))
+        await settle()
+        net.move()
+
+        with pytest.raises(SessionExpiredError) as raised:
+            await write
+        assert not raised.value.definite
+        assert await client.exists("/once") is None
+
+
+@fast_in_virtual_time
+async def test_a_member_joins_again_although_the_new_cluster_repeats_its_session_id():
+    """Recipes recognize a lost session by its id."""
+    net = Network()
+    async with net.client() as client, client_of(net.old) as other:
+        group, first = Group(client, "/group"), client.session_id
+        await group.join("stays")
+        await Group(other, "/group").join("goes")
+        async with group.view() as view:
+            net.move()
+            await asyncio.sleep(10)
+
+            assert first in net.new.sessions
+            assert client.session_id != first
+            assert dict(view.members) == {"stays": b""}
+
+
+@fast_in_virtual_time
+async def test_lagging_servers_cause_no_expiry(cluster):
+    """NotReady from every host is an outage, not a new cluster."""
+    async with client_of(cluster) as client:
+        hold = await Lock(client, "/lock").acquire()
+        cluster.attach_refusals.extend(NotReadyError("behind") for _ in range(24))
+        cluster.cut()
+        await client.sync()
+
+        assert not cluster.attach_refusals
+        assert hold.is_held
+
+
+@pytest.mark.parametrize("spread", [0.0, 0.5, 0.9])
+@fast_in_virtual_time
+async def test_no_session_is_opened_while_the_hosts_lead_to_two_clusters(spread):
+    """Whichever host comes first; it opens once the stray has stopped."""
+    net = Network()
+    net.move("n3")
+    with pytest.raises(OperationTimeoutError, match="new at n3:2181 and old at n1:2181,n2:2181"):
+        await net.client(spread).start()
+    assert not net.old.sessions
+    assert not net.new.sessions
+
+    asyncio.get_running_loop().call_later(3, net.new.kill, "n3")
+    async with net.client(spread) as client:
+        assert client.session_id in net.old.sessions
+
+
+@fast_in_virtual_time
+async def test_stray_hosts_do_not_end_a_healthy_session(caplog):
+    """Not even as the majority of the hosts, with a higher revision."""
+    net = Network()
+    net.new.revision = 10**6
+    async with net.client() as client:
+        hold = await Lock(client, "/lock").acquire()
+        net.move("n1", "n2")
+        await asyncio.sleep(30)
+
+        assert hold.is_held
+        assert net.old.host_of(client.session_id) == "n3"
+        assert client._session.last_revision <= net.old.revision
+        assert "different clusters" in caplog.text
+
+
+@fast_in_virtual_time
+async def test_while_only_a_stray_answers_locks_end_but_the_session_waits():
+    """A client that starts now would get the lock from the stray's cluster."""
+    net = Network()
+    async with net.client() as client:
+        hold, session = await Lock(client, "/lock").acquire(), client.session_id
+        net.old.down |= {"n2", "n3"}
+        net.move("n1")
+        await asyncio.sleep(1)
+        assert not hold.is_held
+
+        await asyncio.sleep(6)
+        net.old.down.clear()
+        await client.sync()
+        assert client.session_id == session
+        assert not net.new.sessions
+
+
+@fast_in_virtual_time
+async def test_a_survivor_without_a_quorum_does_not_block_the_restored_cluster():
+    """Neither for a new client nor for a running one."""
+    net = Network()
+    async with net.client() as running:
+        net.old.has_quorum = False
+        net.old.attach_refusals.extend(NotReadyError("no leader") for _ in range(1_000))
+        net.old.kill("n1")
+        net.move("n3")
+        async with net.client() as fresh:
+            assert fresh.session_id in net.new.sessions
+        await until(lambda: running.state is ConnectionState.CONNECTED)
+        assert net.new.host_of(running.session_id) == "n3"
+
+
+@pytest.mark.parametrize(("fault", "delay_s"), [("kill", 0), ("freeze", GRACE_S)])
+@fast_in_virtual_time
+async def test_a_host_that_is_down_is_not_waited_for(cluster, fault, delay_s):
+    """In virtual time. The survey leaves no connection open."""
+    getattr(cluster, fault)("n1")
+    before_ms = now_ms()
+    async with client_of(cluster):
+        assert now_ms() - before_ms == delay_s * 1_000
+        assert len(cluster.connections) == 1
+
+
+@pytest.mark.parametrize(("reached", "has_quorum"), [(1, False), (2, True)])
+def test_a_cluster_in_an_election_counts_as_working(reached, has_quorum):
+    """Its locks are still held, so it must not be overlooked."""
+    members = [{"role": "voter", "reachable": number < reached} for number in range(3)]
+    reply = Reply(1, 0, 0, ({"cluster": "c", "leader": 0, "members": members},))
+
+    assert Identity.of(reply) == ("c", has_quorum)
