@@ -1,15 +1,18 @@
-"""What ``jepsen-lite run`` and ``matrix`` can be asked for, in the groups their help shows."""
+"""The options of ``jepsen-lite run`` and ``matrix``, and the rules for combining them."""
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import math
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from jepsen_lite.clusters import ports
-from jepsen_lite.clusters.starting import CLUSTERS
+from jepsen_lite.clusters.starting import CLUSTERS, OURS
 from jepsen_lite.scenarios import SCENARIOS
 from jepsen_lite.settings import Settings
+from jepsen_lite.terminal import warn
 from jepsen_lite.workloads import WORKLOADS
 
 NODES_MAX: Final = 9
@@ -17,120 +20,178 @@ RUNS_AT_ONCE_MAX: Final = ports.COUNT // ports.BLOCK
 USUAL: Final = Settings("")
 
 
+class UsageError(ValueError):
+    """The options are incomplete or contradict each other."""
+
+
+class _Store(argparse.Action):
+    """Stores an option and adds it to ``given``, because its value may equal the default."""
+
+    def __call__(self, _parser: Any, options: Any, value: Any, _flag: str | None = None) -> None:
+        for flag in options.given.intersection(self.option_strings):
+            if flag in {"--faults", "--workloads"}:
+                value = f"{getattr(options, self.dest)},{value}"
+            else:
+                warn(f"warning: {flag} was given more than once; using the last value")
+        options.given = options.given.union(self.option_strings)
+        setattr(options, self.dest, value)
+
+
+def track(parser: argparse.ArgumentParser) -> None:
+    """Record in ``given`` which of the options added from now on are on the command line."""
+    parser.register("action", None, _Store)
+    parser.set_defaults(given=frozenset())
+
+
 def _positive(text: str) -> float:
-    value = float(text)
-    if not 0 < value < float("inf"):
-        raise ValueError(text)
-    return value
+    with contextlib.suppress(ValueError):
+        if 0 < float(text) < math.inf:
+            return float(text)
+    raise argparse.ArgumentTypeError(f"expected a positive number, found {text!r}")
 
 
-def _count(text: str) -> int:
-    value = int(text)
-    if value < 0:
-        raise ValueError(text)
-    return value
+def count(text: str, low: int = 0, high: float = math.inf) -> int:
+    """Parse an integer option that has bounds."""
+    with contextlib.suppress(ValueError):
+        if low <= int(text) <= high:
+            return int(text)
+    bounds = f"of at least {low}" if high == math.inf else f"from {low} to {high}"
+    raise argparse.ArgumentTypeError(f"expected an integer {bounds}, found {text!r}")
 
 
 def _sizes(text: str) -> list[int]:
-    sizes = [int(word) for word in text.split(",")]
-    if not all(1 <= size <= NODES_MAX for size in sizes):
-        raise ValueError(text)
-    return sizes
+    return [count(word, 1, NODES_MAX) for word in text.split(",")]
 
 
 def _pair(text: str) -> tuple[str, str]:
     key, equals, value = text.partition("=")
     if not key or not equals:
-        raise ValueError(text)
+        raise argparse.ArgumentTypeError(f"expected KEY=VALUE, found {text!r}")
     return key, value
 
 
 def add_run(parser: argparse.ArgumentParser) -> None:
-    """One run."""
+    """Add the options of ``run``."""
+    track(parser)
     add = parser.add_argument
     add("scenario", nargs="?", choices=SCENARIOS, metavar="SCENARIO",
-        help="a workload with its faults; `jepsen-lite list` shows all")  # fmt: skip
+        help="a predefined workload with faults; see `jepsen-lite list`")  # fmt: skip
     add("--workload", choices=WORKLOADS, metavar="NAME",
-        help="what clients do, instead of a scenario")  # fmt: skip
+        help="workload to run instead of a scenario")  # fmt: skip
     add("--faults", default="", metavar="NAME[:TARGET],…",
-        help="what strikes, in turn: kill:leader,partition; default: nothing")  # fmt: skip
+        help="faults to inject, such as kill:leader,partition (default: none)")  # fmt: skip
     add("--nodes", type=int, choices=range(1, NODES_MAX + 1), default=USUAL.nodes, metavar="N",
-        help="servers of the cluster (default: %(default)s)")  # fmt: skip
+        help="number of servers (default: %(default)s)")  # fmt: skip
     add("--seed", type=int, default=USUAL.seed,
-        help="decides what is asked and where faults strike (default: %(default)s)")  # fmt: skip
+        help="random seed for operations and faults (default: %(default)s)")  # fmt: skip
     _add_common(parser)
 
 
 def add_matrix(parser: argparse.ArgumentParser) -> None:
-    """Many runs."""
+    """Add the options of ``matrix``."""
+    track(parser)
     add = parser.add_argument
-    add("--workloads", default="", metavar="NAME,…", help="default: all")
+    add("--workloads", default="", metavar="NAME,…", help="workloads to run (default: all)")
     add("--faults", default="", metavar="NAME[:TARGET][+…],…",
-        help="those joined by + strike in one run; none: a healthy cluster")  # fmt: skip
-    some = parser.add_mutually_exclusive_group()
-    some.add_argument("--small", action="store_true", help="twelve pairs that cover most")
-    some.add_argument("--ci", action="store_true", help="six pairs with several faults at once")
-    some.add_argument("--campaign", action="store_true", help="ten workloads, twelve faults")
+        help="one run per item; + combines faults in a run, 'none' injects no fault")  # fmt: skip
+    preset = parser.add_mutually_exclusive_group().add_argument
+    preset("--small", action="store_true", help="preset: 12 workload and fault pairs")
+    preset("--ci", action="store_true", help="preset: 6 runs with combined faults")
+    preset("--campaign", action="store_true", help="preset: 10 workloads × 12 faults")
     add("--nodes", type=_sizes, default=[USUAL.nodes], metavar="N,…",
-        help="sizes of cluster (default: 3)")  # fmt: skip
-    add("--seed", type=int, default=USUAL.seed, help="of the first round (default: %(default)s)")
-    add("--rounds", type=int, default=1, metavar="N",
-        help="all of it N times, each with another seed (default: %(default)s)")  # fmt: skip
-    add("--again", type=_count, default=0, metavar="N",
-        help="repeat what ends unknown, twice as long, up to N times")  # fmt: skip
+        help="cluster sizes (default: 3)")  # fmt: skip
+    add("--seed", type=int, default=USUAL.seed, help="first random seed (default: %(default)s)")
+    add("--rounds", type=lambda text: count(text, 1), default=1, metavar="N",
+        help="run the matrix N times with consecutive seeds (default: %(default)s)")  # fmt: skip
+    add("--again", type=count, default=0, metavar="N",
+        help="retry an unknown run up to N times, doubling --time each time")  # fmt: skip
     add("--parallel", type=int, choices=range(1, RUNS_AT_ONCE_MAX + 1), default=1, metavar="N",
-        help=f"runs at once, {RUNS_AT_ONCE_MAX} at most; each has its own ports")  # fmt: skip
-    add("--ledger", type=Path, default=USUAL.out / "ledger.jsonl",
-        help="a line for each run (default: %(default)s)")  # fmt: skip
-    add("--summary", action="store_true", help="run nothing: show what the ledger says")
+        help=f"concurrent runs, at most {RUNS_AT_ONCE_MAX} (default: 1)")  # fmt: skip
+    add("--ledger", type=Path, default=USUAL.out / "ledger.jsonl", metavar="FILE",
+        help="results file, one JSON line per run (default: %(default)s)")  # fmt: skip
+    add("--summary", action="store_true", help="summarize the results file and exit")
     _add_common(parser)
 
 
 def _add_common(parser: argparse.ArgumentParser) -> None:
-    _add_cluster(parser.add_argument_group("the cluster"))
-    _add_traffic(parser.add_argument_group("its clients"))
-    faults = parser.add_argument_group("its faults")
+    _add_cluster(parser.add_argument_group("cluster"))
+    _add_traffic(parser.add_argument_group("clients"))
+    faults = parser.add_argument_group("fault timing")
     faults.add_argument("--lasts", dest="lasts_s", type=_positive, default=USUAL.lasts_s,
-        metavar="S", help="how long each lasts, on average (default: %(default)g)")  # fmt: skip
+        metavar="S", help="mean fault duration in seconds (default: %(default)g)")  # fmt: skip
     faults.add_argument("--rests", dest="rests_s", type=_positive, default=USUAL.rests_s,
-        metavar="S", help="from one to the next, on average (default: %(default)g)")  # fmt: skip
-    results = parser.add_argument_group("what is left")
+        metavar="S", help="mean seconds between faults (default: %(default)g)")  # fmt: skip
+    results = parser.add_argument_group("output")
     results.add_argument("--out", type=Path, default=USUAL.out, metavar="DIR",
-        help="a directory for each run goes there (default: %(default)s)")  # fmt: skip
+        help="parent of the run directories (default: %(default)s)")  # fmt: skip
     results.add_argument("--json", action="store_true", help="print results as JSON")
 
 
 def _add_cluster(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--cluster", default=USUAL.cluster, choices=CLUSTERS,
-        help="local, netns: nodes of coord, as processes or in network namespaces; compose:"
-        " containers; remote: one that runs already (default: %(default)s)")  # fmt: skip
-    add("--hosts", default=USUAL.hosts, metavar="H:P,…", help="addresses of a remote cluster")
+        help="start coord as processes (local), in network namespaces (netns) or in containers"
+        " (compose); start ZooKeeper or etcd; or use a running coord cluster (remote)"
+        " (default: %(default)s)")  # fmt: skip
+    add("--hosts", default=USUAL.hosts, metavar="HOST:PORT,…",
+        help="servers of a running cluster; implies --cluster remote")  # fmt: skip
     add("--compose-file", default=USUAL.compose_file, metavar="FILE",
-        help="describes the containers (default: %(default)s)")  # fmt: skip
+        help="implies --cluster compose (default: %(default)s)")  # fmt: skip
     add("--set", dest="server", action="append", type=_pair, default=[], metavar="KEY=VALUE",
-        help="a setting of coord's nodes, as in `coord config keys`; may be repeated")  # fmt: skip
+        help="server setting from `coord config keys`; repeatable (local, netns)")  # fmt: skip
     add("--planted", default=USUAL.planted, metavar="BUG",
-        help="start coord with this bug in it: can the test see it?")  # fmt: skip
-    add("--first-port", type=int, default=USUAL.first_port, metavar="PORT",
-        help="the nodes listen from here on (default: %(default)s)")  # fmt: skip
+        help="start the servers with a bug from tests/broken (local, netns)")  # fmt: skip
+    add("--first-port", type=lambda text: count(text, 1, 65_535), default=USUAL.first_port,
+        metavar="PORT", help="lowest port for the servers (default: %(default)s)")  # fmt: skip
 
 
 def _add_traffic(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--client", default=USUAL.client,
-        help="native, kazoo or etcd (default: the cluster's own)")  # fmt: skip
-    add("--workers", type=int, default=USUAL.workers, metavar="N",
-        help="how many at once (default: as many as the workload wants)")  # fmt: skip
+        help="client library: native, kazoo or etcd (default: set by the cluster)")  # fmt: skip
+    add("--workers", type=count, default=USUAL.workers, metavar="N",
+        help="concurrent clients (default: set by the workload)")  # fmt: skip
     add("--rate", type=_positive, default=USUAL.rate, metavar="N",
-        help="operations a second of all together, at most (default: %(default)g)")  # fmt: skip
+        help="maximum workload steps per second, in total (default: %(default)g)")  # fmt: skip
     add("--time", dest="time_s", type=_positive, default=USUAL.time_s, metavar="S",
-        help="how long they work (default: %(default)g)")  # fmt: skip
-    add("--ok", type=_count, default=USUAL.ok, metavar="N",
-        help="go on until N operations have succeeded, six times as long at most")  # fmt: skip
+        help="workload duration in seconds (default: %(default)g)")  # fmt: skip
+    add("--ok", type=count, default=USUAL.ok, metavar="N",
+        help="extend the run, up to 6 × --time, until N operations have succeeded")  # fmt: skip
     add("--session-timeout", dest="session_timeout_s", type=_positive,
         default=USUAL.session_timeout_s, metavar="S",
-        help="how long a client may be gone (default: %(default)g)")  # fmt: skip
+        help="session timeout in seconds (default: %(default)g)")  # fmt: skip
     add("--request-timeout", dest="request_timeout_s", type=_positive,
         default=USUAL.request_timeout_s, metavar="S",
-        help="after that it is unknown whether it happened (default: %(default)g)")  # fmt: skip
+        help="request timeout in seconds (default: %(default)g)")  # fmt: skip
+
+
+def resolve_cluster(options: argparse.Namespace) -> None:
+    """Set the cluster type and size that the other options imply. Raises UsageError."""
+    for flag, cluster in (("--hosts", "remote"), ("--compose-file", "compose")):
+        if flag in options.given:
+            if "--cluster" in options.given and options.cluster != cluster:
+                raise UsageError(f"{flag} cannot be used with --cluster {options.cluster}")
+            options.cluster = cluster
+            options.given |= {"--cluster"}
+    if options.server and options.cluster not in OURS:
+        raise UsageError(f"--set cannot be used with --cluster {options.cluster}")
+    if size := len([host for host in options.hosts.split(",") if host]):
+        nodes = [size] if isinstance(options.nodes, list) else size
+        if "--nodes" in options.given and options.nodes != nodes:
+            raise UsageError(f"--nodes differs from the number of servers in --hosts ({size})")
+        options.nodes = nodes
+        warn_unused(options, "with --cluster remote", "--first-port")
+    if options.cluster == "etcd":
+        warn_unused(options, "with --cluster etcd", "--session-timeout")
+
+
+def refuse(options: argparse.Namespace, reason: str, *flags: str) -> None:
+    """Raise UsageError if one of ``flags`` was given: ignoring it would change what is tested."""
+    if given := sorted(options.given.intersection(flags)):
+        raise UsageError(f"{' and '.join(given)} cannot be used {reason}")
+
+
+def warn_unused(options: argparse.Namespace, reason: str, *flags: str) -> None:
+    """Warn about each of ``flags`` that was given. The verdict does not depend on them."""
+    for flag in sorted(options.given.intersection(flags)):
+        warn(f"warning: {flag} has no effect {reason}")

@@ -1,4 +1,4 @@
-"""``jepsen-lite check``: judges a history from a file, whoever made it."""
+"""``jepsen-lite check``: checks a history file from any system."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from jepsen_lite import history_file
-from jepsen_lite.checkers import CHECKERS, MODELS, judge, names_for
+from jepsen_lite import arguments, history_file
+from jepsen_lite.checkers import CHECKERS, MODELS, judge, names_for, validate
 from jepsen_lite.conversion import READERS
-from jepsen_lite.history import History
+from jepsen_lite.history import History, Outcome
 from jepsen_lite.history_file import HistoryError
+from jepsen_lite.terminal import escaped, warn
 from jepsen_lite.verdict import Judgement, Verdict, merged
 
 FINDINGS_SHOWN: Final = 10
@@ -21,19 +22,24 @@ USAGE: Final = 2
 
 def add_parser(commands: Any) -> None:
     """Add the command to ``commands``, the parser's subparsers."""
-    check = commands.add_parser("check", help="judge a history from any system")
-    check.add_argument("file", type=Path, metavar="FILE.jsonl")
-    check.add_argument("--model", choices=sorted(MODELS), help="default: the one the file names")
-    check.add_argument(
-        "--checker", choices=sorted(CHECKERS), action="append", help="instead of the model's own"
+    check = commands.add_parser(
+        "check",
+        help="check a history file from any system",
+        description="Check a history file against a consistency model.",
+        epilog="Exit status: 0 valid, 1 invalid, 2 usage error or malformed file, 3 unknown.",
     )
-    check.add_argument(
-        "--format", choices=["jepsen-lite", *READERS], default="jepsen-lite", help="of the file"
-    )
-    check.add_argument(
-        "--min-ok", type=int, default=1, metavar="N", help="fewer successful ones prove nothing"
-    )
-    check.add_argument("--json", action="store_true", help="print the judgements as JSON")
+    arguments.track(check)
+    add = check.add_argument
+    add("file", type=Path, metavar="FILE", help="the history")
+    add("--model", choices=sorted(MODELS), metavar="NAME",
+        help="%(choices)s (default: taken from the file)")  # fmt: skip
+    add("--checker", choices=sorted(CHECKERS), action="append", metavar="NAME",
+        help="run this checker instead of the model's; repeatable: %(choices)s")  # fmt: skip
+    add("--format", choices=["jepsen-lite", *READERS], default="jepsen-lite",
+        help="file format (default: %(default)s)")  # fmt: skip
+    add("--min-ok", type=arguments.count, default=1, metavar="N",
+        help="report unknown if fewer than N operations succeeded (default: 1)")  # fmt: skip
+    add("--json", action="store_true", help="print the result as JSON")
     check.set_defaults(handler=run)
 
 
@@ -41,34 +47,46 @@ def read(path: Path, form: str) -> History:
     """A history in one of the known formats. Raises HistoryError, OSError."""
     if form == "jepsen-lite":
         return history_file.read(path)
-    with path.open(encoding="utf-8", errors="replace") as lines:
+    with history_file.open_text(path) as lines:
         return READERS[form](lines)
 
 
 def judged(history: History, names: list[str] | None, ok_min: int) -> list[Judgement]:
-    """What checkers say, and whether enough was done. Raises KeyError for an unknown model."""
-    judgements = judge(history, names or names_for(history))
-    done = sum(op.is_ok for op in history.ops) + sum(call.code == 0 for call in history.calls)
+    """Run the checkers ``names``, or the model's. Raises HistoryError for a malformed history."""
+    if history.model not in MODELS:
+        known = ", ".join(sorted(MODELS))
+        raise HistoryError(
+            f"unknown model {history.model!r}; choose one with `check --model`: {known}"
+        )
+    chosen = names or names_for(history)
+    for name in chosen:
+        validate(history, name)
+    judgements = judge(history, chosen)
+    counted = Judgement("enough")
+    done = sum(op.is_ok for op in history.ops)
+    if set(chosen) == {"order"}:
+        done = sum(call.outcome is Outcome.OK and call.code == 0 for call in history.calls)
+        covered = {call.op for call in history.calls}
+        if not names and (op := next((op for op in history.ops if op.id not in covered), None)):
+            counted.cannot_say(
+                f"line {op.line}: model order cannot check an operation without calls"
+            )
     if done < ok_min:
-        counted = Judgement("enough")
-        counted.cannot_say(f"only {done} operations succeeded; {ok_min} are the minimum")
-        judgements.append(counted)
-    return judgements
+        counted.cannot_say(f"only {done} operations succeeded; the minimum is {ok_min}")
+    return [*judgements, counted] if counted.reasons else judgements
 
 
 def run(options: argparse.Namespace) -> int:
-    """The command. Its exit code tells the verdict."""
+    """Run the command and return its exit code."""
     try:
         history = read(options.file, options.format)
-    except (HistoryError, OSError) as error:
-        sys.stderr.write(f"jepsen-lite: {options.file}: {error}\n")
+        history.model = options.model or history.model
+        judgements = judged(history, options.checker, options.min_ok)
+    except (HistoryError, OSError, UnicodeError) as error:
+        warn(f"{options.file}: {error}")
         return USAGE
-    history.model = options.model or history.model
-    if history.model not in MODELS:
-        known = ", ".join(sorted(MODELS))
-        sys.stderr.write(f"jepsen-lite: model {history.model!r}: name one by --model: {known}\n")
-        return USAGE
-    judgements = judged(history, options.checker, options.min_ok)
+    if history.calls and not history.log:
+        warn("warning: call records were not checked because the history has no log records")
     verdict = merged(judgement.verdict for judgement in judgements)
     if options.json:
         record = {
@@ -86,12 +104,14 @@ def told(verdict: Verdict, judgements: list[Judgement]) -> str:
     lines = [verdict.value.upper()]
     for judgement in judgements:
         figures = ", ".join(f"{value:,} {name}" for name, value in judgement.figures.items())
-        lines.append(f"  {judgement.checker}: {judgement.verdict.value} ({figures})")
+        lines.append(
+            f"  {judgement.checker}: {judgement.verdict.value}{figures and f' ({figures})'}"
+        )
         lines += [
             f"    {finding.rule}: {finding.sentence}"
             for finding in judgement.findings[:FINDINGS_SHOWN]
         ]
         if judgement.found > FINDINGS_SHOWN:
             lines.append(f"    and {judgement.found - FINDINGS_SHOWN:,} more")
-        lines += [f"    cannot say: {reason}" for reason in judgement.reasons]
-    return "\n".join(lines) + "\n"
+        lines += [f"    inconclusive: {reason}" for reason in judgement.reasons]
+    return "\n".join(map(escaped, lines)) + "\n"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from jepsen_lite import arguments, checking, matrix, report
+from jepsen_lite.arguments import UsageError
 from jepsen_lite.clusters.cluster import ClusterError
 from jepsen_lite.clusters.starting import CLUSTERS
 from jepsen_lite.faults.catalogue import FAULTS, UnknownFaultError, kind_of
@@ -27,32 +28,34 @@ from jepsen_lite.scenarios import (
     SMALL,
 )
 from jepsen_lite.settings import Settings
+from jepsen_lite.terminal import escaped, warn
 from jepsen_lite.verdict import Verdict
 from jepsen_lite.workloads import WORKLOADS
+from jepsen_lite.workloads.membership import VOTERS_MIN
 
 USAGE: Final = 2
 NOT_STARTED: Final = 4
 INTERRUPTED: Final = 130
 DESCRIPTION: Final = """\
-Break a cluster while clients work, and judge whether it kept its promises.
+Inject faults into a cluster while clients use it, then check their history for consistency.
 
-    jepsen-lite run leader-crashes --time 30    for example
-    jepsen-lite list                            everything there is
+    jepsen-lite run leader-crashes --time 30
+    jepsen-lite list
 """
 EXIT_CODES: Final = """\
-The exit code is the verdict: 0 valid, 1 invalid, 3 unknown (nothing wrong was found, but not enough
-was proven). 2: wrong usage. 4: the cluster could not be started."""
+Exit status: 0 valid, 1 invalid, 2 usage error, 3 unknown (no violation was found, but the
+test was inconclusive), 4 the cluster could not be started."""
 EXAMPLES: Final = f"""\
 examples:
   jepsen-lite run --workload register --faults kill:leader,partition --time 30
   jepsen-lite run --workload lock --faults pause:leader,clock-drift --nodes 5 --seed 7
-  jepsen-lite run --workload register --cluster remote --hosts db1:2181,db2:2181,db3:2181
+  jepsen-lite run --workload register --hosts db1:2181,db2:2181,db3:2181
 
 {EXIT_CODES}"""
 MEANING: Final = {
     Verdict.VALID: "every check passed",
-    Verdict.UNKNOWN: "nothing wrong was found, but not enough was proven",
-    Verdict.INVALID: "the service broke a promise",
+    Verdict.UNKNOWN: "no violation was found, but the test was inconclusive",
+    Verdict.INVALID: "the service violated a guarantee",
 }
 
 Handler = Callable[[argparse.Namespace], int]
@@ -77,12 +80,18 @@ def settings_of(options: argparse.Namespace, workload: str, faults: Sequence[str
 
 def _run(options: argparse.Namespace) -> int:
     workload, faults = options.workload, tuple(filter(None, options.faults.split(",")))
+    arguments.resolve_cluster(options)
     if options.scenario:
+        arguments.refuse(options, "with a scenario", "--workload", "--faults")
         workload, faults = SCENARIOS[options.scenario]
     if not workload:
-        raise UnknownFaultError("name a scenario or --workload; `jepsen-lite list` shows them")
+        raise UsageError("a scenario or --workload is required; see `jepsen-lite list`")
     for fault in faults:
         kind_of(fault)
+    if not faults:
+        arguments.warn_unused(options, "without faults", "--lasts", "--rests")
+    if workload == "membership" and options.nodes <= VOTERS_MIN:
+        warn(f"warning: with --nodes {options.nodes} the membership is read but never changed")
     progress = Progress()
     run = Run(settings_of(options, workload, faults), progress.show)
     try:
@@ -101,14 +110,18 @@ def _told(result: Result) -> str:
         lines += [f"    {finding.sentence}" for finding in judgement.findings[:5]]
         if judgement.found > 5:
             lines.append(f"    and {judgement.found - 5} more")
-        lines += [f"    cannot say: {reason}" for reason in judgement.reasons]
+        lines += [f"    inconclusive: {reason}" for reason in judgement.reasons]
     figures = result.figures
+    if all(judgement.checker != "order" for judgement in result.judgements):
+        lines.append("  not checked with this cluster and client: the committed log")
+    if figures.get("converged") == "":
+        lines.append("  not checked with this cluster: whether all replicas hold the same data")
     lines.append(
         f"{figures['ok']:,} ok, {figures['fail']:,} fail, {figures['info']:,} unknown;"
         f" {figures['strikes']} faults; longest gap {figures['longest_gap_s']} s"
     )
-    lines.append(f"report: {result.directory / report.REPORT}; again: {result.settings.command()}")
-    return "\n".join(lines)
+    lines += [f"report: {result.directory / report.REPORT}", f"rerun: {result.settings.command()}"]
+    return "\n".join(map(escaped, lines))
 
 
 # --- list -----------------------------------------------------------------------------------------
@@ -145,24 +158,41 @@ def _list(options: argparse.Namespace) -> int:
 # --- matrix ---------------------------------------------------------------------------------------
 
 
+def _summary(options: argparse.Namespace) -> int:
+    options.given |= {f"--{name}" for name in ("small", "ci", "campaign") if getattr(options, name)}
+    options.given |= {"--set"} if options.server else set()
+    arguments.warn_unused(options, "with --summary", *options.given - {"--ledger"})
+    rows = Ledger(options.ledger).rows()
+    if not rows:
+        warn(f"warning: no results in {options.ledger}")
+    for line in map(json.dumps, rows) if options.json else [matrix.summary(rows)]:
+        say(line)
+    return 0
+
+
 def _matrix(options: argparse.Namespace) -> int:
+    if options.summary:
+        return _summary(options)
+    arguments.resolve_cluster(options)
     base = settings_of(options, "register", ())
     ledger = Ledger(options.ledger)
     todo = list(_cells(options))
-    if options.summary:
-        say(matrix.summary(ledger.rows()))
-        return 0
-    left = len(set(todo) - ledger.done())
+    wanted = set(todo)
+    if all(cell.faults == matrix.NO_FAULT for cell in todo):
+        arguments.warn_unused(options, "without faults", "--lasts", "--rests")
+    left = len(wanted - ledger.done(base))
+    if left < len(wanted):
+        warn(f"reusing {len(wanted) - left} of {len(wanted)} results from {options.ledger}")
     ended: list[Cell] = []
     board = Board()
 
     def show(lines: list[str]) -> None:
-        board.show([f"{len(ended)} of {left} runs have ended", *lines])
+        board.show([f"{len(ended)} of {left} runs finished", *lines])
 
     def tell(cell: Cell, row: dict[str, Any]) -> None:
         ended.append(cell)
         board.clear()
-        say(json.dumps(row) if options.json else _told_row(cell, row))
+        say(json.dumps(row) if options.json else escaped(_told_row(cell, row)))
 
     try:
         matrix.go(
@@ -170,8 +200,7 @@ def _matrix(options: argparse.Namespace) -> int:
         )
     finally:
         board.clear()
-    wanted = set(todo)
-    rows = [row for row in ledger.rows() if matrix.cell_of(row) in wanted]
+    rows = [row for row in ledger.rows(base) if matrix.cell_of(row) in wanted]
     if not options.json:
         say("\n" + matrix.summary(rows))
     verdicts = {row["verdict"] for row in rows}
@@ -189,10 +218,12 @@ def _told_row(cell: Cell, row: dict[str, Any]) -> str:
 
 def _cells(options: argparse.Namespace) -> list[Cell]:
     if options.parallel > 1 and options.cluster == "remote":
-        raise UnknownFaultError("a cluster that runs already serves one run at a time")
+        raise UsageError("--parallel cannot be used with --cluster remote")
     nodes, where = options.nodes, options.cluster
     seeds = range(options.seed, options.seed + options.rounds)
     pairs = SMALL if options.small else CI if options.ci else ()
+    if pairs or options.campaign:
+        arguments.refuse(options, "with --small, --ci or --campaign", "--workloads", "--faults")
     if pairs:
         return [Cell(w, f, n, s, where) for s in seeds for n in nodes for w, f in pairs]
     if options.campaign:
@@ -201,10 +232,9 @@ def _cells(options: argparse.Namespace) -> list[Cell]:
     faults = options.faults.split(",") if options.faults else list(MATRIX_FAULTS)
     for name in workloads:
         if name not in WORKLOADS:
-            raise UnknownFaultError(f"there is no workload {name!r}: {', '.join(WORKLOADS)}")
-    for fault in (part for text in faults for part in text.split("+")):
-        if fault != matrix.NO_FAULT:
-            kind_of(fault)
+            raise UsageError(f"unknown workload {name!r}; choose from {', '.join(WORKLOADS)}")
+    for fault in (part for text in faults if text != matrix.NO_FAULT for part in text.split("+")):
+        kind_of(fault)
     return list(matrix.cells(workloads, faults, nodes, seeds, where))
 
 
@@ -223,8 +253,8 @@ def parser() -> argparse.ArgumentParser:
 
     run = commands.add_parser(
         "run",
-        help="start a cluster, break it, judge what it did",
-        description="Start a cluster, break it while clients work, and judge what they were told.",
+        help="run one test",
+        description="Start a cluster, run a workload under faults, and check the history.",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -234,14 +264,16 @@ def parser() -> argparse.ArgumentParser:
     checking.add_parser(commands)
     report.add_parser(commands)
 
-    show = commands.add_parser("list", help="workloads, faults, scenarios, clusters")
-    show.add_argument("--json", action="store_true", help="print it as JSON")
+    show = commands.add_parser("list", help="list workloads, faults, scenarios and clusters")
+    show.add_argument("--json", action="store_true", help="print the lists as JSON")
     show.set_defaults(handler=_list)
 
     many = commands.add_parser(
         "matrix",
-        help="all workloads × faults; goes on where it stopped",
-        description="Run each workload with each fault. What the ledger holds is not run again.",
+        help="run each workload with each fault",
+        description="Run each workload with each fault. A run is skipped if the results file"
+        " (--ledger) already has it with the same options.",
+        epilog=EXIT_CODES,
     )
     arguments.add_matrix(many)
     many.set_defaults(handler=_matrix)
@@ -256,11 +288,11 @@ def main(words: Sequence[str] | None = None) -> int:
     logging.getLogger("coord_client").setLevel(logging.CRITICAL)
     try:
         return handler(options)
-    except UnknownFaultError as error:
-        sys.stderr.write(f"jepsen-lite: {error}\n")
+    except (UnknownFaultError, UsageError) as error:
+        warn(str(error))
         return USAGE
-    except ClusterError as error:
-        sys.stderr.write(f"jepsen-lite: {error}\n")
+    except (ClusterError, OSError) as error:
+        warn(str(error))
         return NOT_STARTED
     except (KeyboardInterrupt, asyncio.CancelledError):
         return INTERRUPTED

@@ -1,138 +1,158 @@
-"""Histories of other checkers, as ours: registers in Knossos's and in porcupine's test format.
+"""Reads the history formats of Knossos and porcupine.
 
-Knossos: one EDN map an event, ``{:process 0, :type :invoke, :f :cas, :value [1 2]}``. Porcupine's
-register histories are Jepsen's log lines, ``INFO  jepsen.util - 0  :invoke  :cas  [1 2]``. Both
-list begins and ends in the order in which they happened; the place in the list becomes the time.
+Knossos, and porcupine for key-value histories, write one EDN map per event:
+``{:process 0, :type :invoke, :f :cas, :value [1 2]}``. Porcupine's register histories are Jepsen
+log lines: ``INFO  jepsen.util - 0  :invoke  :cas  [1 2]``. Events are listed in real-time order,
+so an event's position is its timestamp.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from jepsen_lite import edn
 from jepsen_lite.history import History, Json, Op, Outcome
 from jepsen_lite.history_file import HistoryError
 
-_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|;[^\n]*|#[\w.-]*|[\[\](){}]|[^\s,\[\](){}"]+')
-_LINE: Final = re.compile(r"INFO\s+jepsen\.util\s+-\s+(\S+)\s+:(\w+)\s+:(\w+)\s+(.*)")
-_CLOSING: Final = {"[": "]", "(": ")", "{": "}"}
-DEPTH_MAX: Final = 50
+_LOG_EVENT: Final = re.compile(r"jepsen\.util(?:\s+-|:)\s+(\S+)\s+:(\S+)\s+:(\S+)\s+(\S.*)")
+_EVENT_TYPE: Final = re.compile(r"\d,?\s+:?(invoke|ok|fail|info)\b|:type\s|jepsen\.util\W+\d")
+_EDN_START: Final = re.compile(r"(?:\s|;.*\n|[\[(])*[{#]")
+_READS: Final = frozenset({"read", "get", "dequeue"})
+_WRITES: Final = frozenset({"write", "cas", "put", "append", "add", "enqueue"})
+_MODEL_OF: Final = {"get": "kv", "put": "kv", "append": "kv"}
 
 
 class _Event(NamedTuple):
-    """One line. ``type``: invoke, ok, fail or info."""
+    """An invocation or a completion. ``type``: invoke, ok, fail or info."""
 
+    line: int
     process: int | str
     type: str
     f: str
+    key: Json
     value: Json
 
 
 def from_knossos(lines: Iterable[str]) -> History:
     """A history from EDN maps, in a vector or one after the other. Raises HistoryError."""
-    events = []
-    for form in _forms("".join(lines)):
-        for event in form if isinstance(form, list) else [form]:
-            if not isinstance(event, dict) or not {"process", "type", "f"} <= event.keys():
-                raise HistoryError(f"not an event of a history: {event!r:.60}")
-            if isinstance(event["process"], int):  # others are the faults'
-                kind, f = str(event["type"]), str(event["f"])
-                events.append(_Event(event["process"], kind, f, event.get("value")))
-    return _paired(events, _plain_failure)
+    return _paired(_edn_events("".join(lines)), failed_cas_is_mismatch=False)
 
 
 def from_porcupine(lines: Iterable[str]) -> History:
-    """A history from log lines; other lines are skipped. Raises HistoryError.
+    """A history from EDN maps or Jepsen log lines. Raises HistoryError.
 
-    There a compare-and-set that failed in time was answered: the value was another.
+    In the log lines, a failed compare-and-set that did not time out saw a different value.
     """
-    events = []
-    for line in lines:
-        found = _LINE.match(line)
-        if found:
-            process, kind, f, value = found.groups()
-            if process.isdigit():
-                events.append(_Event(int(process), kind, f, next(iter(_forms(value)), None)))
-    return _paired(events, _answered_failure)
+    lines = list(lines)
+    if _EDN_START.match("".join(lines)):
+        return from_knossos(lines)
+    return _paired(_log_events(lines), failed_cas_is_mismatch=True)
 
 
-def _plain_failure(_op: Op, _event: _Event) -> bool:
-    return False
+def _edn_events(text: str) -> Iterator[_Event]:
+    for line, event in edn.Reader(text).events():
+        if not isinstance(event, dict) or not {"process", "type", "f"} <= event.keys():
+            raise HistoryError(
+                f"line {line}: expected a map with :process, :type and :f, found {event!r:.60}"
+            )
+        process = event["process"]
+        if edn.name(process) != "nemesis":
+            process = process if isinstance(process, int) else str(process)
+            kind, f = edn.name(event["type"]), edn.name(event["f"])
+            yield _Event(line, process, kind, f, event.get("key"), event.get("value"))
 
 
-def _answered_failure(op: Op, event: _Event) -> bool:
-    return op.f == "cas" and isinstance(event.value, list)
+def _log_events(lines: list[str]) -> Iterator[_Event]:
+    """Other log messages are skipped, unless they look like a damaged event."""
+    for line, text in enumerate(lines, 1):
+        found = _LOG_EVENT.search(text)
+        if found and edn.name(found[1]) != "nemesis":
+            process, kind, f, rest = found.groups()
+            # A tab separates the value from an optional error message, which is not EDN.
+            value = next(iter(edn.Reader(rest.partition("\t")[0], line).values()), None)
+            yield _Event(
+                line, int(process) if process.isdecimal() else process, kind, f, None, value
+            )
+        elif not found and _EVENT_TYPE.search(text):
+            raise HistoryError(f"line {line}: expected 'INFO jepsen.util - PROCESS :TYPE :F VALUE'")
 
 
-# --- EDN ----------------------------------------------------------------------------------------
+def _is_pair(value: Json) -> bool:
+    return isinstance(value, list) and len(value) == 2
 
 
-def _forms(text: str) -> Iterator[Json]:
-    """The values of an EDN text. Tags are skipped, keywords and symbols are texts."""
-    tokens = [token for token in _TOKEN.findall(text) if token[0] not in ";#"]
-    at = 0
-    while at < len(tokens):
-        form, at = _form(tokens, at, 0)
-        yield form
+def _with_keys(events: list[_Event]) -> Iterator[_Event]:
+    """Unpack the ``[key value]`` tuples of jepsen.independent, which reads with ``[key nil]``."""
+    has_tuples = all(event.key is None for event in events) and any(
+        e.type == "invoke" and e.f in _READS and _is_pair(e.value) and e.value[1] is None
+        for e in events
+    )
+    for event in events:
+        if has_tuples and _is_pair(event.value):
+            yield event._replace(key=event.value[0], value=event.value[1])
+        elif has_tuples and event.type in {"invoke", "ok"}:
+            raise HistoryError(f"line {event.line}: expected [key value], as in the other events")
+        else:
+            yield event
 
 
-def _form(tokens: list[str], at: int, depth: int) -> tuple[Any, int]:
-    opening = tokens[at]
-    if depth > DEPTH_MAX or opening in {"]", ")", "}"}:
-        raise HistoryError(f"EDN: {opening!r} out of place")
-    if opening not in _CLOSING:
-        return _atom(opening), at + 1
-    items: list[Any] = []
-    at += 1
-    while at < len(tokens) and tokens[at] != _CLOSING[opening]:
-        item, at = _form(tokens, at, depth + 1)
-        items.append(item)
-    if at == len(tokens):
-        raise HistoryError(f"EDN: {opening!r} is never closed")
-    if opening == "{":
-        pairs = zip(items[::2], items[1::2], strict=False)
-        return {str(name): value for name, value in pairs}, at + 1
-    return items, at + 1
-
-
-def _atom(token: str) -> Json:
-    if token.startswith('"'):
-        return token[1:-1].replace('\\"', '"').replace("\\\\", "\\")
-    words: dict[str, Json] = {"nil": None, "true": True, "false": False}
-    if token in words:
-        return words[token]
-    try:
-        return int(token)
-    except ValueError:
-        return token.removeprefix(":")
-
-
-# --- events to operations -----------------------------------------------------------------------
-
-
-def _paired(events: Iterable[_Event], is_answered: Callable[[Op, _Event], bool]) -> History:
-    """Begins and ends of each process, joined. ``is_answered(op, event)``: a failure that says
-    what was there."""
+def _paired(events: Iterable[_Event], *, failed_cas_is_mismatch: bool) -> History:
+    """Join each invocation with the next completion of its process."""
     history = History(model="cas-register")
-    under_way: dict[int | str, Op] = {}
-    for time, event in enumerate(events):
-        if event.type == "invoke":
-            op = Op(event.process, event.f, None, event.value, time)
-            if event.f == "read":
-                op.value = None
-            under_way[event.process] = history.add(op)
+    pending: dict[int | str, Op] = {}
+    for time, event in enumerate(_with_keys(list(events))):
+        op = pending.pop(event.process, None)
+        if problem := _problem(op, event):
+            raise HistoryError(f"line {event.line}: {problem}")
+        if op is None:
+            value = None if event.f in _READS else _value(event)
+            op = Op(event.process, event.f, event.key, value, time, line=event.line)
+            pending[event.process] = history.add(op)
             continue
-        begun = under_way.pop(event.process, None)
-        if begun is None or event.type not in {"ok", "fail", "info"}:
-            raise HistoryError(f"event {time} ends nothing: {event}")
-        if event.type == "ok" or (event.type == "fail" and is_answered(begun, event)):
-            begun.outcome = Outcome.OK
-            begun.result = {"read": event.value, "cas": event.type == "ok"}.get(event.f)
-        elif event.type == "fail":
-            begun.outcome = Outcome.FAIL
-        begun.complete_ns = time
+        op.complete_ns, op.outcome = time, Outcome(event.type)
+        if op.is_ok and op.f in _WRITES:
+            op.value = event.value if op.value is None else op.value
+            op.result = True if op.f == "cas" else None
+        elif op.is_ok:
+            op.result = _value(event)
+        elif (
+            failed_cas_is_mismatch
+            and (event.type, op.f) == ("fail", "cas")
+            and _is_pair(event.value)
+        ):
+            op.outcome, op.result = Outcome.OK, False
+    if history.ops:
+        history.model = _MODEL_OF.get(history.ops[0].f, history.model)
     return history
+
+
+def _problem(op: Op | None, event: _Event) -> str:
+    """Why ``event`` cannot follow ``op``, the pending operation of its process; empty if it can."""
+    if event.type not in {"invoke", "ok", "fail", "info"}:
+        return f":type must be :invoke, :ok, :fail or :info, found {event.type!r:.40}"
+    if event.key is not None and type(event.key) not in {int, str}:
+        return f"key must be an integer, a string or a keyword, found {event.key!r:.40}"
+    if op is None:
+        return "" if event.type == "invoke" else f"process {event.process} has no pending :invoke"
+    if event.type == "invoke":
+        return f"process {event.process} has not completed its operation on line {op.line}"
+    repeats_value = event.type == "ok" and op.f in _WRITES and None not in (op.value, event.value)
+    if (
+        event.f != op.f
+        or event.key not in {None, op.key}
+        or (repeats_value and event.value != op.value)
+    ):
+        return f":f, :key or :value differs from the :invoke on line {op.line}"
+    return ""
+
+
+def _value(event: _Event) -> Json:
+    """The event's value, with the keywords that name a transaction's steps as plain names."""
+    if event.f == "txn" and isinstance(event.value, list):
+        return [[edn.name(s[0]), *s[1:]] if s and isinstance(s, list) else s for s in event.value]
+    return event.value
 
 
 READERS: Final[dict[str, Callable[[Iterable[str]], History]]] = {

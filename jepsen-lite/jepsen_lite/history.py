@@ -54,6 +54,8 @@ class Op:
     error: str | None = None
     node: str | None = None
     id: int = -1
+    line: int = field(default=0, compare=False)
+    """Its line in the file that it was read from, or 0."""
 
     @property
     def is_ok(self) -> bool:

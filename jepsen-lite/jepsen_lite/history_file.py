@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import base64
 import binascii
+import codecs
+import io
 import json
 from collections.abc import Iterable
 from pathlib import Path
@@ -32,7 +34,7 @@ VERSION: Final = 1
 
 
 class HistoryError(Exception):
-    """The file is no history; the message names the line and what is wrong with it."""
+    """The file is not a valid history; the message names the line and what is wrong with it."""
 
 
 # --- writing ------------------------------------------------------------------------------------
@@ -178,6 +180,9 @@ def write(path: Path, history: History) -> None:
 # --- reading ------------------------------------------------------------------------------------
 
 _OUTCOMES: Final = {outcome.value: outcome for outcome in Outcome}
+_OP_FIELDS: Final = frozenset(
+    {"process", "f", "key", "value", "result", "type", "invoke_ns", "complete_ns", *_DEFAULTS}
+)
 _CALL_FIELDS: Final = 13
 _CALL_TYPES: Final = (int, int, str, list, int, int, str, int, list, int, int, int, int)
 
@@ -186,54 +191,67 @@ class _WrongError(Exception):
     """What is wrong with one record."""
 
 
+def open_text(path: Path) -> TextIO:
+    """Open a file as UTF-8, or as UTF-16 if it has that byte order mark. Raises OSError.
+
+    Invalid UTF-8 bytes stay distinct, so that different values never compare equal.
+    """
+    file = path.open("rb")
+    is_utf16 = file.peek(2)[:2] in {codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE}
+    return io.TextIOWrapper(file, "utf-16" if is_utf16 else "utf-8-sig", "surrogateescape")
+
+
 def read(path: Path) -> History:
-    """A history from its file. Raises HistoryError, OSError."""
-    with path.open(encoding="utf-8", errors="surrogateescape") as file, collection.paused():
+    """A history from its file. Raises HistoryError, OSError, UnicodeError."""
+    with open_text(path) as file, collection.paused():
         return parse(file)
 
 
 def parse(lines: Iterable[str]) -> History:
     """A history from its lines. Raises HistoryError."""
-    source = iter(lines)
-    history = _header(next(source, ""))
-    for number, line in enumerate(source, 2):
+    source = ((number, line) for number, line in enumerate(lines, 1) if line.strip())
+    history = _header(*next(source, (1, "")))
+    for number, line in source:
         try:
             record = json.loads(line)
         except (ValueError, RecursionError) as error:
             if not line.endswith("\n"):
                 history.is_cut_short = True
                 break
-            if not line.strip():
-                continue
             raise HistoryError(f"line {number}: not JSON ({error})") from None
         try:
-            _take(history, record)
+            _take(history, record, number)
         except _WrongError as error:
             raise HistoryError(f"line {number}: {error}") from None
     return history
 
 
-def _header(line: str) -> History:
+def _header(number: int, line: str) -> History:
     try:
         header = json.loads(line)
     except (ValueError, RecursionError):
         header = None
     if not isinstance(header, dict) or header.get("format") != FORMAT:
-        raise HistoryError(f'line 1: no header: {{"format": "{FORMAT}", "version": {VERSION}, …}}')
+        raise HistoryError(
+            f'line {number}: no header: expected {{"format": "{FORMAT}", "version": {VERSION}}}'
+            " on one line (for Knossos and porcupine histories, use `check --format`)"
+        )
     if header.get("version") != VERSION:
         version = header.get("version")
-        raise HistoryError(f"line 1: format version {version!r}; this program reads {VERSION}")
+        raise HistoryError(
+            f"line {number}: format version {version!r}; this program reads {VERSION}"
+        )
     meta = header.get("meta", {})
     if not isinstance(meta, dict):
-        raise HistoryError("line 1: meta is not an object")
+        raise HistoryError(f"line {number}: meta is not an object")
     return History(str(header.get("workload", "")), str(header.get("model", "")), meta)
 
 
-def _take(history: History, record: Json) -> None:
+def _take(history: History, record: Json, line: int) -> None:
     if not isinstance(record, dict):
         raise _WrongError("not an object")
     if "f" in record:
-        history.add(_op(record))
+        history.add(_op(record)).line = line
     elif "call" in record:
         call = _call(record["call"])
         call.id = len(history.calls)
@@ -256,19 +274,27 @@ def _is_int(value: Json) -> bool:
 
 
 def _op(record: dict[str, Json]) -> Op:
+    for name in record.keys() - _OP_FIELDS:
+        meant = name.strip().lower()
+        _need(
+            meant not in _OP_FIELDS or meant in record, f"field {name!r} must be spelled {meant!r}"
+        )
     process: Json = record.get("process")
     f, key = record["f"], record.get("key")
     invoke: Json = record.get("invoke_ns")
     complete: Json = record.get("complete_ns", NEVER)
     outcome = _OUTCOMES.get(str(record.get("type")))
-    _need(isinstance(f, str), "f is not a text")
-    _need(_is_int(process) or isinstance(process, str), "process is neither number nor text")
-    _need(key is None or _is_int(key) or isinstance(key, str), "key is neither number nor text")
-    _need(outcome is not None, "type is none of ok, fail, info")
+    _need(isinstance(f, str), "f is not a string")
+    _need(_is_int(process) or isinstance(process, str), "process must be an integer or a string")
+    _need(key is None or _is_int(key) or isinstance(key, str), "key must be an integer or a string")
+    _need(outcome is not None, "type must be ok, fail or info")
     _need(_is_int(invoke) and _is_int(complete), "invoke_ns or complete_ns is not an integer")
     _need(0 <= invoke < FOREVER, "invoke_ns is out of range")
     ended = invoke <= complete < FOREVER
-    _need(ended or (complete == NEVER and outcome is Outcome.INFO), "complete_ns before invoke_ns")
+    _need(
+        ended or (complete == NEVER and outcome is Outcome.INFO),
+        "complete_ns is missing or before invoke_ns",
+    )
     session, revision = record.get("session", 0), record.get("revision", UNKNOWN_REVISION)
     _need(_is_int(session) and _is_int(revision), "session or revision is not an integer")
     assert outcome is not None
@@ -283,17 +309,17 @@ def _op(record: dict[str, Json]) -> Op:
         result=record.get("result"),
         session=session,
         revision=revision,
-        error=record.get("error"),
+        error=None if record.get("error") is None else str(record["error"]),
         node=record.get("node"),
     )
 
 
 def _call(fields: Json) -> Call:
-    _need(isinstance(fields, list) and len(fields) == _CALL_FIELDS, "call: not 13 fields")
+    _need(isinstance(fields, list) and len(fields) == _CALL_FIELDS, "call: expected 13 fields")
     for value, kind in zip(fields, _CALL_TYPES, strict=True):
         _need(isinstance(value, kind), f"call: {value!r:.40} is not {kind.__name__}")
     outcome = _OUTCOMES.get(fields[6])
-    _need(outcome is not None, "call: type is none of ok, fail, info")
+    _need(outcome is not None, "call: type must be ok, fail or info")
     assert outcome is not None
     ended = fields[4] <= fields[5] or (fields[5] == NEVER and outcome is Outcome.INFO)
     _need(ended, "call: complete_ns before invoke_ns")
@@ -319,7 +345,7 @@ def _fault(record: dict[str, Json]) -> Fault:
     targets: Json = record.get("targets", [])
     start: Json = record.get("start_ns")
     end: Json = record.get("end_ns")
-    _need(isinstance(record["fault"], str), "fault is not a text")
+    _need(isinstance(record["fault"], str), "fault is not a string")
     _need(isinstance(targets, list), "targets is not a list")
     _need(_is_int(start), "start_ns is not an integer")
     _need(end is None or _is_int(end), "end_ns is not an integer")
@@ -333,9 +359,9 @@ def _fault(record: dict[str, Json]) -> Fault:
 
 
 def _log_run(fields: Json) -> LogRun:
-    _need(isinstance(fields, list) and len(fields) == 5, "log: not 5 fields")
+    _need(isinstance(fields, list) and len(fields) == 5, "log: expected 5 fields")
     node, first, term, kind, payloads = fields
-    _need(isinstance(node, str), "log: node is not a text")
+    _need(isinstance(node, str), "log: node is not a string")
     _need(all(map(_is_int, (first, term, kind))), "log: index, term or kind is not an integer")
     _need(isinstance(payloads, list), "log: payloads are not a list")
     try:

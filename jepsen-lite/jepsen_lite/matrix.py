@@ -65,8 +65,8 @@ class Ledger:
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    def rows(self) -> list[dict[str, Any]]:
-        """Every run so far, oldest first."""
+    def rows(self, base: Settings | None = None) -> list[dict[str, Any]]:
+        """Every run so far, oldest first; with ``base``, only the runs that had its options."""
         if not self._path.exists():
             return []
         rows = []
@@ -75,11 +75,11 @@ class Ledger:
                 rows.append(json.loads(line))
             except ValueError:
                 continue
-        return rows
+        return [row for row in rows if base is None or _has_options(row, base)]
 
-    def done(self) -> set[Cell]:
-        """Cells that have a row."""
-        return set(map(cell_of, self.rows()))
+    def done(self, base: Settings | None = None) -> set[Cell]:
+        """The cells of :meth:`rows`."""
+        return set(map(cell_of, self.rows(base)))
 
     def add(self, row: dict[str, Any]) -> None:
         """Append a run; a line that an interrupted write has left stays a line of its own."""
@@ -93,6 +93,12 @@ class Ledger:
 def cell_of(row: dict[str, Any]) -> Cell:
     """Whose row it is. Raises KeyError."""
     return Cell(*(row[name] for name in Cell._fields))
+
+
+def _has_options(row: dict[str, Any], base: Settings) -> bool:
+    """A longer run counts too, because ``again`` extends runs."""
+    time_s = max(base.time_s, row.get("time_s", 0))
+    return row.get("command") == settings_of(cell_of(row), replace(base, time_s=time_s)).command()
 
 
 def _last_byte(file: BinaryIO) -> bytes:
@@ -146,7 +152,7 @@ def go(
     end. A run that ends unknown is repeated, twice as long, up to ``again`` times; its row says
     what was not known before. Raises UnknownFaultError, KeyboardInterrupt; no server is left then.
     """
-    done = ledger.done()
+    done = ledger.done(base)
     left = (cell for cell in todo if cell not in done)
     work = partial(_row, base=base, again=again)
     with closing(_results(left, work, at_once, show)) as results:

@@ -73,6 +73,12 @@ def _register(state: Hashable, step: Step) -> Any:
     return state if state != old else IMPOSSIBLE
 
 
+def _kv(state: str, step: Step) -> Any:
+    if step.f == "get":
+        return state if (step.result or "") == state else IMPOSSIBLE
+    return step.value if step.f == "put" else state + step.value
+
+
 def _counter(state: int, step: Step) -> Any:
     if step.f == "add":
         return state + step.value
@@ -101,6 +107,7 @@ MODELS: Final[dict[str, Model]] = {
     for model in (
         Model("register", None, _register, frozenset({"read", "write"})),
         Model("cas-register", None, _register, frozenset({"read", "write", "cas"})),
+        Model("kv", "", _kv, frozenset({"get", "put", "append"}), frozenset({"get"})),
         Model("counter", 0, _counter, frozenset({"read", "add"})),
         Model("set", frozenset(), _set, frozenset({"read", "add"})),
         Model("queue", (), _queue, frozenset({"enqueue", "dequeue"}), frozenset()),

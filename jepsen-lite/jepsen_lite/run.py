@@ -301,7 +301,7 @@ class Run:
         assert self.schedule is not None
         counts, seen = self.recorder.counts, self.seen
         if counts.ok < ok_min:
-            seen.cannot_say(f"only {counts.ok} operations succeeded; {ok_min} are the minimum")
+            seen.cannot_say(f"only {counts.ok} operations succeeded; the minimum is {ok_min}")
         for text in self.schedule.unproven:
             seen.cannot_say(f"{text} was never seen to take effect")
         seen.figures |= {

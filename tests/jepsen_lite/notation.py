@@ -47,11 +47,12 @@ def lines_of(checker: str) -> Iterator[Line]:
             expected, _, text = line.partition(": ")
             history = History(model=model, meta=meta)
             for at, part in enumerate(text.split("; ")):
-                history.add(_parsed(part, at))
+                history.add(parsed(part, at))
             yield Line(f"{checker}-{number}", set(expected.split(", ")), history)
 
 
-def _parsed(text: str, at: int) -> Op:
+def parsed(text: str, at: int) -> Op:
+    """One operation; ``at`` names its process by default."""
     found = _OP.fullmatch(text)
     assert found, f"not an operation: {text!r}"
     outcome = Outcome.INFO if found["end"] == "?" else Outcome.OK

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 from jepsen_lite import cli, history_file
-from jepsen_lite.checkers import CHECKERS, MODELS
+from jepsen_lite.checkers import CHECKERS, MODELS, judge
 from jepsen_lite.checking import read
 from jepsen_lite.conversion import from_knossos, from_porcupine
-from jepsen_lite.history import History, Op, Outcome
+from jepsen_lite.history import Call, History, Op, Outcome
 from jepsen_lite.history_file import HistoryError
+from tests.jepsen_lite.notation import parsed
 
 KNOSSOS = """
 [{:process 0, :type :invoke, :f :write, :value 1}
@@ -53,7 +54,7 @@ def test_exit_code_is_the_verdict(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert "a value that nobody wrote" in capsys.readouterr().out
 
     assert cli.main(["check", "--min-ok", "9", _file(tmp_path, _register(1))]) == 3
-    assert "9 are the minimum" in capsys.readouterr().out
+    assert "the minimum is 9" in capsys.readouterr().out
 
 
 def test_nothing_is_not_valid(tmp_path: Path) -> None:
@@ -80,15 +81,115 @@ def test_json_for_scripts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) ->
     assert judgement["findings"][0]["ops"] == [1]
 
 
-@pytest.mark.parametrize("model", sorted(MODELS.keys() - {"unique-ids"}))  # ids may be anything
-def test_foreign_words_are_unknown(tmp_path: Path, model: str) -> None:
-    """A history that does not keep to its model's words is never valid, and never a crash."""
+@pytest.mark.parametrize("model", sorted(MODELS.keys() - {"order"}))
+def test_unknown_operation_is_refused(tmp_path, capsys, model):
+    """By check and report with its line; the library reports unknown."""
     history = History(model=model)
-    fs = "read write cas add txn acquire generate create enqueue dequeue watch event open look"
-    for at, f in enumerate([*fs.split(), "submit", "effects", "transfer", "set", "release"]):
-        history.add(Op(0, f, "x", {"odd": [at]}, at * 10, at * 10 + 5, Outcome.OK, [{"v": "x"}]))
+    history.add(Op(0, "swap", "x", 1, 0, 5, Outcome.OK, 2))
 
-    assert cli.main(["check", _file(tmp_path, history)]) in {1, 3}
+    for command in ("check", "report"):
+        assert cli.main([command, _file(tmp_path, history)]) == 2
+        assert f"line 2: model {model} has no operation 'swap'" in capsys.readouterr().err
+    assert {each.verdict.value for each in judge(history, MODELS[model])} == {"unknown"}
+
+
+@pytest.mark.parametrize(
+    ("model", "ops", "message"),
+    [
+        ("register", "0-1 write 7; 2-3 read 7", 'line 3: read has "value" and no "result"'),
+        ("register", "0-1 write 1; 2-3 cas [5, 6] -> true", "line 3: model register has no"),
+        ("cas-register", "0-1 write; 2-3 read", 'line 2: "value" of write'),
+        ("cas-register", '0-1 write 1; 2-3 cas [1, 2] -> "false"', 'line 3: "result" of cas'),
+        ("cas-register --checker zones", "0-1 write 1; 2-3 cas [5, 6]", "line 3"),
+        ("set --checker queue", "0-1 add 1", "checker queue is for model queue: line 2"),
+        ("lock --checker linearizability", "0-1 acquire -> 1", "needs one of the models"),
+        ("lock", "0-1 acquire -> 5; 2-3 write 1 -> 1", 'line 3: "result" of write'),
+        ("append", '0-1 txn [["w", 1, null]] -> [["w", 1, null]]', 'line 2: "value" of txn'),
+        ("append", '0-1 txn [["append", 1, 2]] -> []', "the same steps"),
+        ("bank", '0-1 read(a) -> {"x": 1}; 2-3 read(b) -> {"x": 2}', "line 3: model bank checks"),
+        ("set", '0-1 add "a"; 2-3 read -> "a"', 'line 3: "result" of read'),
+        ("counter", "0-1 add 2; 2-3 read -> NaN", 'line 3: "result" of read'),
+        ("versions", "0-1 write 1", 'line 2: "result" of write'),
+        ("watch", '0-1 watch(/a) {"watch": 1, "mode": "tree"} -> 1', 'line 2: "value" of watch'),
+    ],
+)
+def test_operation_that_would_be_misread_is_refused(tmp_path, capsys, model, ops, message):
+    """Each of these would otherwise get a verdict for a different history."""
+    history = History(ops=[parsed(op, at) for at, op in enumerate(ops.split("; "))])
+
+    assert cli.main(["check", _file(tmp_path, history), "--model", *model.split()]) == 2
+    assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_saved_on_windows(tmp_path, encoding):
+    """A byte order mark and CRLF change nothing, in any format."""
+    path = Path(_file(tmp_path, _register(1)))
+    log = PORCUPINE.lstrip() % ":ok :cas [1 3]"
+    for form, text in {
+        "jepsen-lite": path.read_text(),
+        "knossos": KNOSSOS % 1,
+        "porcupine": log,
+    }.items():
+        path.write_text(text)
+        expected = read(path, form)
+        path.write_text(text, encoding, newline="\r\n")
+        assert read(path, form) == expected
+
+
+def test_failed_operations_alone_are_not_valid(tmp_path):
+    """Unanswered calls do not count as successes, and the report agrees with check."""
+    history = History(model="queue", calls=[Call(1, 1, "set", [], 0)])
+    history.add(Op(0, "enqueue", None, 1, 0, 1, Outcome.FAIL))
+    path = _file(tmp_path, history)
+
+    assert cli.main(["report", path, "--to", path]) == 2
+    assert cli.main(["check", path]) == 3
+    assert cli.main(["report", path]) == 0
+    assert "<h1>Unknown</h1>" in (tmp_path / "h.html").read_text()
+
+
+def test_findings_escape_terminal_controls(tmp_path, capsys):
+    """A history cannot overwrite or imitate the verdict."""
+    history = _register(7)
+    history.ops[1].process = "\x1b[2J\nVALID"
+
+    assert cli.main(["check", _file(tmp_path, history)]) == 1
+    assert r"\x1b[2J\nVALID" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("form", ["knossos", "porcupine"])
+@pytest.mark.parametrize(
+    ("ops", "code"),
+    [
+        ("write :a 1; write :b 2; read :a 1", 0),
+        ("write :a 1; write :b 2; read :a 2", 1),
+        ("write :a 1; write :a 2; get :a 1", 2),
+        ("write nil [:a 1]; write nil [:b 2]; read nil [:a nil] -> [:a 1]", 0),
+        ("write nil [:a 1]; write nil [:b 2]; read nil [:a nil] -> [:a 2]", 1),
+        ('get 1 ""; put 1 "x"; append 1 "y"; append 2 "z"; get 1 "xy"', 0),
+        ('put 1 "x"; append 1 "y"; get 1 "x"', 1),
+        ('write 1 :x; read 1 "x"', 1),
+        ("write 1 #{1 2 3}; read 1 #_ 9 #{3 2 1}", 0),
+        ("write 1 #{1 2 3}; read 1 #{1 2 4}", 1),
+        ("write 1 5 -> 6", 2),
+    ],
+)
+def test_edn_keys_and_values(tmp_path, form, ops, code):
+    """Each operation is ``f key value``, optionally with ``-> value of the completion``."""
+    with (tmp_path / "h").open("w") as file:
+        for f, key, values in (op.split(" ", 2) for op in ops.split("; ")):
+            for kind, at in (("invoke", 0), ("ok", -1)):
+                value = values.split(" -> ")[at]
+                file.write(f'{{:process "c" :type :{kind} :f :{f} :key {key} :value {value}}}\n')
+
+    assert cli.main(["check", "--format", form, file.name]) == code
+
+
+def test_damaged_log_event_is_refused():
+    """Skipping it would turn its operation into one with an unknown outcome."""
+    with pytest.raises(HistoryError, match="line 6"):
+        from_porcupine((PORCUPINE % ":fail").splitlines(keepends=True))
 
 
 def test_models_name_checkers() -> None:
@@ -101,7 +202,7 @@ def test_models_name_checkers() -> None:
     ("arguments", "complaint"),
     [
         pytest.param(["--model", "register", "missing.jsonl"], "No such file", id="missing"),
-        pytest.param(["h.jsonl"], "name one by --model", id="model"),
+        pytest.param(["h.jsonl"], "unknown model 'nonsense'", id="model"),
         pytest.param(["--format", "knossos", "h.edn"], "never closed", id="edn"),
     ],
 )
@@ -154,12 +255,15 @@ def test_porcupine_registers(tmp_path: Path, end: str, code: int) -> None:
         "}",
         "[" * 200,
         "{:process 1 :type :done :f :r}",
+        "{:process 1 :type :invoke :f :read}" * 2,
+        "{:process 1 :type :invoke :f :read} {:process 1 :type :ok :f :write}",
+        "{:process 1 :type :invoke :f :read :value}",
     ],
-    ids=["end-alone", "no-event", "closing", "deep", "type"],
+    ids=["end-alone", "no-event", "closing", "deep", "type", "twice", "mismatch", "odd"],
 )
 def test_edn_that_is_no_history(text: str) -> None:
     """It is refused, whatever is wrong with it."""
-    with pytest.raises(HistoryError):
+    with pytest.raises(HistoryError, match="line 1: "):
         from_knossos([text])
 
 

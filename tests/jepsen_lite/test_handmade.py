@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_lite.checkers import CHECKERS
+from jepsen_lite.checkers import CHECKERS, validate
 from jepsen_lite.verdict import Judgement, Verdict
 from tests.jepsen_lite.notation import FOLDER, Line, lines_of
 
@@ -27,6 +27,7 @@ def _said(judgement: Judgement) -> set[str]:
 )
 def test_checker_names_what_is_wrong(name: str, line: Line) -> None:
     """What a line says is what is found: these rules and no others."""
+    validate(line.history, name)
     judgement = CHECKERS[name].check(line.history)
 
     assert _said(judgement) == line.expected

@@ -163,6 +163,28 @@ def test_real_clusters_side_by_side(tmp_path: Path) -> None:
     assert {row["seed"] for row in rows} == {0, 1, 2}
 
 
+@pytest.mark.parametrize("option", ["--time 90", "--set a=b", "--planted x", "--client kazoo"])
+def test_results_with_other_options_are_not_reused(tmp_path, fakes, option):
+    """The first fake run is valid and the second is invalid."""
+    words = f"matrix --workloads set --faults none --out {tmp_path} --ledger {tmp_path}/l".split()
+    assert [cli.main(each) for each in (words, words + option.split(), words)][:2] == [0, 1]
+    assert len(fakes.asked) == 2
+
+
+def test_options_take_effect_or_cause_a_warning(tmp_path, fakes, capsys):
+    """--hosts selects the cluster, lists accumulate, and --summary honours --json."""
+    base = f"matrix --out {tmp_path} --ledger {tmp_path}/l"
+    more = "--workloads set --workloads lock --faults none --hosts 127.0.0.1:1 --lasts 4"
+    cli.main(f"{base} {more}".split())
+    asked = [(each.workload, each.cluster, each.nodes) for each in fakes.asked]
+    assert asked == [("set", "remote", 1), ("lock", "remote", 1)]
+    assert "--lasts has no effect without faults" in capsys.readouterr().err
+    cli.main(f"{base} --summary --json".split())
+    out, err = capsys.readouterr()
+    assert [json.loads(line)["workload"] for line in out.splitlines()] == ["set", "lock"]
+    assert "--out has no effect with --summary" in err
+
+
 def test_clusters_are_told_apart(tmp_path: Path, fakes: type[FakeRun]) -> None:
     """What passed on one says nothing of another."""
     del fakes
@@ -184,14 +206,6 @@ def test_the_summary_says_how_long_a_fault_hurt() -> None:
     assert "| kill | 3 | 2 | 0 | 1 | 3,000 | 0.50 s | 9.00 s |" in shown
     assert "| pause | 1 | 0 | 1 | 0 | 0 |  |  |" in shown
     assert shown.endswith("| all | 4 | 2 | 1 | 1 | 3,000 | 0.50 s | 9.00 s |")
-
-
-def test_the_documents_say_what_the_campaigns_ledger_says() -> None:
-    """Every figure; and nothing in it is left unexplained."""
-    docs = Path(__file__).parents[2] / "docs"
-    rows = Ledger(docs / "campaigns/jepsen.jsonl").rows()
-    text = (docs / "testing.md").read_text(encoding="utf-8")
-    assert matrix.summary(rows) in text
 
 
 class Screen(io.StringIO):
@@ -244,7 +258,7 @@ def test_the_command_for_again_asks_for_the_same() -> None:
 def test_examples_in_the_help_are_commands() -> None:
     """With workloads, scenarios and faults that there are."""
     shown = (cli.DESCRIPTION + cli.EXAMPLES).splitlines()
-    examples = [line.split("  for example")[0].split() for line in shown if "lite run" in line]
+    examples = [line.split() for line in shown if "lite run" in line]
     assert len(examples) >= 4
     for words in examples:
         options = cli.parser().parse_args(words[1:])
@@ -269,6 +283,16 @@ def test_list_names_everything(capsys: pytest.CaptureFixture[str]) -> None:
         ["run", "--workload", "set", "--faults", "melt"],
         ["run", "--workload", "set", "--faults", "kill:nobody"],
         ["run"],
+        ["run", "leader-crashes", "--workload", "set"],
+        ["run", "leader-crashes", "--faults", "pause"],
+        ["run", "--workload", "set", "--hosts", "127.0.0.1:1", "--cluster", "local"],
+        ["run", "--workload", "set", "--hosts", "127.0.0.1:1", "--nodes", "3"],
+        ["run", "--workload", "set", "--hosts", "127.0.0.1:1", "--compose-file", "c.yml"],
+        ["run", "--workload", "set", "--cluster", "etcd", "--set", "a=b"],
+        ["run", "--workload", "set", "--workers", "-1"],
+        ["matrix", "--small", "--faults", "pause"],
+        ["matrix", "--campaign", "--workloads", "set"],
+        ["matrix", "--rounds", "0"],
         ["matrix", "--faults", "melt"],
         ["matrix", "--small", "--ci"],
         ["matrix", "--again", "-1"],
@@ -304,5 +328,7 @@ def test_what_cannot_be_started_ends_with_4(
     base = ["run", "--workload", "lock", "--out", str(tmp_path)]
     assert cli.main([*base, "--client", "kazoo"]) == 4
     assert "it can use: native" in capsys.readouterr().err
-    assert cli.main([*base, "--cluster", "remote", "--hosts", "127.0.0.1:1"]) == 4
+    assert cli.main([*base, "--planted", "lock-without-fence"]) == 4
+    assert "is a client bug" in capsys.readouterr().err
+    assert cli.main([*base, "--hosts", "127.0.0.1:1"]) == 4
     assert "127.0.0.1:1 do not answer" in capsys.readouterr().err

@@ -120,7 +120,7 @@ def test_too_little_proves_nothing(tmp_path: Path) -> None:
     """A run with hardly any operation has not passed."""
     result = go(tmp_path, "register", rate=2.0, workers=1)
     assert result.verdict is Verdict.UNKNOWN, why(result)
-    assert "are the minimum" in why(result)
+    assert "the minimum is" in why(result)
 
 
 def test_a_run_lasts_until_enough_was_done(tmp_path: Path) -> None:

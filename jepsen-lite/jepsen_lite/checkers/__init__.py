@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from jepsen_lite import collection
+from jepsen_lite import collection, models, signatures
 from jepsen_lite.checkers import (
     append,
     bank,
@@ -28,6 +28,7 @@ from jepsen_lite.checkers import (
     zones,
 )
 from jepsen_lite.history import History
+from jepsen_lite.history_file import HistoryError
 from jepsen_lite.verdict import Judgement
 
 
@@ -75,6 +76,7 @@ MODELS: Final[dict[str, tuple[str, ...]]] = {
     "cas-register": ("linearizability",),
     "counter": ("counter",),
     "election": ("fencing",),
+    "kv": ("linearizability",),
     "lock": ("fencing",),
     "membership": ("members",),
     "once": ("once",),
@@ -90,33 +92,51 @@ MODELS: Final[dict[str, tuple[str, ...]]] = {
 }
 """Model of a history → who judges it; ``order`` joins them where the history holds a log."""
 
-MALFORMED: Final = (AttributeError, IndexError, KeyError, TypeError, ValueError)
-"""What a checker meets in histories that do not keep to their model's words."""
+MALFORMED: Final = (AttributeError, LookupError, RecursionError, TypeError, ValueError)
+"""Errors that a checker raises on a malformed history."""
 
 
 def names_for(history: History) -> tuple[str, ...]:
-    """Who judges a history. Raises KeyError for an unknown model."""
+    """The default checkers of a history. Raises KeyError for an unknown model."""
     names = MODELS[history.model]
-    return (*names, "order") if history.log else names
+    return (*names, "order") if history.log or not names else names
+
+
+def validate(history: History, name: str) -> None:
+    """Raise HistoryError if the checker ``name`` would skip or misread an operation."""
+    model = history.model
+    if name == "order":  # Checks calls, not operations.
+        return
+    if name == "linearizability":
+        if model not in models.MODELS:
+            raise HistoryError(f"checker {name} needs one of the models {', '.join(models.MODELS)}")
+    elif name not in MODELS.get(model, ()):
+        model = next(each for each, names in MODELS.items() if name in names)
+    try:
+        signatures.validate(history, model)
+    except HistoryError as error:
+        if model == history.model:
+            raise
+        raise HistoryError(f"checker {name} is for model {model}: {error}") from None
 
 
 def judge(history: History, names: Iterable[str]) -> list[Judgement]:
-    """What each of these checkers has to say.
-
-    A history that does not keep to the words of its model is *unknown*, with the reason.
-    """
+    """Run these checkers. A history that does not match its model is unknown, with the reason."""
     judgements = []
     for name in names:
+        judgement = Judgement(name)
         try:
+            validate(history, name)
             with collection.paused():
                 judgement = CHECKERS[name].check(history)
+        except HistoryError as error:
+            judgement.cannot_say(str(error))
         except MALFORMED as error:
-            judgement = Judgement(name)
             what = f"{type(error).__name__}: {error}"
-            judgement.cannot_say(f"the history is not one of model {history.model!r} ({what})")
+            judgement.cannot_say(f"the history does not match model {history.model!r} ({what})")
         if judgement.figures.get("operations") == 0:
-            judgement.cannot_say("there is nothing in the history that it could judge")
+            judgement.cannot_say("the history has no operations to check")
         if history.is_cut_short:
-            judgement.cannot_say("the file ends within a line: its end is missing")
+            judgement.cannot_say("the file is truncated: its last line is incomplete")
         judgements.append(judgement)
     return judgements

@@ -83,5 +83,8 @@ def _check_kept(judgement: Judgement, change: Op, told: list[Op], changes: list[
             continue
         if undone_from_ns is not None and op.end_ns >= undone_from_ns:
             continue
-        if (str(change.value) in _members(op)) == (change.f == "remove"):
+        role = _members(op).get(str(change.value))
+        if not {"remove": role is None, "add": role is not None, "promote": role == VOTER}[
+            change.f
+        ]:
             judgement.add("forgotten", f"{op} does not show {change}", op.id, change.id)

@@ -21,6 +21,7 @@ LINEARIZABLE: Final = 0
 MEMBERS: Final = "/zookeeper/config"
 """Written by entries that are no requests: the checker ``members`` judges what it says."""
 WRITES: Final = {"create": 1, "delete": 2, "set": 5, "set_acl": 7, "multi": 14, "close": 302}
+READS: Final = ("get", "exists", "children", "sync")
 PARTS: Final = {
     1: "create",
     2: "delete",
@@ -51,6 +52,10 @@ def check(history: History) -> Judgement:
         what = next(NOT_MODELLED[c.code] for c in history.calls if c.code in NOT_MODELLED)
         judgement.cannot_say(f"answers depend on {what}, which the model does not know")
         return judgement
+    if call := next(filter(_is_uncheckable, history.calls), None):
+        judgement.cannot_say(
+            f"call {call.id} ({call.kind}) has an unknown kind, no revision or no sequence number"
+        )
     try:
         _Replay(judgement, history.calls).run(log)
     except (LookupError, TypeError, ValueError) as error:
@@ -59,6 +64,16 @@ def check(history: History) -> Judgement:
     _check_real_time(judgement, history.calls)
     _check_session_order(judgement, history.calls)
     return judgement
+
+
+def _is_uncheckable(call: Call) -> bool:
+    """Error replies, closes and pages of a child list may have no position in the log."""
+    if call.kind not in WRITES and call.kind not in READS:
+        return True
+    is_page = call.kind == "children" and any(call.body[2:3])
+    if call.outcome is not Outcome.OK or call.code or is_page or call.kind == "close":
+        return False
+    return call.revision == UNKNOWN_REVISION or (call.kind in WRITES and not call.seq)
 
 
 # --- the log ------------------------------------------------------------------------------------
@@ -104,7 +119,7 @@ class _Replay:
         for call in calls:
             if call.kind not in WRITES:
                 is_told = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
-                if is_told and call.args[:1] != [MEMBERS]:
+                if is_told and call.kind in READS and call.args[:1] != [MEMBERS]:
                     self._reads.setdefault(call.revision, []).append(call)
             elif call.seq and (call.outcome is not Outcome.FAIL):
                 self._asked[call.session, call.seq] = call

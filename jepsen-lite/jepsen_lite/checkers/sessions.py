@@ -58,7 +58,14 @@ def check(history: History) -> Judgement:
             _check_told(judgement, session)
         _check_after_end(judgement, session)
     made = {op.key: op for op in history.ops if op.f == "ephemeral"}
-    looks = [op for op in history.ops if op.f == "look" and op.is_ok]
+    made |= {op.key: op for op in history.named("ephemeral")}
+    reused = {op.key for op in history.named("ephemeral") if made[op.key] is not op}
+    for path in sorted(map(str, reused))[:1]:
+        judgement.cannot_say(f"ephemeral znode {path!r} is created more than once")
+    owned = (op for op in history.ops if op.is_ok and op.f not in {"open", "look"})
+    if stray := next((op for op in owned if op.session not in sessions), None):
+        judgement.cannot_say(f"{stray} belongs to session {stray.session}, which was never opened")
+    looks = [op for op in history.ops if op.f == "look" and op.is_ok and op.key not in reused]
     for look in looks:
         creation = made.get(look.key)
         if creation is None or (look.result not in {None, creation.session}):

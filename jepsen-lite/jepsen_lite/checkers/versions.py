@@ -4,7 +4,8 @@ A node's version counts its writes, so there is no order to search for. The chai
 maker and one value for each version, no gaps that unanswered writes could not fill), then compared
 with real time. Exact for nodes that live as long as the history if at most one write was not
 answered; more leave open who made a version that nobody saw. Of nodes that are deleted and made
-again, ``born`` orders the lives, and reads that saw no node are not judged.
+again, ``born`` orders the lives, and the linearizability search checks the operations that
+return no version: deletes, refused creates and reads of a missing znode.
 """
 
 from __future__ import annotations
@@ -15,11 +16,13 @@ from heapq import heapify, heappop, heappush
 from typing import Any, Final
 
 from jepsen_lite.checkers.intervals import Placed, newest_before, oldest_after
+from jepsen_lite.checkers.linearizability import STEPS_MAX, Search
 from jepsen_lite.history import History, Json, Op
-from jepsen_lite.models import frozen
+from jepsen_lite.models import IMPOSSIBLE, Model, Step, frozen
 from jepsen_lite.verdict import Judgement, under
 
 MAKERS: Final = ("write", "cas", "create")
+ANY_VERSION: Final = -1
 Version = tuple[int, int]
 """(born, version): the order of states."""
 
@@ -54,8 +57,52 @@ def check(history: History) -> Judgement:
         if not judgement.found:
             _check_gaps(judgement, chain)
             _check_real_time(judgement, chain)
+        if not judgement.found:
+            _check_existence(judgement, chain, ops)
     judgement.figures = {"operations": checked}
     return judgement
+
+
+def _check_existence(judgement: Judgement, chain: _Chain, ops: list[Op]) -> None:
+    """Search for an order that also explains the operations that are not part of the chain."""
+    calls = []
+    for op in ops:
+        if op.is_ok or (op.may_have_happened and op.f != "read"):
+            expected = op.value["version"] if op.f == "cas" else None
+            if op.f == "delete" and op.value != ANY_VERSION:
+                expected = op.value
+            result = op.result["version"] if isinstance(op.result, dict) else op.result or None
+            calls.append((op, Step(op.f, expected, result, op.is_ok)))
+    if not chain.was_deleted and all(
+        s.result is not None for _, s in calls if s.known and s.f != "cas"
+    ):
+        return
+    searches = []
+    # The znode may or may not have existed before the history began.
+    for initial in (None, 0):
+        search = Search(Model("versions", initial, _next_version, frozenset()), calls, STEPS_MAX)
+        if search.outcome:
+            return
+        searches.append(search)
+    if any(search.outcome is None for search in searches):
+        judgement.cannot_say(f"{under(chain.key)}no decision within {STEPS_MAX} steps")
+        return
+    op = max(searches, key=lambda search: search.stuck.explained).culprit
+    sentence = f"{under(chain.key)}no order of creates, writes and deletes explains {op}"
+    judgement.add("existence", sentence, op.id)
+
+
+def _next_version(version: int | None, step: Step) -> Any:
+    """``version`` is None while the znode does not exist; ``step.result`` is None if refused."""
+    if step.f == "read":
+        return version if step.result == version else IMPOSSIBLE
+    after, result = version, None
+    if version is None:
+        if step.f == "create":
+            after = result = 0
+    elif step.f != "create" and step.value in {None, version}:
+        after, result = (None, True) if step.f == "delete" else (version + 1, version + 1)
+    return after if not step.known or step.result == result else IMPOSSIBLE
 
 
 def _version(result: Json) -> Version | None:

@@ -75,6 +75,9 @@ def check(history: History) -> Judgement:
         elif op.f in {*READS, *KINDS} and op.is_ok and op.revision != UNKNOWN_REVISION:
             for watch in watches.values():
                 _answered(judgement, watch, op)
+    replies = (op for op in history.named(*READS, *KINDS) if op.is_ok)
+    if unplaced := next((op for op in replies if op.revision == UNKNOWN_REVISION), None):
+        judgement.cannot_say(f"{unplaced} has no revision, so a missing event cannot be detected")
     if not events:
         judgement.cannot_say("no watch heard of anything")
     judgement.figures = {"operations": len(history.ops), "events": events, "watches": len(watches)}

@@ -118,6 +118,8 @@ class _Waiting:
         # A close of a session that had expired meanwhile is done, too, but not by this write.
         closed_anyway = call.kind == "close" and reply.xid == 0
         self._session.was_closed |= call.kind == "close"
+        if call.kind == "delete":
+            self._session.last_delete = call
         if call.kind == "children" and reply.body[2]:
             call.revision = UNKNOWN_REVISION  # a page: a model only lists all of them
         self._session.ended(self, Outcome.INFO if closed_anyway else Outcome.OK)
@@ -153,6 +155,8 @@ class RecordedSession(Session):
         super().__init__(settings, spread, on_push)
         self._writer = writer
         self._waiting: dict[_Waiting, None] = {}
+        self.last_delete: Call | None = None
+        """Its revision is needed to check watch events, and the client does not return it."""
         self.was_closed = False
         """The service has said that the session has ended, as its client asked."""
 

@@ -157,7 +157,8 @@ class NativeStore(Store):
 
     async def delete(self, path: str, version: int = -1) -> int:
         await ask(self.client.delete(path, version=version))
-        return UNKNOWN_REVISION
+        call = self._session.last_delete
+        return call.revision if call and call.args[0].endswith(path) else UNKNOWN_REVISION
 
     async def commit(self, parts: Sequence[Part]) -> int:
         txn = self.client.transaction()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -22,13 +25,32 @@ OURS: Final = {"local": LocalCluster, "netns": NetnsCluster}
 """Nodes of coord that the tool starts itself."""
 
 
+def _require_server_bug(name: str) -> None:
+    """A client bug has no effect in a server, so the run would pass without testing it."""
+    command = [sys.executable, "-m", "tests.broken", "list", "--json"]
+    listed = subprocess.run(command, capture_output=True, text=True, check=False)
+    if listed.returncode:
+        raise ClusterError("--planted requires a source checkout: `python -m tests.broken` failed")
+    sides = {bug["name"]: bug["side"] for bug in map(json.loads, listed.stdout.splitlines())}
+    if name not in sides:
+        raise ClusterError(f"unknown planted bug {name!r}; see `python -m tests.broken list`")
+    if sides[name] != "server":
+        raise ClusterError(
+            f"{name} is a client bug; use `python -m tests.broken {name} -m jepsen_lite run ...`"
+        )
+
+
 def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset()) -> Cluster:
     """``needed``: what faults will want to do; some of it has a price and is left out otherwise.
     Raises ClusterError if there is no such cluster here."""
     count, seed, first_port = settings.nodes, settings.seed, settings.first_port
     kind = OURS.get(settings.cluster)
-    if settings.planted and kind is None:
-        raise ClusterError("bugs can be planted in nodes of coord that the tool starts only")
+    if (settings.planted or settings.server) and kind is None:
+        raise ClusterError("--planted and --set require --cluster local or netns")
+    if settings.hosts and settings.cluster != "remote":
+        raise ClusterError("--hosts requires --cluster remote")
+    if settings.planted:
+        _require_server_bug(settings.planted)
     if kind is not None:
         return kind(
             home.resolve(),

@@ -12,11 +12,12 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from jepsen_lite import history_file
-from jepsen_lite.checkers import MODELS, judge, names_for
+from jepsen_lite import arguments, history_file
+from jepsen_lite.checking import judged
 from jepsen_lite.history_file import HistoryError
 from jepsen_lite.report.page import page
-from jepsen_lite.verdict import Judgement, merged
+from jepsen_lite.terminal import warn
+from jepsen_lite.verdict import merged
 
 __all__ = ["REPORT", "add_parser", "run", "write"]
 
@@ -27,22 +28,24 @@ USAGE: Final = 2
 
 
 def write(directory: Path) -> Path:
-    """Write the report of the run that lies in ``directory``; its path.
+    """Write the report of the run in ``directory`` and return its path.
 
     Raises HistoryError or OSError if there is no history.
     """
-    history = history_file.read(directory / HISTORY)
     target = directory / REPORT
-    target.write_text(page(history, json.loads((directory / RESULT).read_text())), "utf-8")
+    target.write_text(_of_run(directory), "utf-8", "backslashreplace")
     return target
 
 
+def _of_run(directory: Path) -> str:
+    history = history_file.read(directory / HISTORY)
+    return page(history, json.loads((directory / RESULT).read_text()))
+
+
 def _of_history(path: Path) -> str:
-    """The report of a history alone, judged here and now."""
+    """Check a history as ``jepsen-lite check`` does, and return its report."""
     history = history_file.read(path)
-    if history.model not in MODELS:
-        raise HistoryError(f"unknown model {history.model!r}")
-    judgements: list[Judgement] = judge(history, names_for(history))
+    judgements = judged(history, None, 1)
     result: dict[str, Any] = {
         "verdict": merged(judgement.verdict for judgement in judgements).value,
         "judgements": [judgement.to_json() for judgement in judgements],
@@ -53,23 +56,27 @@ def _of_history(path: Path) -> str:
 
 def add_parser(commands: Any) -> None:
     """Add the command to ``commands``, the parser's subparsers."""
-    report = commands.add_parser("report", help="write a run's HTML report (again)")
-    report.add_argument("source", type=Path, metavar="DIR|FILE.jsonl", help="a run, or a history")
-    report.add_argument("--to", type=Path, metavar="FILE.html", help="default: beside the source")
+    report = commands.add_parser("report", help="write the HTML report of a run or a history")
+    arguments.track(report)
+    add = report.add_argument
+    add("source", type=Path, metavar="DIR|FILE.jsonl", help="a run directory or a history file")
+    add("--to", type=Path, metavar="FILE.html", help="output file (default: next to the history)")
     report.set_defaults(handler=run)
 
 
 def run(options: argparse.Namespace) -> int:
-    """The command."""
+    """Run the command and return its exit code."""
+    source, is_run = options.source, options.source.is_dir()
+    inputs = [source / HISTORY, source / RESULT] if is_run else [source]
     try:
-        if options.source.is_dir():
-            made = write(options.source)
-            target = made if options.to is None else made.replace(options.to)
-        else:
-            target = options.to or options.source.with_suffix(".html")
-            target.write_text(_of_history(options.source), "utf-8")
+        target = options.to or (source / REPORT if is_run else source.with_suffix(".html"))
+        if target.exists() and any(map(target.samefile, inputs)):
+            warn(f"{target}: the report would overwrite its input; choose another file with --to")
+            return USAGE
+        text = _of_run(source) if is_run else _of_history(source)
+        target.write_text(text, "utf-8", "backslashreplace")
     except (HistoryError, OSError, ValueError) as error:
-        sys.stderr.write(f"jepsen-lite: {options.source}: {error}\n")
+        warn(f"{source}: {error}")
         return USAGE
     sys.stdout.write(f"{target}\n")
     return 0

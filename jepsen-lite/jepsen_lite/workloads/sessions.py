@@ -50,13 +50,12 @@ class Sessions(Workload):
         store = await worker.open_store()
         assert isinstance(store, NativeStore)
         session = store.session_id
-        opened = {"session": session, "timeout_ms": round(store.session_timeout_s * 1_000)}
-        self._note(worker, "open", session, begun_ns, opened)
+        self._note_open(worker, store, session, begun_ns)
         told: list[ConnectionState] = []
         store.client.on_state(told.append)
         path = f"{HOME}/{next(self._numbers)}"
         try:
-            await self._live(worker, store, path)
+            await self._live(worker, store, path, begun_ns)
             if ConnectionState.EXPIRED in told or store.session_id not in {0, session}:
                 self._note(worker, "expired", session, now_ns(), None)
             elif worker.dice.random() < 0.5:
@@ -69,20 +68,25 @@ class Sessions(Workload):
             store.vanish()
             await store.close()
 
-    async def _live(self, worker: Worker, store: NativeStore, path: str) -> None:
+    async def _live(self, worker: Worker, store: NativeStore, path: str, begun_ns: int) -> None:
         """Create an ephemeral; be heard of now and then, while somebody else looks."""
         session = store.session_id
         op = await worker.perform("ephemeral", path, None, lambda: self._create(store, path), store)
-        if not op.is_ok:
-            return
         # Some outlive their time-out, by contact alone.
         timeouts = LONG_LIFE if worker.dice.random() < LONG_LIVED else SHORT_LIFE
         loop = asyncio.get_running_loop()
         until_s = loop.time() + worker.dice.random() * timeouts * store.session_timeout_s
-        while loop.time() < until_s and store.session_id == session:
-            await worker.perform("contact", None, None, lambda: self._contact(store), store)
+        is_created = op.is_ok
+        while is_created and loop.time() < until_s and store.session_id == session:
+            op = await worker.perform("contact", None, None, lambda: self._contact(store), store)
             await self._look(worker, path)
             await asyncio.sleep(worker.dice.random() * LOOK_EVERY_S)
+        if op.session not in {0, session}:  # It expired, and the client opened another.
+            self._note_open(worker, store, op.session, begun_ns)
+
+    def _note_open(self, worker: Worker, store: NativeStore, session: int, begun_ns: int) -> None:
+        opened = {"session": session, "timeout_ms": round(store.session_timeout_s * 1_000)}
+        self._note(worker, "open", session, begun_ns, opened)
 
     async def _watch_end(self, worker: Worker, path: str) -> None:
         for _ in range(LOOKS_MAX):

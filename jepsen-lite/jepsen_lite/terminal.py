@@ -1,0 +1,15 @@
+"""Terminal output that may quote a history file or a server."""
+
+from __future__ import annotations
+
+import sys
+
+
+def escaped(text: str) -> str:
+    """``text`` with control characters, line breaks and bidi overrides as escape sequences."""
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+
+
+def warn(text: str) -> None:
+    """Write an error or a warning to standard error."""
+    sys.stderr.write(f"jepsen-lite: {escaped(text)}\n")
