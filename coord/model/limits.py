@@ -18,6 +18,7 @@ DATA_BYTES_MAX: Final = 0xFFFFF
 """ZooKeeper's jute.maxbuffer default: what its users know as one megabyte."""
 INLINE_DATA_BYTES_MAX: Final = 1 * KIB
 """Larger data lies apart, so that creating a child does not rewrite its parent's megabyte."""
+ACL_ID_BYTES_MAX: Final = 1_024
 ACL_ENTRIES_MAX: Final = 256
 TTL_MS_MAX: Final = 2**40 - 1
 

@@ -34,6 +34,7 @@ from coord.model.limits import (
     TXN_BYTES_MAX,
     TXN_OPERATIONS_MAX,
 )
+from coord.model.limits import ACL_ID_BYTES_MAX
 from coord.model.paths import check_path, name_of
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode
@@ -46,7 +47,6 @@ ANY_VERSION: Final = -1
 CLIENT_NAME_BYTES_MAX: Final = 256
 SCHEME_BYTES_MAX: Final = 64
 CREDENTIAL_BYTES_MAX: Final = 4_096
-ACL_ID_BYTES_MAX: Final = 1_024
 SCHEMES: Final = frozenset({"world", "auth", "digest", "ip", "x509"})
 """``auth`` stands for whatever the connection has proven; the gateway expands it."""
 SEQUENCE_SUFFIX_BYTES_MAX: Final = 11

@@ -11,6 +11,7 @@ _OPERATIONS = "coord_client.operations"
 _LIVENESS = "coord_client.liveness"
 _WATCHES = "coord_client.watches"
 _SEQUENCE = "coord_client.recipes.sequence"
+_STEPS = "coord.model.recipe_steps"
 _HOLD = "coord_client.recipes.hold"
 
 RETRIES: Final = (
@@ -109,12 +110,13 @@ HOLDS: Final = (
         (51,),
         "a holder's record is removed by its owner alone, and the line is kept",
         (
-            Edit(_SEQUENCE, "return line[position - 1] if position else None", "return None"),
+            Edit(_STEPS, "Position(ahead, queue[ahead - 1])", "Position(ahead, None)"),
+            Edit(_STEPS, "HOLDER if HOLDER in names else None", "None"),
             Edit(
                 _SEQUENCE,
-                "        await self._wait_gone(record)\n",
-                "        with contextlib.suppress(CoordError):\n"
-                "            await self._client.delete(record, timeout_s=math.inf)\n",
+                "            await self._wait_gone(record)\n",
+                "            with contextlib.suppress(CoordError):\n"
+                "                await self._client.delete(record, timeout_s=math.inf)\n",
             ),
         ),
         "holds",

@@ -13,7 +13,6 @@ from typing import Final, Self
 from coord.model.acl import Acl
 from coord.model.errors import (
     OK,
-    BadArgumentsError,
     CoordError,
     MisuseError,
     NodeExistsError,
@@ -23,14 +22,15 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
+from coord.model.recipe_steps import checked_member_name
 from coord.model.recipes import ForeignPathError, kind_of, refuse_beside_members
-from coord.model.znode import CreateMode, Stat
-from coord_client.arguments import checked_acl, checked_data
+from coord.model.znode import Stat
+from coord_client.arguments import checked_acl, checked_data, checked_path
 from coord_client.client import Client
 from coord_client.recipes.hold import give_back, outcome_of
-from coord_client.recipes.sequence import claim, wait_gone, wait_session_end
+from coord_client.recipes.sequence import claim, steps_of, wait_gone, wait_session_end
 from coord_client.session import ConnectionState
-from coord_client.values import Created, WatchBatch
+from coord_client.values import WatchBatch
 from coord_client.watches import WatchStream
 
 _log: Final = logging.getLogger("coord_client")
@@ -53,10 +53,7 @@ class Group:
         ``wait``: if the name is taken (by the process that ran before us, whose session has not
         ended yet), wait until it is free; otherwise that raises NodeExistsError.
         """
-        if not name or "/" in name:
-            raise BadArgumentsError(f"{name!r} is not a member's name: one path segment is wanted")
-        if kind := kind_of(name):
-            raise BadArgumentsError(f"{name!r} is not a member's name: {kind} names its nodes so")
+        checked_path(join(self._path, checked_member_name(name)))
         await claim(self._client, self._path, self.KIND, self._acl)
         names = await self._client.children(self._path, timeout_s=math.inf)
         refuse_beside_members(self._path, names)
@@ -111,14 +108,13 @@ class Membership:
         self._keeper = self._client.spawn(self._keep(), "coord-group-keeper")
 
     async def _create(self, *, wait: bool) -> None:
+        steps = steps_of(self._client, parent_of(self._path), Group.KIND, self._acl)
         while True:
             self._told = self._data
-            create = self._client.create(
-                self._path, self._told, mode=CreateMode.EPHEMERAL, acl=self._acl, timeout_s=math.inf
-            )
+            create = steps.add_member(name_of(self._path), checked_data(self._told))
             creating = self._client.spawn(create, "coord-group-enter")
             try:
-                self._stat = (await outcome_of(creating)).stat
+                self._stat = await outcome_of(creating)
             except SessionExpiredError:
                 continue
             except NodeExistsError:
@@ -131,10 +127,9 @@ class Membership:
             else:
                 return
 
-    async def _undo(self, creating: asyncio.Task[Created]) -> None:
+    async def _undo(self, creating: asyncio.Task[Stat]) -> None:
         with contextlib.suppress(CoordError):
-            created = await creating
-            await self._remove(created.stat)
+            await self._remove(await creating)
 
     async def _keep(self) -> None:
         """Join again after each end of the session, however often that is refused."""

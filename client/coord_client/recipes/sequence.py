@@ -1,10 +1,4 @@
-"""Standing in line: ephemeral sequential contenders, each watching only the one before it.
-
-Layout below the recipe's node: ``c-0000000007`` are contenders, in order; ``holder`` is the record
-of the current grant. Whoever is first in line writes ``holder``, in one transaction that checks
-its own contender: the revision of that write is the grant's fencing token. The record is
-ephemeral, and it alone decides who holds: it goes with its session, or when released.
-"""
+"""Runs the steps of ``coord.model.recipe_steps`` on a client: waiting, session loss, cleanup."""
 
 from __future__ import annotations
 
@@ -14,65 +8,60 @@ import math
 from collections.abc import Awaitable
 from typing import Any
 
+from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import (
-    OK,
-    BadVersionError,
     CoordError,
-    NodeExistsError,
-    NoNodeError,
+    NoAuthError,
     SessionExpiredError,
-    TransactionError,
 )
 from coord.model.events import ChangeKind
-from coord.model.limits import TXN_OPERATIONS_MAX
-from coord.model.paths import join, name_of
+from coord.model.paths import join, name_of, parent_of
+from coord.model.recipe_steps import PlaceLostError, RecipeSteps
 from coord.model.recipes import (
-    CONTENDER,
     HOLDER,
-    MARKS,
-    refuse_beside_line,
-    sequence_of,
-    wrong_content,
 )
 from coord.model.types import ReadLevel
-from coord.model.znode import CreateMode
+from coord.model.znode import Stat
+from coord_client.arguments import checked_data
 from coord_client.client import Client
+from coord_client.operations import Kind
 from coord_client.recipes.hold import Hold, outcome_of
 from coord_client.values import Created
 
-assert TXN_OPERATIONS_MAX >= 2
+
+class _ClientChannel:
+    """A recipe Channel that waits through reconnects."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def read(self, request: rq.Get | rq.GetAcl) -> tuple[Any, ...]:
+        return (await self._client.submit(request, Kind.READ)).body
+
+    async def write(self, request: rq.Write) -> tuple[Any, ...]:
+        return (await self._client.submit(request, Kind.WRITE)).body
+
+    async def children(self, path: str, level: ReadLevel) -> list[str]:
+        path = self._client.client_path(path)
+        return await self._client.children(path, level=level, timeout_s=math.inf)
 
 
-class PlaceLostError(Exception):
-    """The contender is gone (its session ended, or someone deleted it): stand in line again."""
+def steps_of(client: Client, path: str, kind: str, acl: tuple[Acl, ...] | None) -> RecipeSteps:
+    """The operations of the recipe at ``path``, sent through ``client``."""
+    return RecipeSteps(_ClientChannel(client), client.server_path(path), kind, acl)
 
 
 async def claim(client: Client, path: str, kind: str, acl: tuple[Acl, ...] | None = None) -> None:
-    """Make ``path`` the home of a recipe. Raises ForeignPathError if it is something else.
-
-    A session that ends meanwhile is no obstacle: the next one looks again. Whoever finds the home
-    made needs no right to make it.
-    """
-    mark = MARKS[kind]
+    """Create or mark the recipe path, retrying if the session ends. Raises ForeignPathError."""
     while True:
-        with contextlib.suppress(NodeExistsError, BadVersionError, SessionExpiredError):
-            try:
-                node = await client.get(path, timeout_s=math.inf)
-                if node.data == mark:
-                    return
-                if node.data or node.stat.num_children:
-                    names = [] if node.data else await client.children(path, timeout_s=math.inf)
-                    raise wrong_content(path, kind, node.data, names)
-                await client.set(path, mark, version=node.stat.version, timeout_s=math.inf)
-            except NoNodeError:
-                await client.create(path, mark, acl=acl, make_parents=True, timeout_s=math.inf)
-            return
+        with contextlib.suppress(SessionExpiredError):
+            return await steps_of(client, path, kind, acl or client.default_acl).claim()
 
 
 async def wait_gone(client: Client, path: str) -> None:
     """Until the node at ``path`` does not exist, or for a moment did not."""
-    with contextlib.closing(client.watch(path)) as stream:
+    with contextlib.suppress(NoAuthError), contextlib.closing(client.watch(path)) as stream:
         if await client.exists(path, timeout_s=math.inf) is None:
             return
         async for batch in stream:
@@ -81,6 +70,12 @@ async def wait_gone(client: Client, path: str) -> None:
                     return
             elif any(each.kind is ChangeKind.DELETED for each in batch.changes):
                 return
+        return
+    # A znode that this client may not read cannot be watched, but its parent lists it.
+    attempt = 0
+    while name_of(path) in await client.children(parent_of(path), timeout_s=math.inf):
+        attempt += 1
+        await client.back_off(attempt)
 
 
 async def wait_session_end(client: Client, session_id: int) -> None:
@@ -127,39 +122,30 @@ class Place:
     ) -> None:
         self._client = client
         self._parent = parent
-        self._kind = kind
-        self._data = data
-        self._acl = acl
-        self._creating: asyncio.Task[Created] | None = None
-        self._granting: asyncio.Task[list[Any]] | None = None
-        self._path = ""
+        self._steps = steps_of(client, parent, kind, acl)
+        self._data = checked_data(data)
+        self._creating: asyncio.Task[tuple[str, Stat]] | None = None
+        self._granting: asyncio.Task[Stat | None] | None = None
+        self._name = ""
         self._session_id = 0
 
     async def join(self) -> None:
-        """Stand at the end of the line. Raises PlaceLostError if the session ended meanwhile."""
-        create = self._client.create(
-            join(self._parent, CONTENDER),
-            self._data,
-            mode=CreateMode.EPHEMERAL_SEQUENTIAL,
-            acl=self._acl,
-            timeout_s=math.inf,
-        )
-        self._creating = self._client.spawn(create, "coord-join-line")
+        """Join the end of the queue. Raises PlaceLostError if the session ended meanwhile."""
+        self._creating = self._client.spawn(self._steps.enqueue(self._data), "coord-join-line")
         try:
-            created = await outcome_of(self._creating)
+            self._name, stat = await outcome_of(self._creating)
         except SessionExpiredError as error:
             raise PlaceLostError from error
-        self._path = created.path
-        self._session_id = created.stat.ephemeral_owner
+        self._session_id = stat.ephemeral_owner
 
     async def is_first(self) -> bool:
-        """Whether nobody stands before us. Raises PlaceLostError."""
-        return await self._predecessor() is None
+        """Whether no contender or holder is ahead. Raises PlaceLostError."""
+        return (await self._steps.position(self._name)).blocker is None
 
     async def wait_first(self) -> None:
-        """Until nobody stands before us. Raises PlaceLostError."""
-        while (before := await self._predecessor()) is not None:
-            await self._wait_gone(join(self._parent, before))
+        """Wait until no contender or holder is ahead. Raises PlaceLostError."""
+        while (blocker := (await self._steps.position(self._name)).blocker) is not None:
+            await self._wait_gone(join(self._parent, blocker))
 
     async def _wait_gone(self, path: str) -> None:
         await first_of(
@@ -168,50 +154,28 @@ class Place:
         if self._client.session_id != self._session_id:
             raise PlaceLostError
 
-    async def _predecessor(self) -> str | None:
-        names = await self._names(ReadLevel.LINEARIZABLE)
-        line = sorted((name for name in names if name.startswith(CONTENDER)), key=sequence_of)
-        own = name_of(self._path)
-        if own not in line:
-            raise PlaceLostError
-        position = line.index(own)
-        return line[position - 1] if position else None
-
-    async def _names(self, level: ReadLevel) -> list[str]:
-        """Who stands in line, and the holder. Raises ForeignPathError if anything else does."""
-        names = await self._client.children(self._parent, level=level, timeout_s=math.inf)
-        refuse_beside_line(self._parent, self._kind, names)
-        return names
-
     async def grant(self) -> Hold:
         """Become the holder. Raises PlaceLostError, ForeignPathError."""
         record = join(self._parent, HOLDER)
-        while True:
-            txn = self._client.transaction().check(self._path)
-            txn.create(record, self._data, mode=CreateMode.EPHEMERAL, acl=self._acl)
-            self._granting = self._client.spawn(txn.commit(math.inf), "coord-take-grant")
-            try:
-                _, created = await outcome_of(self._granting)
-            except SessionExpiredError as error:
-                raise PlaceLostError from error
-            except TransactionError as error:
-                await self._refused(error, record)
-            else:
-                # A session sees its own write: nothing foreign was there before the grant.
-                await self._names(ReadLevel.SESSION)
-                hold = Hold(self._client, created, self._path)
-                if not hold.is_held:  # Granted to a session that has ended meanwhile.
-                    raise PlaceLostError
-                return hold
+        while (stat := await self._try_grant()) is None:
+            await self._wait_gone(record)
+        await self._steps.confirm()
+        hold = self._hold(stat)
+        if not hold.is_held:  # Granted to a session that has ended meanwhile.
+            raise PlaceLostError
+        return hold
 
-    async def _refused(self, error: TransactionError, record: str) -> None:
-        """Our place is gone, or the last holder is not: it alone may remove its record."""
-        own, taken = error.results
-        if own != OK:
+    async def _try_grant(self) -> Stat | None:
+        grant = self._steps.grant(self._name, self._data)
+        self._granting = self._client.spawn(grant, "coord-take-grant")
+        try:
+            return await outcome_of(self._granting)
+        except SessionExpiredError as error:
             raise PlaceLostError from error
-        if taken != NodeExistsError.code:
-            raise error
-        await self._wait_gone(record)
+
+    def _hold(self, stat: Stat) -> Hold:
+        record = Created(join(self._parent, HOLDER), stat)
+        return Hold(self._client, record, join(self._parent, self._name))
 
     def leave_soon(self) -> None:
         """Remove every trace of us, in the background."""
@@ -221,14 +185,14 @@ class Place:
         if self._creating is None:
             return
         with contextlib.suppress(CoordError):
-            created = await self._creating
-            if created.stat.ephemeral_owner != self._client.session_id:
+            name, stat = await self._creating
+            if stat.ephemeral_owner != self._client.session_id:
                 return
             if self._granting is not None:
-                with contextlib.suppress(CoordError):  # No grant: the place is left all the same.
-                    _, granted = await self._granting
-                    await Hold(self._client, granted, created.path).release(math.inf)
-            await self._client.returning().delete(created.path).commit(math.inf)
+                with contextlib.suppress(CoordError, PlaceLostError):
+                    if (granted := await self._granting) is not None:
+                        await self._hold(granted).release(math.inf)
+            await self._client.returning().delete(join(self._parent, name)).commit(math.inf)
 
 
 async def acquire(
@@ -257,7 +221,7 @@ async def acquire_nowait(
     place = Place(client, parent, kind, data, acl)
     try:
         await place.join()
-        if await place.is_first() and await client.exists(join(parent, HOLDER)) is None:
+        if await place.is_first():
             return await place.grant()
     except PlaceLostError:
         pass

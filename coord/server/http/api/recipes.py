@@ -2,30 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.acl import OPEN, READ, permits
+from coord.model.acl import READ, Acl, permits
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.paths import check_path, join, name_of, parent_of
+from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import (
     CONTENDER,
     HOLDER,
     MARKS,
-    kind_of,
     refuse_beside_members,
     sequence_of,
 )
 from coord.model.types import ReadLevel
-from coord.model.znode import CreateMode, Stat
+from coord.model.znode import Stat
 from coord.server.http.api.asked import member
 from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.forms import value_fields, value_of
-from coord.server.http.api.line import Grant, Line, claim, names_at
+from coord.server.http.api.forms import acl_of, value_fields, value_of
+from coord.server.http.api.line import CallerChannel, Grant, Line
+from coord.server.http.api.parents import PARENTS_MAX
 from coord.server.http.api.schemas import (
+    ACL,
     COUNT,
     FLAG,
     MILLISECONDS,
@@ -39,6 +41,7 @@ from coord.server.http.api.schemas import (
     or_null,
 )
 from coord.server.http.api.walk import FOUND_MAX, Walk
+from coord.server.http.api.writes import checked
 
 WAITERS_TOLD_MAX: Final = 100
 NAMES_MAX: Final = 10_000
@@ -164,9 +167,9 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
     wait_ms = member(body, "wait_ms", int, 0)
     if not 0 <= wait_ms <= WAIT_MS_MAX:
         raise BadArgumentsError(f"wait_ms is from 0 to {WAIT_MS_MAX}")
-    data = value_of(body)
+    data, acl = value_of(body), _acl(body, path)
     async with call.caller() as caller:
-        line = Line(caller, path, kind, data)
+        line = Line(caller, path, kind, data, acl)
         found = await line.acquire(wait_ms / 1_000, lambda: call.request.transport is None)
     if isinstance(found, Grant):
         return answer({"granted": True, "path": path, "guard": found.guard, "token": found.token})
@@ -184,26 +187,26 @@ async def _release(call: Call, kind: str) -> web.StreamResponse:
 async def join_service(call: Call) -> web.StreamResponse:
     """Become a member as long as the session lives."""
     path, body = call.path, await call.json()
-    name = _member_name(member(body, "name", str))
-    mode = int(CreateMode.EPHEMERAL)
+    name = checked_member_name(member(body, "name", str))
+    created, data, acl = join(path, name), value_of(body), _acl(body, path)
+    check_path(created)
     async with call.caller() as caller:
-        await claim(caller, path, "group")
-        refuse_beside_members(path, await names_at(caller, path, int(ReadLevel.LINEARIZABLE)))
-        created = rq.Create(join(path, name), value_of(body), OPEN, mode, 0)
-        check_path(created.path)
-        reply = await caller.write_one(created)
-    return answer({"path": created.path, "name": name, "revision": reply.revision}, 201)
+        steps = RecipeSteps(CallerChannel(caller), path, "group", acl)
+        await steps.claim(PARENTS_MAX)
+        refuse_beside_members(path, await steps.channel.children(path, ReadLevel.LINEARIZABLE))
+        stat = await steps.add_member(name, data)
+    return answer({"path": created, "name": name, "revision": stat.czxid}, 201)
 
 
-def _member_name(name: str) -> str:
-    if not name or "/" in name or kind_of(name):
-        raise BadArgumentsError(f"{name[:64]!r} is not a member's name")
-    return name
+def _acl(body: Mapping[str, Any], path: str) -> tuple[Acl, ...] | None:
+    """The request's ``acl``, validated like that of a create; None to inherit."""
+    entries = acl_of(member(body, "acl", list, None))
+    return None if entries is None else checked(rq.CREATE, path, b"", entries, 0, 0).acl
 
 
 async def leave_service(call: Call) -> web.StreamResponse:
     """Stop being a member."""
-    name = _member_name(call.query.text("name"))
+    name = checked_member_name(call.query.text("name"))
     path = join(call.path, name)
     check_path(path)
     async with call.caller() as caller:
@@ -282,7 +285,7 @@ def _line(kind: str) -> tuple[Endpoint, ...]:
             _for(_acquire, kind),
             f"Stand in line for the {kind}; 202: not granted yet, the place is kept",
             _GRANTED,
-            body=obj({}, {**VALUE, "wait_ms": number(0, WAIT_MS_MAX)}),
+            body=obj({}, {**VALUE, "acl": ACL, "wait_ms": number(0, WAIT_MS_MAX)}),
             statuses=(200, 202),
             in_session=True,
         ),
@@ -307,7 +310,7 @@ ENDPOINTS: Final = (
         join_service,
         "Become a member as long as the session lives",
         obj({"path": PATH, "name": TEXT, "revision": REVISION}),
-        body=obj({"name": TEXT}, {**VALUE}),
+        body=obj({"name": TEXT}, {**VALUE, "acl": ACL}),
         statuses=(201,),
         in_session=True,
     ),
