@@ -1,48 +1,46 @@
-"""The consensus core: Raft without I/O, clock, randomness or logging.
+"""The Raft algorithm as a deterministic state machine without I/O, clock or logging.
 
-Ticks, messages, proposals and reads go in; ``Ready`` batches come out. Same input, same output.
+It takes ticks, messages, proposals and read requests, and returns ``Ready`` batches for a driver to
+carry out. The caller supplies the random source. See ``docs/internals/raft.md`` for the design.
 
 The driver's contract
 ---------------------
-1.  Make one ``RaftNode`` per data directory, with the index up to which the state machine is
-    already applied (never beyond the durable log). A new cluster's directories first hold what
-    ``bootstrap_entries`` gives; a joining node's hold nothing.
-2.  Call ``tick`` every 20 ms, ``step`` for each arriving message, and the other inputs as things
-    happen. After a gap longer than the election timeout call ``woke_after_stall`` first, before
-    any input that queued up meanwhile.
-3.  After each batch of input, while ``has_ready()``: take ``ready()``. The more input per Ready,
-    the cheaper: one log write, one message per peer, one apply per batch.
-4.  Send ``messages`` at once. A leader's entries thus travel while its own disk writes them.
-5.  Write ``entries`` (cutting the log from ``entries[0].first`` on), ``hard_state`` and
-    ``appended_membership`` in one durable transaction, Ready after Ready, in order. Several may be
-    under way or be written as one group. Then call ``persisted(seq)`` with the highest durable one.
-    A Ready whose ``must_wait`` is false needs neither write nor ``persisted``.
-6.  Send ``messages_after`` once that Ready and all before it are durable, never earlier.
-7.  Apply ``committed`` in order, then call ``applied(index)``. What is handed out is already
-    durable here (applied ≤ durable), and is never handed out twice or taken back.
-    Without that report no more than a few thousand entries are handed out.
-8.  Serve the reads of a ``ReadState`` from a state applied to at least its index; fail those in
-    ``reads_dropped``: no answer will come.
-9.  An ``InstallSnapshot`` to send has no data: read ``size`` bytes at ``offset`` of the file
-    ``meta.checksum`` names, or call ``snapshot_unavailable(to)`` and do not send it.
-10. A ``snapshot_chunk`` that arrived: append its data if the file named by ``meta.checksum`` is
-    exactly ``offset`` long, then call ``chunk_stored(checksum, length of the file)`` in any case
-    (no data: the leader asks how much is there). Keep the partial file for as long as it may be
-    useful. If the file cannot be used: drop it and ``chunk_failed``. If there is no room just now:
-    ``chunk_dropped``, and the leader offers it again.
-11. When the file is complete (``done``, and its length is ``meta.length``): ``chunk_stored`` as
-    usual, wait until every earlier Ready is durable and applied or discarded, verify, install
-    durably, then ``snapshot_installed(meta)``; if it does not verify, ``chunk_failed``. From the
-    Ready with the last chunk until that report the core takes no entries and does not campaign.
-12. After taking a snapshot: ``snapshot_available``. Before cutting the log: ``compacted(first)``,
-    after which the core reads nothing below ``first``. Never cut beyond what is applied, nor
-    beyond the snapshot that ``storage.snapshot()`` names; the marker before the first entry keeps
-    the term and the configuration in force there.
-13. ``link_lost(peer)`` when its connection ends, ``unreachable(peer)`` when messages to it were
-    dropped. Losing, repeating, delaying and reordering messages is otherwise harmless.
-14. Entries, payload lists and messages are shared, not copied: never change one.
-15. An AssertionError, or anything else out of the core, means that an invariant is broken or that
-    storage lies: stop the process.
+1.  Create one ``RaftNode`` per data directory and pass the applied index, which must not exceed the
+    durable log. An initial member's log starts with ``bootstrap_entries``; a joining server's log
+    is empty.
+2.  Call ``tick`` every 20 ms and ``step`` for each incoming message. After a pause longer than the
+    election timeout, call ``woke_after_stall`` before passing any queued input.
+3.  After each batch of input, call ``ready()`` while ``has_ready()`` is true. Larger batches are
+    cheaper: each Ready needs one log write, one message per peer and one apply.
+4.  Send ``messages`` immediately, so that replication overlaps with the leader's disk write.
+5.  Write ``entries`` (truncating from ``entries[0].first``), ``hard_state`` and
+    ``appended_membership`` in one durable transaction, in Ready order. Several writes may be in
+    flight or grouped. Then call ``persisted(seq)`` for the newest durable Ready. If ``must_wait``
+    is false, skip this step.
+6.  Send ``messages_after`` only when that Ready and all earlier ones are durable.
+7.  Apply ``committed`` in order, then call ``applied(index)``. These entries are locally durable,
+    delivered once and never revoked. Delivery pauses after a few thousand unreported entries.
+8.  Serve the reads of a ``ReadState`` once its index is applied. Reads in ``reads_dropped`` will
+    never be confirmed: fail them or request them again.
+9.  An outgoing ``InstallSnapshot`` has no data. Add ``size`` bytes at ``offset`` from the file
+    identified by ``meta.checksum``, or drop the message and call ``snapshot_unavailable(to)``.
+10. Append an incoming ``snapshot_chunk`` only if the file for ``meta.checksum`` is exactly
+    ``offset`` bytes long. Either way, call ``chunk_stored(checksum, file length)``; an empty chunk
+    only asks for that length. Keep partial files so that transfers can resume. If the file is
+    unusable, delete it and call ``chunk_failed``. If space is short, call ``chunk_dropped`` and the
+    leader will retry.
+11. When the file is complete (``done``, and ``meta.length`` bytes long), call ``chunk_stored`` and
+    wait until every earlier Ready is durable and applied or discarded. Verify the file, install it
+    durably and call ``snapshot_installed(meta)``, or ``chunk_failed`` if it is invalid. From the
+    last chunk until that call, Raft neither accepts entries nor campaigns.
+12. Call ``snapshot_available`` after taking a snapshot, and ``compacted(first)`` before compacting
+    the log; Raft then reads nothing below ``first``. Never compact beyond the applied index or
+    ``storage.snapshot()``. Keep the term and membership at the compaction point.
+13. Call ``link_lost(peer)`` when a connection closes and ``unreachable(peer)`` when outgoing
+    messages are dropped. Messages may be lost, duplicated, delayed or reordered.
+14. Never modify entries, payload lists or messages: they are shared without copying.
+15. An unexpected exception from Raft, including AssertionError, means that an invariant is broken
+    or storage returned wrong data. Stop the process.
 """
 
 from __future__ import annotations

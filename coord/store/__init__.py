@@ -1,25 +1,13 @@
-"""Everything durable of one node: the log, the tree that applying it makes, snapshots of the tree.
+"""A server's persistent state: the Raft log, the tree built by applying it, and snapshots.
 
-What it does: keeps entries and votes (``raft_log``, written by ``log_writer``), applies committed
-commands (``state_machine`` and what it stands on: ``tree``, ``sessions``, ``journal``, ``multi``),
-reads the result (``reader``), and decides what may be trusted after a crash (``store``,
-``tree_keeper``, ``snapshot_store``). It does not know about the network, sockets or time: entries
-carry their stamps, and long work comes back through a ``post`` that the node supplies.
+The package stores entries and votes, applies committed commands, serves reads, and verifies and
+recovers its files. It knows nothing of the network. Apply takes its time from the entries, and
+background work reports through a ``post`` function that the caller supplies.
 
-A node checks what it has before it speaks: ``log_extent`` and ``commit_floor`` for the log,
-``tree_facts`` for the tree. ``suspicion`` remembers damage across processes, ``check_process`` runs
-the checks that may kill who makes them (``verify_files``, ``verify_snapshot``), ``quarantine`` is
-what ``coord repair`` does.
+``MemberStore`` is the entry point. The same logic runs on LMDB files and on a simulated disk,
+through the key-value, tree storage and snapshot storage interfaces. Code shared by both must not
+import LMDB.
 
-Two homes, one logic: ``member_store`` opens a store on a directory with LMDB, ``memory_store`` on
-a simulated disk; both stand on the seams ``kv`` and ``tree_home``. Only ``lmdb_kv``,
-``directory_home``, ``member_store``, ``quarantine``, ``verify_files`` and ``verify_snapshot`` need
-LMDB.
-
-Called by ``coord.node`` (through ``store.MemberStore``) and ``coord.app``, which opens it. May
-import ``coord.model`` and ``coord.raft``. Every byte on disk: ``docs/internals/storage.md``.
-
-Reading order: ``kv`` → ``log_records`` → ``raft_log`` → ``log_writer``; ``schema`` → ``records`` →
-``tree`` → ``state_machine``; ``trust`` → ``tree_keeper`` → ``snapshot_file`` → ``snapshot_store`` →
-``store``.
+``coord.app`` opens the store and ``coord.node`` uses it. It may import ``coord.model`` and
+``coord.raft``. File formats and recovery are described in ``docs/internals/storage.md``.
 """

@@ -1,4 +1,4 @@
-"""What the state machine hands up to the node, and the limits it was given."""
+"""Result types that the state machine returns, and the limits that it enforces."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Runs a check of a file in a child process and tells damage from a check that could not be made.
+"""Checks a file in a child process and distinguishes corruption from a failure to check.
 
-In a child, because LMDB may abort, fault or never return on a damaged file, and because a check
-takes seconds of Python that the node's loop must not wait for.
+LMDB can crash or hang on a corrupt file, and a check would block the event loop for seconds.
 """
 
 from __future__ import annotations

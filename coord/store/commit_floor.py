@@ -1,13 +1,11 @@
-"""Remembers which commit of an environment was the newest that became durable.
+"""Records the newest durable commit in a separate file, to detect a rollback.
 
-LMDB opens what its two meta pages say. If the newer of them is replaced by what stood there before
-(a write that the disk lost, a page that came back), it opens the state of an older commit without
-complaint: a vote or acknowledged entries are gone, and every checksum is right. So the number of
-each durable commit is left in a file of its own beside the data file, together with the owner's
-``witness`` of what the commit held.
+If the disk loses the write of LMDB's newer meta page, LMDB silently opens an older commit. Votes or
+acknowledged entries are then missing although every checksum is valid. This file holds the commit's
+number and checksum (``witness``) for comparison.
 
-The file is mapped and never synced: it costs a commit a store to memory. It survives the process;
-after a power loss it may name an older commit, which is no evidence of anything.
+It is memory-mapped and never synced, so an update costs only a memory write. It survives a process
+crash. After a power loss it may name an older commit, which is not an error.
 """
 
 from __future__ import annotations

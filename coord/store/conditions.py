@@ -1,4 +1,4 @@
-"""What a transaction may ask of the tree: check, compare, guard."""
+"""Evaluates the conditions of a transaction: check, compare and guard."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How much the tree holds, from totals that are kept anyway: nothing is walked."""
+"""Reports the size of the tree from running totals, without scanning it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The state digest: Σ mix64(crc32(key ‖ record)) mod 2⁶⁴ over all replicated records.
 
-A sum does not depend on the order of records, so that apply can keep it up to date: the old
-record's term goes out, the new one's comes in, both from checksums that are there anyway.
+A sum is independent of order, so it can be updated incrementally: subtract the old record's term
+and add the new one's. Both come from the records' existing checksums.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""One write at a time that the kernel makes durable while the caller goes on: Linux's asynchronous
-direct I/O, told of by an eventfd that an event loop can watch.
+"""Durable writes with Linux asynchronous direct I/O, one at a time, signalled through an eventfd.
 
-A thread that waits for the disk instead has to be woken, needs the interpreter to report, and is
-waited for by the loop in turn: some twenty system calls and hand-overs for each commit.
-
-libc has no functions for these calls, so they are made by number (``linux/aio_abi.h``).
+This avoids a writer thread, which costs about twenty system calls and interpreter lock handoffs per
+commit. libc has no wrappers for these calls, so they are made by number (``linux/aio_abi.h``).
 """
 
 from __future__ import annotations

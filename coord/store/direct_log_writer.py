@@ -1,9 +1,8 @@
-"""The log's writer without a thread: the loop builds the record, the kernel makes it durable, and
-an event tells the loop (``direct_io``).
+"""Log writer that submits redo records from the event loop with asynchronous direct I/O.
 
-Everything that gathered while a record was on its way goes into the next one, as in ``log_writer``.
-A record for which half of the redo file has no room waits for LMDB, in a thread: once in some four
-megabytes of log.
+Writes that arrive while a record is in flight are grouped into the next one. A record that does not
+fit in the current half of the redo file may have to wait for LMDB, so a thread writes it. That
+happens about once per 4 MiB of log.
 """
 
 from __future__ import annotations

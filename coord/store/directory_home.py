@@ -1,4 +1,4 @@
-"""Trees and snapshots in a data directory.
+"""Stores trees and snapshots as files in a data directory.
 
     tree-<generation>/data.mdb         the tree; at most one generation in use
     snapshots/<index>-<term>.snapshot  verified snapshots
@@ -6,7 +6,7 @@
     snapshots/<sha256>.draft           written here, not verified
     snapshots/draft                    being written
 
-Whatever is named ``*.new``, ``*draft`` or belongs to another generation is a leftover of a crash.
+Files named ``*.new`` or ``*draft`` and other tree generations found at startup are crash leftovers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Commands that are no simple writes: transactions, sessions, reaping, the feature level."""
+"""Dispatches commands other than single writes: transactions, sessions, reaping, feature level."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Which file systems may hold the data: local ones. And which may have the log written directly.
+"""Identifies the data directory's file system: whether it is local, and safe for direct I/O.
 
-LMDB maps its file and locks it; over a network, 9p or FUSE neither is what it seems, and such a
-file system may lie about ``fsync``.
+LMDB depends on memory mapping, locks and ``fsync``, which are unreliable on network file systems,
+9p and FUSE.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reading the journal back: a path's past, and all changes after a revision."""
+"""Reads the journal: the history of one path, or all changes after a revision."""
 
 from __future__ import annotations
 

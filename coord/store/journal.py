@@ -1,9 +1,8 @@
-"""Writing the journal: one record per 64 aligned entries, whatever the batches were.
+"""Writes the journal: one record per aligned block of 64 entries, regardless of batch boundaries.
 
-Rows are appended to the block and to its running checksum; a block is written once, when it is
-full. The partial one at the end stays in memory between batches, in parts: joining them for each
-batch would copy some fifteen kilobytes for a single write. Whoever reads it has it made
-(``JournalTail.record``).
+Rows are appended to the block and to its running checksum. The last, incomplete block stays in
+memory in pieces, because joining them for each batch would copy about 15 KB per single write.
+``JournalTail.record`` joins them on demand.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Rows of the journal: what each entry did, enough for history, watch resume and results.
+"""Encodes journal rows, which record each entry's effect for history, watch replay and retries.
 
-A block holds the rows of the entries 64·b + 1 … 64·b + 64 one behind the other; entries that are
-no commands and commands without effect have none. A row:
+Block b holds the rows of entries 64·b + 1 … 64·b + 64 in order. Entries other than commands, and
+commands without effect, have no row. Row layout:
 
     offset  bytes
     0       4     length of the row
@@ -10,19 +10,20 @@ no commands and commands without effect have none. A row:
     28      2     kind: operation number
     30      4     code of the outcome
     34      24    session, seq, acked
-    58      1     1: the changes lie in a record of their own, under block ‖ index
+    58      1     1: the changes are in a separate record, under block ‖ index
     59      1     length of the address
     60      4     length of the extra part
     64            address of the session's client; extra: nothing, or msgpack [who, detail]; changes
 
-``detail``: error message; of a failed transaction [message, codes]; of a transaction the operation
-numbers as bytes; of a session's end its reason. Rows of more than 8 changes have them apart, so
-that a lone write does not rewrite a thousand changes. A change is the node before and after:
+``detail`` is an error message, [message, codes] for a failed transaction, the opcodes as bytes for
+a successful one, or the reason for a session's end. More than 8 changes are stored in a separate
+record, so that extending the block does not rewrite them. A change holds the znode before and
+after:
 
     0       1     kind (``ChangeKind``)
     1       8     previous revision in the history of the path, 0: none
-    9       8     length of the old and of the new record, 0: the node did not or does not exist
-    17            the two node records, without their checksums
+    9       8     length of the old and of the new record, 0: the znode did not or does not exist
+    17            the two znode records, without their checksums
 """
 
 from __future__ import annotations

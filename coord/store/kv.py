@@ -1,11 +1,9 @@
-"""The key-value seam: ordered byte tables, snapshot-isolated readers, one atomic writer.
+"""Key-value engine interface: ordered byte tables, snapshot-isolated readers, one atomic writer.
 
-The store's logic stands on these protocols. ``LmdbEnvironment`` keeps the tables in a file,
-``MemoryEnvironment`` keeps them in memory for tests and for the simulator, which may lose commits
-that were not synced. The same tests run over both.
+``LmdbEnvironment`` implements it on a file. ``MemoryEnvironment`` implements it for tests and the
+simulator, and can drop unsynced commits. Both pass the same tests.
 
-The signatures are py-lmdb's, so that the LMDB twin can hand out the C methods themselves: a lookup
-through the seam costs what a lookup in py-lmdb costs.
+The signatures match py-lmdb's, so the LMDB engine can expose its C methods without a wrapper.
 
 Rules:
 

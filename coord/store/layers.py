@@ -1,4 +1,4 @@
-"""What was changed in memory, laid over what an engine holds."""
+"""Merges in-memory changes over the records of a key-value engine."""
 
 from __future__ import annotations
 

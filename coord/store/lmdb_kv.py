@@ -1,11 +1,11 @@
-"""The key-value seam on LMDB.
+"""The key-value engine on LMDB.
 
-Transactions hand out py-lmdb's C methods as instance attributes: a ``get`` through the seam is one
-C call. An environment is created in a temporary directory and renamed into place, because LMDB
-itself makes the first two pages without syncing either them or the directory: a crash could leave
-a file that LMDB refuses, or an empty one that it would silently initialise again.
+Transactions expose py-lmdb's C methods as attributes, so a ``get`` is one C call. An environment is
+created in a temporary directory and renamed, because LMDB syncs neither its first two pages nor the
+directory. A crash could otherwise leave an invalid file, or an empty one that LMDB would silently
+initialise again.
 
-Never fork with an environment open (LMDB's locks do not survive it): children are spawned.
+LMDB's locks do not survive a fork: spawn child processes while an environment is open.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""One process per data directory.
+"""Locks a data directory so that only one process uses it.
 
-``flock``, not a file with a process id in it: the kernel drops it with the process, so there is
-never a stale lock. The id is written for the message only.
+The kernel releases a ``flock`` when the process exits, so the lock is never stale. The process id
+in the file is used only for the error message.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the durable log reaches from and to, and where its terms begin."""
+"""The durable log's first and last index, and the index at which each term starts."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Records of the log environment as bytes: runs of entries, and the few facts in ``meta``.
+"""Encodes the records of the log environment: entry batches and the metadata in ``meta``.
 
-A run is one record: key = index of its first entry (u64, big-endian), value =
-``crc32 ‖ term ‖ kind ‖ count ‖ msgpack array of payloads``. The CRC covers the key too, so that a
-page read from the wrong place is noticed. LMDB has no checksums: every read checks this one.
+A batch is one record. Its key is the first index (u64, big-endian) and its value is
+``crc32 ‖ term ‖ kind ‖ count ‖ msgpack array of payloads``. LMDB has no checksums, so every read
+checks this CRC. It covers the key too, to detect data read from the wrong place.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Where the records of the log's table begin: what a cut leaves is deleted without a search.
+"""Tracks the keys of log records, so that compaction can delete them without a scan.
 
-A search for the oldest records passes over all that were just deleted, as the engine still holds
-them: each of many small steps would take longer than the one before.
+The engine keeps deleted records until the next checkpoint. A scan for the oldest record would have
+to skip them all, making each step of a compaction slower than the last.
 """
 
 from __future__ import annotations

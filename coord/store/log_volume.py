@@ -1,6 +1,6 @@
-"""How many bytes of log lie behind an index: decides when to take a snapshot and how far to cut.
+"""Estimates the bytes of log after an index, to schedule snapshots and limit compaction.
 
-Kept in memory as a few samples; what was there at start is taken to be spread evenly.
+The estimate uses samples kept in memory. Entries present at startup are assumed equal in size.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Group commit: the loop never waits for the disk. ``direct_log_writer`` does without a thread.
+"""Writes the log on a thread with group commit, so that the event loop never waits for the disk.
 
-Everything that gathered while a transaction was being synced goes into the next one. Completion is
-posted to the loop once per transaction and calls every callback in the order of submission.
+Writes that arrive during a sync form the next transaction. Each transaction posts one completion to
+the loop, which runs the callbacks in submission order.
 """
 
 from __future__ import annotations

@@ -1,11 +1,6 @@
-"""Opens a node's store on its data directory.
+"""Opens a server's store on its data directory, creating the directory if it is new.
 
-lock                  held while a process uses the directory
-suspect               why what lies here is not to be trusted, if it is not
-reserve               disk space to be given up in need
-log/                  the log environment: ``redo_environment``
-tree-<generation>/    the tree environment
-snapshots/            see ``directory_home``
+``docs/internals/storage.md`` lists the files.
 """
 
 from __future__ import annotations

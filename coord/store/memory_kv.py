@@ -1,8 +1,8 @@
-"""The in-memory twin of the LMDB environment, for tests and for the simulator.
+"""The key-value engine in memory, for tests and the simulator.
 
-A copy-on-write tree of depth two: a table is a tuple of leaves, a commit copies the leaves it
-touched. So a reader is one reference to a root, a crash image is one reference to a root, and
-losing commits means going back to an older root.
+It is a copy-on-write tree of depth two: a table is a tuple of leaves, and a commit copies the
+leaves it changed. A reader or a crash image is a reference to a root, and commits are dropped by
+returning to an older root.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""A node's store on a simulated disk: the same logic as on a directory, with crashes to order.
+"""Opens a server's store on a simulated disk that can be crashed on demand.
 
-``SimDisk`` outlives the process. ``crash`` plays the end of the process (what the kernel has been
-given survives) or of the machine (what was not synced does not): the log keeps its durable commits,
-and a tree that was written since it was last synced is *lost*: opening it is an error of the code
-under test, as LMDB may abort on such a file.
+``SimDisk`` outlives the simulated process. ``crash`` models a killed process, where all written
+data survives, or a power loss, where only synced data does. After a power loss, opening an unsynced
+tree counts as a bug in the code under test, because LMDB could abort on such a file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Transactions: all operations or none, one revision, later ones see earlier ones."""
+"""Applies a transaction atomically at one revision. Each operation sees the earlier ones."""
 
 from __future__ import annotations
 

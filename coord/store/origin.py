@@ -1,12 +1,12 @@
-"""Tells whether a data directory is a copy of the one that its node has written.
+"""Detects that a data directory has been copied.
 
-If it was put back, it is older than what the node has acknowledged since: with its vote the others
-could forget committed entries. If it was moved while the node was stopped, all is well. Files do
-not tell which of the two it was; whoever copied them knows.
+A restored copy may lack entries that the server has acknowledged, and its vote could then cause
+committed entries to be lost. A directory moved while the server was stopped is safe. The files look
+the same in both cases, so the operator must decide.
 
-The file ``origin`` holds its own inode number and generation, a pair that a file system gives but
-once. Where it gives none (overlays, ZFS), nothing is ever taken for a copy; nor is a volume that
-was copied or reverted as a whole.
+The file ``origin`` contains its own inode number and generation, a pair that a file system does not
+reuse. Nothing is detected without inode generations (overlays, ZFS), or if a whole volume is copied
+or reverted.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""The membership as ZooKeeper's clients read it, in /zookeeper/config: a line for each server
+"""Publishes the membership in /zookeeper/config for ZooKeeper clients, one line per server:
 
     server.ID=host:peerport:electionport:participant;clienthost:clientport
 
-and ``version=`` with the revision of the change, in hexadecimal. Curator replaces its servers by
-these addresses, so that nothing is published unless all of them can be dialled.
+A ``version=`` line gives the revision of the change in hexadecimal. Curator replaces its server
+list with these addresses, so they are published only if all are usable as destinations.
 """
 
 from __future__ import annotations

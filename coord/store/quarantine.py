@@ -1,7 +1,7 @@
-"""What is damaged in a data directory that no process uses, and how to put it out of the way.
+"""Finds corrupt files in an unused data directory and sets them aside (``coord repair``).
 
-Every file is examined in a child process of its own. Nothing is deleted: what is damaged is moved
-to ``quarantine/<number>/``, for whoever wants to look into it.
+Each file is checked in its own child process. Corrupt data is moved to ``quarantine/<number>/`` for
+inspection, never deleted.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
-"""Quotas on subtrees, kept where ZooKeeper's tools look for them.
+"""Enforces subtree quotas, stored in the znodes that ZooKeeper's tools use.
 
-A subtree /p is limited while the node /zookeeper/quota/p/zookeeper_limits exists; its neighbour
-zookeeper_stats holds what there is, counted when it is created and kept up to date, without
-version, revision or event, by every write below /p. Of nested quotas the innermost counts. The text
-of both nodes:
+The subtree /p has a quota while /zookeeper/quota/p/zookeeper_limits exists. Its sibling
+zookeeper_stats holds the usage, which is counted on creation and updated by every write below /p
+without a new version, revision or event. Of nested quotas, the innermost applies. Both znodes have
+this format:
 
     count=COUNT,bytes=BYTES=;byteHardLimit=BYTES;countHardLimit=COUNT
 
-−1 or missing: no limit. Past a hard limit a write is refused; past the others it is only reported.
-Nodes below /zookeeper count against nothing.
+A missing value or −1 means no limit. A write that exceeds a hard limit is refused; other limits
+only produce a warning. Znodes below /zookeeper are not counted.
 """
 
 from __future__ import annotations

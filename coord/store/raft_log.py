@@ -1,12 +1,12 @@
-"""The durable log: entries, hard state, appended membership, marker, trust record.
+"""The durable Raft log, with hard state, membership, compaction point and clean-shutdown marker.
 
-Written by one thread (``write``: one durable transaction for everything that has gathered), read by
-the loop. The two share one immutable ``LogExtent``, replaced as a whole after each commit; entries
-are read in a fresh transaction each time, so that no reader pins old pages.
+There is one writer, which commits all pending writes in one transaction, and the event loop reads.
+They share an immutable ``LogExtent`` that is replaced after each commit. Each read uses a new
+transaction so that no reader pins old pages.
 
-The log starts after its *marker*: (index, term, membership) of the last entry that was cut away or
-that a snapshot covers. Cutting moves the marker at once and deletes records in bounded slices, in
-the transactions that follow; records below the marker are rubbish that nobody reads.
+The log starts after ``marker``, the index, term and membership of the last entry that was compacted
+or replaced by a snapshot. Compaction moves the marker immediately. The records below it are never
+read again, and the following transactions each delete a bounded number of them.
 """
 
 from __future__ import annotations

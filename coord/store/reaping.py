@@ -1,4 +1,4 @@
-"""TTL and container nodes: whom the leader may reap, and the check when the delete is applied."""
+"""Finds TTL and container znodes that are due for deletion, and checks them again on apply."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""One table as the open write transaction sees and changes it.
+"""Reads and writes one table within the current apply batch.
 
-What a batch changes lies in ``fresh`` of its table (``write_behind``) until the batch is committed;
-what earlier batches changed lies in ``dirty`` until it is folded. Both hold records whose checksum
-is not computed yet (``schema.NO_CRC`` stands there), so that offsets into them are those of the
-stored form and a record that changes often is sealed once.
+The batch's changes are in the table's ``fresh`` layer until it commits, then in ``dirty`` until
+they are flushed. Records in both layers start with the placeholder ``NO_CRC``. Their offsets thus
+match the stored form, and a record that changes often is checksummed once per flush.
 """
 
 from __future__ import annotations

@@ -1,16 +1,14 @@
-"""The log's environment: a commit is one write and one flush, and reaches LMDB later, with others.
+"""The log's key-value engine: commits go to a redo file and are checkpointed into LMDB later.
 
-LMDB makes a commit durable with four page writes and two flushes, one behind the other. Here it is
-appended to the redo file instead (``redo_file``), and kept in memory on top of what LMDB holds.
-When half of the file is full, a thread writes what that half holds into LMDB in one synchronous
-transaction, while commits go on in the other half. Opening replays what LMDB does not have yet.
+An LMDB commit needs four page writes and two consecutive syncs; a redo record needs one write and
+one sync. Commits stay in memory, layered over LMDB. When one half of the file is full, a thread
+checkpoints it in one synced transaction while commits continue in the other. Opening replays the
+commits after the last checkpoint.
 
-What is durable, and in what order, is as if LMDB had committed each transaction by itself: a crash
-leaves a prefix of the commits, whole ones, and every commit that had returned.
+A crash leaves a prefix of whole commits that includes every commit reported as durable.
 
-How damage is told from a torn write: at most one record is being written at a time, so only the
-newest can be torn. A record that is missing in front of one that is there was durable once; and the
-newest that has returned is remembered beside the file (``commit_floor``).
+Records are written one at a time, so only the newest can be torn. A missing record before a valid
+one is corruption, as is a log that ends before the commit recorded in ``log/commits``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The redo file: two halves of written zeros, which commits fill in turn.
+"""The redo file: two zero-filled halves that commits fill alternately.
 
-A write goes into blocks that exist and were written, so that making it durable needs one flush and
-no metadata of the file system. A half is used again once what it holds lies in the engine.
+All blocks are written in advance, so a commit needs one sync and no file system metadata update. A
+half is reused after it has been checkpointed.
 """
 
 from __future__ import annotations

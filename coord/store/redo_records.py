@@ -1,17 +1,17 @@
-"""Records of the redo file: what one commit of the log environment changed. Pure.
+"""Encodes redo records, each holding the changes of one log commit. No I/O.
 
-A record begins at a multiple of 4 KiB, so that no write touches a page that holds an older one:
+Records start at multiples of 4 KiB, so a write never touches a page of the previous record:
 
     offset  bytes
-    0       4     CRC-32 of everything behind it
+    0       4     CRC-32 of the remaining bytes
     4       4     length of the body
     8       8     number of the commit; grows by one
-    16      4     the owner's witness of what the commit left (``kv.Environment.witness``)
+    16      4     commit checksum (``Environment.witness``)
     20      8     salt of the process that wrote it
     28            body: msgpack [table, key, value or nil, table, key, …]
 
-The salt tells the records of this life from what earlier ones left between them, and from bytes
-that a client has stored and that only look like a record: nobody outside knows it.
+The salt distinguishes current records from those of earlier processes. Clients do not know it, so
+they cannot store a value that would pass as a record.
 """
 
 from __future__ import annotations

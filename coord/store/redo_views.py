@@ -1,4 +1,4 @@
-"""Transactions of the log's environment: LMDB, under what was committed and does not lie there."""
+"""Transactions that see the log's LMDB data together with commits not yet checkpointed."""
 
 from __future__ import annotations
 

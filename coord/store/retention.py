@@ -1,6 +1,6 @@
-"""What happens at fixed indexes: blocks end, rows are folded, old things go.
+"""Maintenance at fixed indexes: ends journal blocks, checkpoints sessions, drops old records.
 
-All of it depends on the log alone, so that every member trims and folds alike.
+It depends only on the log, so all replicas keep the same records.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One batch being applied: everything in it is committed as a whole or dropped as a whole."""
+"""The working state of one apply batch, which is committed or discarded as a whole."""
 
 from __future__ import annotations
 

@@ -1,25 +1,12 @@
-"""Every table of the tree environment: keys, records, what the digest covers.
+"""Defines the tables of the tree environment, their keys and their record checksums.
 
-    table         key                               record (after its CRC-32)
-    nodes         hash(parent path) ‖ name          see ``znode_record``
-    blobs         revision u64 ‖ ordinal u16        node data above 1 KiB
-    ephemerals    session u64 ‖ node key            path
-    reap          due log_ms u64 ‖ node key         path of a childless TTL or container node
-    gone          node key                          revision u64 of the deletion: head of history
-    graves        revision u64 ‖ what ‖ key         what history still names, deleted when it passes
-                                                    revision; of a blob: bytes u64 of its record
-    sessions      session u64                       see ``sessions``
-    ended         session u64                       post-mortem and results, see ``session_ends``
-    ended_order   due log_ms u64 ‖ session u64      empty
-    journal       block u64 [‖ index u64]           see ``journal_rows``
-    facts         name                              cluster, history, feature level, membership
-    meta          name                              applied state and digest samples
+The layout of each table is listed in ``docs/internals/storage.md``.
 
-Every record starts with the CRC-32 of key ‖ rest and is checked whenever it is read. All tables
-but ``meta`` are covered by the digest; ``meta`` holds the digest itself. Every record is a function
-of the log alone: two members that applied the same index hold the same bytes.
+Every record starts with the CRC-32 of key ‖ rest, which is checked on each read. The digest covers
+all tables except ``meta``, where it is stored. Records depend only on the log: servers at the same
+applied index hold the same bytes.
 
-Integers in keys are big-endian, so that the order of keys is the order of numbers.
+Integers in keys are big-endian, so that keys sort numerically.
 """
 
 from __future__ import annotations

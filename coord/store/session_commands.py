@@ -1,6 +1,6 @@
-"""Commands about sessions: open, attach, and the four ways to end.
+"""Applies the commands that open, attach and end sessions.
 
-Ending a session is one entry: all its ephemerals go with it at one revision.
+One entry ends a session and deletes all its ephemeral znodes at the same revision.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Open sessions: who they are, which of their writes were applied, what the results were.
+"""The table of open sessions, with their sequence numbers and stored write results.
 
-The table lives in memory. Rows are written on open and attach, and every 1,024 indexes those that
-changed since ("folded"); what came after the last fold is recovered from the journal. A row is a
-function of the log: ``touched`` is the index of the last entry that changed it. Which unchanged
-rows a fold writes once more is not, so a record must not depend on when it was written.
+The table is kept in memory. A row is written on open and attach, and changed rows are checkpointed
+every 1,024 entries. Later changes are recovered from the journal.
+
+A row depends only on the log; ``touched`` is the last entry that changed it. Servers may differ in
+which unchanged rows a checkpoint rewrites, so a record must not depend on when it was written.
 """
 
 from __future__ import annotations

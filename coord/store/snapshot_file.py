@@ -1,13 +1,12 @@
-"""The snapshot file: an image of the tree, then a block that describes it.
+"""Reads and writes the snapshot file format, which backups also use.
 
     0            the image: a compacted LMDB file, whole pages
     image        descriptor (msgpack), zeros up to a page boundary
     −48          magic "coordSN1", length of the image (u64)
     −32          SHA-256 of everything before
 
-The description comes last and not first so that the file *is* an LMDB file: it is verified and
-opened in place, without a second copy of a tree that may be large. The SHA-256 names the file in a
-transfer; the same file is what a backup writes.
+The metadata comes last so that LMDB can open and verify the file in place, without a second copy of
+the tree. The SHA-256 identifies the file in transfers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Takes snapshots, sends and receives them, installs one in place of the tree.
+"""Takes, sends, receives and installs snapshots.
 
-A snapshot counts only once it has been verified (``Shelf.verify``: in a child process). Only then
-may the log be cut. The last two are kept, and any that is being sent.
+A snapshot is used, and the log compacted, only after ``Shelf.verify`` has checked it in a child
+process. The two newest snapshots are kept, along with any that is being sent.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Refuse user writes before the disk is full.
+"""Monitors disk space and the storage quota, to refuse client writes before the disk is full.
 
-A failed commit of the log ends the process, so space is watched *before* entries are appended. A
-reserve is allocated in advance. While less than that again is free, user writes are refused;
-session entries and deletes pass. When even that shrinks, the reserve is given up to them. All of it
-undoes itself when space returns.
+A failed log commit is fatal, so the check comes before entries are appended. Client writes are
+refused while free space is below the size of a preallocated reserve; session commands and deletes
+still pass. If space keeps shrinking, the reserve is released for them. Both steps are reversed when
+space returns.
 """
 
 from __future__ import annotations

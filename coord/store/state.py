@@ -1,4 +1,4 @@
-"""What the machine stands at: scalars that are written with every batch, and their first value."""
+"""The state machine's state record (applied index, term and totals) and its initial contents."""
 
 from __future__ import annotations
 

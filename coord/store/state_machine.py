@@ -1,9 +1,8 @@
-"""Applies committed entries to the tree environment: the deterministic heart of every member.
+"""Applies committed entries to the tree, deterministically.
 
-One call applies a batch in one write transaction and moves the applied index in the same one. It
-reads no clock and no randomness; equal logs give equal records, results and digests, however the
-log was cut into batches. A local failure is never turned into a result: it propagates, nothing of
-the batch is applied, and the same batch may be tried again.
+A batch and its applied index are committed in one transaction. No clock or random source is read,
+so equal logs give equal records, results and digests however they are batched. A local failure
+never becomes a result: it is raised, the batch has no effect, and the caller may retry it.
 """
 
 from __future__ import annotations

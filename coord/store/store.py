@@ -1,7 +1,7 @@
-"""Everything durable of one node, behind one object.
+"""``MemberStore``: one interface to a server's log, state machine, snapshots and space monitor.
 
 ``coord.store.member_store`` opens it on a data directory, ``coord.store.memory_store`` on a
-simulated disk: the same logic over two homes.
+simulated disk.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""What is held against a data directory: the file ``suspect``.
+"""The marker file ``suspect``, which records suspected corruption for the next start.
 
-A process that meets damage ends, and LMDB may end it by a signal before it can say anything. In
-both cases a reason is left in this file (by ``note``, or by the handler of fatal signals), and the
-next process that opens the directory does not trust what it finds: it has the log examined by a
-child process and builds the tree anew. An empty file, or none, holds nothing against it.
+``note`` writes the reason before the server exits. The fatal signal handler writes to the same
+file, because LMDB can crash the process first. If the file is not empty, the next start verifies
+the log in a child process and rebuilds the tree.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a tree environment says about itself, read inside one transaction."""
+"""Reads a tree's metadata within one transaction and verifies its records against it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Where trees and snapshots live: two small interfaces, on a directory and in memory.
+"""Interfaces for tree and snapshot storage, implemented on a directory and in memory.
 
-What a crash may leave behind is decided here: everything that counts appears under its final name
-in one step, after it has been made durable.
+For crash safety, an implementation must make a file durable before atomically giving it its final
+name.
 """
 
 from __future__ import annotations

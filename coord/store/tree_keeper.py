@@ -1,9 +1,9 @@
-"""Opens the tree if it can be trusted, rebuilds it if not, replaces it by an installed snapshot.
+"""Opens the tree, rebuilds it if it is unsafe to open, or replaces it with an installed snapshot.
 
-Order, each step closing a hole: the record *dirty* is durable before the first write transaction on
-a tree; *clean* only after the tree was synced. A new generation is announced (with no file) before
-it is built, and named by device and inode once it is whole. So whatever a crash leaves, the next
-start either finds the very file that was written under this boot, or builds another.
+The clean-shutdown marker is durably set to dirty before the first write to a tree, and to clean
+only after the tree is synced. A new generation is recorded without a file before it is built, and
+with its device and inode once complete. After a crash, the next start therefore either finds the
+same file under the same boot or builds a new one.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""May the tree's file be opened?
+"""Decides from the clean-shutdown marker whether the tree's file is safe to open.
 
-The tree is not synced by every commit: after a power loss it may be damaged in ways that make LMDB
-abort the process. So the log, which is durable, says under which boot of the machine the tree was
-last written, and which file it was. A tree that cannot be trusted is never opened but rebuilt, from
-the newest snapshot and the log.
+The tree is not synced on commit, so a power loss can corrupt it in ways that make LMDB abort. The
+marker, kept in the durable log, records the tree's file and the boot under which it was last
+written. An unsafe tree is rebuilt from a snapshot and the log without being opened.
 """
 
 from __future__ import annotations

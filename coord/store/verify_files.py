@@ -1,12 +1,12 @@
-"""Check a log or a tree in a process of its own: ``python -m coord.store.verify_files log DIR``.
+"""Verifies a log or a tree, as a separate process.
 
-In this order: the structure of the pages (without LMDB), then, opened read-only, every record. Of a
-log also that no entry is missing and that nothing durable has gone; of a tree that its records have
-the digest that it recorded. ``--live``: another process is using the environment; a reader that is
-pinned first keeps the pages of the state that is checked.
+    python -m coord.store.verify_files log DIR
 
-Exits 0, or says on standard error what is wrong: 65 damage, 74 the check could not be made, 78 a
-newer version wrote it.
+It checks the page structure without LMDB, then opens the file read-only and checks every record. A
+log must have no gaps or lost commits, and a tree must match its digest. With ``--live``, for a file
+in use, a read transaction first pins the pages to be checked.
+
+Exit codes: 0 valid, 65 corrupt, 74 could not check, 78 newer format. Reasons go to standard error.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""Check a snapshot file in a process of its own: ``python -m coord.store.verify_snapshot FILE``.
+"""Verifies a snapshot file, as a separate process.
 
-In a child, because a damaged LMDB file can abort the process that opens it, and because the checks
-take seconds of Python that the node's loop must not wait for. In this order: the SHA-256 of the
-file, the structure of its pages (without LMDB), then, opened read-only, the facts it was described
-with and the digest recomputed from every record.
+    python -m coord.store.verify_snapshot FILE
 
-Prints one line of JSON and exits 0, or says on standard error what is wrong: 65 damage, 74 the
-check could not be made, 78 a newer version wrote it.
+LMDB can abort on a corrupt file, and the checks would block the event loop for seconds. In order,
+they cover the SHA-256, the page structure (without LMDB), the descriptor, and the digest recomputed
+from every record.
+
+A valid file gives one line of JSON and exit code 0. Otherwise the reason goes to standard error,
+with exit code 65 (corrupt), 74 (could not check) or 78 (newer format).
 """
 
 from __future__ import annotations

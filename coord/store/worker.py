@@ -1,6 +1,7 @@
-"""Long work beside the loop: one job at a time on a thread, or at once for the simulator.
+"""Runs long jobs one at a time on a thread, or inline in the simulator.
 
-Jobs make C calls that release the interpreter's lock (copying, hashing, waiting for a child).
+Jobs spend their time in calls that release the interpreter lock: copying, hashing and waiting for
+child processes.
 """
 
 from __future__ import annotations

@@ -1,22 +1,20 @@
-"""Write-behind for the tree: commits gather in memory and are folded into the engine together.
+"""Buffers the tree's commits in memory and flushes them to the engine together (``fold``).
 
-The tree on disk may lag behind what was applied, because the log holds every entry behind the
-tree's applied index: after a crash they are applied once more. So one transaction of the engine
-serves some ten thousand entries instead of thirty, and a record that changes often is sealed and
-written once. A fold is one transaction, the applied index included: what is on disk is always the
-state after some entry. A failed fold changes nothing here or there and may be tried again.
+The file may lag because the log can replay the missing entries after a crash. One engine
+transaction thus covers thousands of entries, and a record that changes often is checksummed and
+written once. A flush includes the applied index, so the file always holds the state after some
+entry. A failed flush changes nothing and may be retried.
 
-A fold writes what was committed when it began, in steps, and commits go on between them: whoever
-waits for a commit waits for one step, not for thousands of records.
+A flush writes the changes committed when it began. It works in steps, and a new commit waits for at
+most one step.
 
-Layers of a table, newest first: ``fresh`` (the open write transaction), ``dirty`` (committed, not
-folded), the engine, of which ``clean`` remembers what was folded lately. Records of most tables are
-sealed (``schema.seal``) when they are folded; the layers hold them with room for the checksum.
-Whoever reads through ``get`` and ``scan`` sees sealed records; hot paths look into the layers
-themselves.
+A table's layers, newest first, are ``fresh`` (the open write transaction), ``dirty`` (committed but
+not flushed) and the engine, with recently flushed records cached in ``clean``. Most records have a
+placeholder checksum until they are flushed. ``get`` and ``scan`` return real checksums; hot paths
+read the layers directly.
 
-One thread. Views are live: they show what was committed last. ``folded`` gives the engine, whose
-transactions are stable, to whatever must outlive the next commit or runs elsewhere.
+The buffer is not thread-safe, and its views always show the latest commit. For a stable view, or
+access from another thread, use the engine that ``folded`` returns.
 """
 
 from __future__ import annotations

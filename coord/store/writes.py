@@ -1,7 +1,7 @@
-"""The hot loop: create, delete, set, set_acl, one entry each.
+"""The apply loop for single writes: create, delete, set and set_acl.
 
-Every line here runs once per write on every member. What is rare leaves early: other commands go
-back to the caller, refusals and errors to functions of their own.
+This code runs once per write on every server. To keep it short, other commands are returned to the
+caller and errors are handled in separate functions.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
-"""The stored form of a node, laid out so that a reply is cut out of it.
+"""Encodes znode records, laid out so that a reply's stat and data are slices of the record.
 
 offset  bytes
-0       4      CRC-32 of key ‖ everything behind it
+0       4      CRC-32 of key ‖ the remaining bytes
 4       68     Stat, as every reply carries it
 72      8      revision of the last change that history recorded (data or ACL)
 80      1      flags: BLOB, TTL, CONTAINER
 81      2      length of the ACL
 83      2      length of the path
 85             path, ACL (msgpack; empty: world:anyone may do everything),
-with TTL: ttl_ms u64, log_ms of the last write u64,
-data, or with BLOB the 10-byte key of the data in table ``blobs``
+               with TTL: ttl_ms u64, log_ms of the last write u64,
+               data, or with BLOB the 10-byte key of the data in table ``blobs``
 """
 
 from __future__ import annotations
