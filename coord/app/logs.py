@@ -6,12 +6,13 @@ The product logs through the standard library with facts as ``extra``; here they
 
 from __future__ import annotations
 
-import json
 import logging
 import sys
 import traceback
 from datetime import UTC, datetime
 from typing import Any, Final, TextIO
+
+from coord.model.text import printable, printable_json
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _COLOURS: Final = {"DEBUG": "2", "INFO": "32", "WARNING": "33", "ERROR": "31", "CRITICAL": "1;31"}
@@ -47,7 +48,7 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             line["exception"] = "".join(traceback.format_exception(*record.exc_info))
-        return json.dumps(line, default=str, ensure_ascii=False)
+        return printable_json(line, default=str)
 
 
 class ConsoleFormatter(logging.Formatter):
@@ -67,9 +68,11 @@ class ConsoleFormatter(logging.Formatter):
             level = f"\x1b[{_COLOURS[record.levelname]}m{level}\x1b[0m"
         if facts:
             event = f"{event:<{_EVENT_WIDTH}} {facts}"
-        line = f"{_time_of(record)} {level} node-{self._node} {event}"
+        line = f"{_time_of(record)} {level} node-{self._node} {printable(event)}"
         if record.exc_info:
-            line += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()
+            trace = "".join(traceback.format_exception(*record.exc_info)).rstrip()
+            # Indented, so that a line break in an exception's message cannot forge an event.
+            line += "".join(f"\n  {printable(part)}" for part in trace.split("\n"))
         return line
 
 

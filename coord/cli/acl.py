@@ -51,7 +51,7 @@ def get_command(target: Target, path: str, level: ReadLevel) -> None:
         output.json_line({"path": path, "acl": acl, "stat": output.stat_fields(stat)})
         return
     for entry in entries:
-        click.echo(acl_syntax.shown(entry))
+        output.echo(acl_syntax.shown(entry))
 
 
 @acl_group.command("set")
@@ -82,7 +82,7 @@ def set_command(target: Target, path: str, entries: tuple[Acl, ...], version: in
     if target.as_json:
         output.json_line({"path": path, "stat": output.stat_fields(stat)})
     else:
-        click.echo(f"acl version {stat.aversion}")
+        output.echo(f"acl version {stat.aversion}")
     if not any(entry.perms & ADMIN for entry in entries):
         output.note("no entry has a (admin): only the super user can change this ACL again")
 
@@ -111,7 +111,7 @@ def digest_command(user: str, password_file: Path | None, as_json: bool) -> None
     if as_json:
         output.json_line({"scheme": "digest", "id": found})
     else:
-        click.echo(f"digest:{found}")
+        output.echo(f"digest:{found}")
 
 
 def _password(user: str, file: Path | None) -> str:

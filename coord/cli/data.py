@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -32,7 +31,10 @@ if TYPE_CHECKING:
 @level_option
 @context.data_options
 def get_command(target: Target, path: str, level: ReadLevel) -> None:
-    """Print the value of the node at PATH, byte for byte."""
+    """Print the value of the node at PATH.
+
+    A pipe or file gets it byte for byte. On a terminal, control characters are escaped.
+    """
     node = context.call(target, lambda client: client.get(path, level=level))
     if target.as_json:
         output.json_line(
@@ -43,10 +45,7 @@ def get_command(target: Target, path: str, level: ReadLevel) -> None:
             }
         )
         return
-    sys.stdout.buffer.write(node.data)
-    if sys.stdout.isatty() and not node.data.endswith(b"\n"):
-        sys.stdout.buffer.write(b"\n")
-    sys.stdout.buffer.flush()
+    output.raw_value(node.data)
 
 
 @click.command("set")
@@ -148,7 +147,7 @@ def create_command(
         if target.as_json:
             output.json_line({"path": created.path, "stat": output.stat_fields(created.stat)})
         else:
-            click.echo(created.path)
+            output.echo(created.path)
         return not ephemeral or await _keep(client, created)
 
     if not context.call(target, create):

@@ -21,6 +21,7 @@ from coord.cli.dev_layout import NODES_MAX, TLS_PORT_OFFSET, Layout
 from coord.cli.dev_nodes import start_command, stop_command
 from coord.cli.supervisor import READY_WITHIN_S, Supervisor
 from coord.model.errors import ConfigError
+from coord.model.text import printable
 
 PORT_MAX = 65_535
 
@@ -198,9 +199,10 @@ def _greet(supervisor: Supervisor) -> None:
     layout = supervisor.layout
     for one in supervisor.running:
         click.echo(f"node {one.node.id}  {one.node.client}  http://{one.node.http}  pid {one.pid}")
-    click.echo(f"{output.styled('ready', output.GOOD)}: data in {layout.directory}. Try:\n")
+    directory = printable(str(layout.directory))
+    click.echo(f"{output.styled('ready', output.GOOD)}: data in {directory}. Try:\n")
     for line in lines_to_paste(layout.hosts):
-        click.echo(f"  {line}")
+        output.echo(f"  {line}")
     sys.stdout.flush()
 
 

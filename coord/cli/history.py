@@ -54,7 +54,7 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
             output.json_line(record_fields(record))
         return
     if not records:
-        click.echo(f"no change of {path} is kept")
+        output.echo(f"no change of {path} is kept")
         return
     table = output.Table(("revision", "when (UTC)", "what", "session", "from", "value"))
     for record in records:
@@ -86,4 +86,4 @@ def why_session_command(target: Target, session: int) -> None:
         output.json_line({"session": session, **plain(found)})
         return
     for line in post_mortem.explain_session(session, found):
-        click.echo(line)
+        output.echo(line)

@@ -67,7 +67,7 @@ def ls_command(target: Target, path: str, detailed: bool, level: ReadLevel) -> N
             if target.as_json:
                 output.json_line({"path": paths.join(path, name)})
             else:
-                click.echo(name)
+                output.echo(name)
         return
     if target.as_json:
         for node in nodes:
@@ -166,7 +166,7 @@ def tree_command(target: Target, path: str, depth: int, values: bool, level: Rea
         for branch in branches:
             output.json_line(_as_json(branch.node))
         return
-    click.echo(path if not values else f"{path} {output.shown(trunk.node.data)}".rstrip())
+    output.echo(path if not values else f"{path} {output.shown(trunk.node.data)}".rstrip())
     for line in drawing(trunk, values=values):
         click.echo(line)
     click.echo(f"{len(branches) - 1} nodes")

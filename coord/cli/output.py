@@ -1,12 +1,13 @@
 """What the commands print: JSON lines for programs, tables and colour for people.
 
 Rich is imported only when something is drawn on a terminal: a pipe gets plain, aligned text.
+Every function here escapes control characters. ``click.echo`` does not: use it only for lines that
+are put together from escaped parts.
 """
 
 from __future__ import annotations
 
 import base64
-import json
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -14,6 +15,8 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+
+from coord.model.text import printable, printable_json
 
 if TYPE_CHECKING:
     from coord.model.znode import Stat
@@ -42,7 +45,8 @@ class Table:
     def add(self, *cells: object) -> None:
         """Append one row; a cell may be a Cell or anything with a ``str``."""
         assert len(cells) == len(self.headers), "a row has one cell for each header"
-        self.rows.append(tuple(c if isinstance(c, Cell) else Cell(str(c)) for c in cells))
+        row = (cell if isinstance(cell, Cell) else Cell(str(cell)) for cell in cells)
+        self.rows.append(tuple(Cell(printable(cell.text), cell.colour) for cell in row))
 
     def show(self) -> None:
         """Print: drawn by rich on a terminal, aligned columns elsewhere."""
@@ -93,7 +97,7 @@ class Table:
 
 def json_line(value: object) -> None:
     """Print one value as one line of JSON, and flush: a reader may act on each line."""
-    click.echo(json.dumps(value, separators=(",", ":"), ensure_ascii=False))
+    click.echo(printable_json(value, separators=(",", ":")))
     sys.stdout.flush()
 
 
@@ -120,7 +124,7 @@ def shown(data: bytes | None, limit: int = 60) -> str:
         text = data.decode("utf-8")
     except UnicodeDecodeError:
         return f"<{len(data)} bytes>"
-    text = text if text.isprintable() else repr(text)[1:-1]
+    text = printable(text[: limit + 1])
     return text if len(text) <= limit else f"{text[: limit - 1]}…"
 
 
@@ -138,13 +142,29 @@ def session_name(session: int) -> str:
 
 
 def styled(text: str, colour: str | None) -> str:
-    """Colour ``text`` where the output is a terminal."""
+    """Escape ``text``, and colour it where the output is a terminal."""
+    text = printable(text)
     return click.style(text, fg=colour) if colour and sys.stdout.isatty() else text
+
+
+def echo(text: str) -> None:
+    """Print one line of the result."""
+    click.echo(printable(text))
+
+
+def raw_value(data: bytes) -> None:
+    """Print a znode's value: byte for byte into a pipe or file, escaped on a terminal."""
+    if sys.stdout.isatty():
+        text = data.decode(errors="backslashreplace").replace("\r\n", "\n")
+        click.echo(printable(text, keep="\n\t").removesuffix("\n"))
+    else:
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
 
 
 def note(text: str) -> None:
     """Tell a person something that is not the result: on the error stream."""
-    click.echo(text, err=True)
+    click.echo(printable(text), err=True)
 
 
 def elapsed(milliseconds: float) -> str:

@@ -12,6 +12,7 @@ from coord.cli.context import Target
 from coord.cli.diagnosis import NodeView
 from coord.model import requests
 from coord.model.errors import ForeignDataError, NotReadyError
+from coord.model.text import printable
 
 if TYPE_CHECKING:
     from coord.store.quarantine import Diagnosis
@@ -141,12 +142,12 @@ def _verdict(found: Diagnosis, moved: Path | None) -> list[str]:
     if found.lost_because:
         return [
             output.styled("the directory was cleared", output.GOOD),
-            f"  because {found.lost_because}",
-            f"  what it held lies in {moved}",
+            f"  because {printable(found.lost_because)}",
+            f"  what it held lies in {printable(str(moved))}",
             "  → start the node: it joins its peers as a new one and gets everything from them",
         ]
     return [
         output.styled("repaired", output.GOOD),
-        f"  what was damaged lies in {moved}",
+        f"  what was damaged lies in {printable(str(moved))}",
         "  → start the node: it builds its tree anew from a snapshot and the log",
     ]

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from typing import Final
 
 import click
 
 from coord.model import errors
+from coord.model.text import printable, printable_json
 
 HINTS: Final[tuple[tuple[type[errors.CoordError], str], ...]] = (
     (errors.ConnectionLostError, "`coord status` says which nodes are reachable"),
@@ -27,9 +27,12 @@ def error(failure: errors.CoordError) -> None:
     """Print ``failure`` on the error stream, as JSON if the command was asked for JSON."""
     context = click.get_current_context(silent=True)
     if context is not None and context.find_root().meta.get("coord.json"):
-        click.echo(json.dumps({"error": as_json(failure)}), err=True)
+        click.echo(printable_json({"error": as_json(failure)}), err=True)
         return
     message = str(failure) or (type(failure).__doc__ or "").partition("\n")[0]
+    # Only errors about local files and settings have line breaks of their own.
+    is_local = isinstance(failure, errors.ConfigError | errors.StorageError)
+    message = printable(message, keep="\n" if is_local else "")
     click.echo(f"{click.style('coord:', fg='red')} {message}", err=True)
     hint = hint_for(failure)
     if hint:

@@ -11,6 +11,7 @@ from coord.cli import context, output, txn_syntax
 from coord.cli.context import Target
 from coord.model.errors import BY_CODE, BadArgumentsError, TransactionError
 from coord.model.requests import Operation
+from coord.model.text import printable
 
 if TYPE_CHECKING:
     from coord_client import Client
@@ -67,7 +68,7 @@ def _show(target: Target, operation: Operation, result: Result) -> None:
     if target.as_json:
         output.json_line({"operation": _name(operation), "path": path})
     else:
-        click.echo(f"{output.styled('ok', output.GOOD)}  {_name(operation)} {path}")
+        click.echo(f"{output.styled('ok', output.GOOD)}  {_name(operation)} {printable(path)}")
 
 
 def _explain(target: Target, parsed: list[Operation], error: TransactionError) -> None:
@@ -78,4 +79,4 @@ def _explain(target: Target, parsed: list[Operation], error: TransactionError) -
         cause = BY_CODE.get(code)
         text = (cause.__doc__ or "").partition("\n")[0] if cause else "not carried out"
         mark = output.styled("failed", output.BAD) if cause else "-"
-        output.note(f"{mark}  {_name(operation)} {operation.path}  {text}")
+        click.echo(f"{mark}  {_name(operation)} {printable(operation.path)}  {text}", err=True)

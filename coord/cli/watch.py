@@ -10,6 +10,7 @@ from coord.cli import context, output
 from coord.cli.arguments import path_argument
 from coord.cli.context import Target
 from coord.model.events import ChangeKind
+from coord.model.text import printable
 from coord_client.values import ListedNode, WatchBatch, WatchChange
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ def change_line(revision: int, change: WatchChange) -> str:
     values = [output.shown(change.data)] if change.data is not None else []
     if change.prev_data is not None and change.kind is ChangeKind.DATA:
         values = [output.shown(change.prev_data), "→", *values]
-    return " ".join([f"{revision:>10} ", name, change.path, *values])
+    return " ".join([f"{revision:>10} ", name, printable(change.path), *values])
 
 
 def _listed(node: ListedNode) -> WatchChange:

@@ -25,6 +25,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import (
     ACL_ENTRIES_MAX,
+    ACL_ID_BYTES_MAX,
     DATA_BYTES_MAX,
     NAME_BYTES_MAX,
     PAGE_CHILDREN_MAX,
@@ -34,7 +35,6 @@ from coord.model.limits import (
     TXN_BYTES_MAX,
     TXN_OPERATIONS_MAX,
 )
-from coord.model.limits import ACL_ID_BYTES_MAX
 from coord.model.paths import check_path, name_of
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode

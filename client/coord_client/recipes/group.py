@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import math
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType, TracebackType
-from typing import Final, Self
+from typing import Self
 
 from coord.model.acl import Acl
 from coord.model.errors import (
@@ -27,13 +26,12 @@ from coord.model.recipes import ForeignPathError, kind_of, refuse_beside_members
 from coord.model.znode import Stat
 from coord_client.arguments import checked_acl, checked_data, checked_path
 from coord_client.client import Client
+from coord_client.log import log
 from coord_client.recipes.hold import give_back, outcome_of
 from coord_client.recipes.sequence import claim, steps_of, wait_gone, wait_session_end
 from coord_client.session import ConnectionState
 from coord_client.values import WatchBatch
 from coord_client.watches import WatchStream
-
-_log: Final = logging.getLogger("coord_client")
 
 
 class Group:
@@ -141,7 +139,7 @@ class Membership:
             except CoordError as error:
                 refusals += 1
                 if refusals == 1:
-                    _log.warning(
+                    log.warning(
                         "member %s: refused, retrying until it is there again: %s",
                         self._path,
                         error,

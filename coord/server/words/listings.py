@@ -13,6 +13,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import MIB
+from coord.model.text import printable
 
 if TYPE_CHECKING:
     from coord.server.words.facts import Deadline, SessionsFacts, WatchCounts, WatchFacts
@@ -23,13 +24,14 @@ DEADLINE_STEP_MS: Final = 2_000
 
 
 def bounded(lines: Iterable[str], bytes_max: int = LISTING_BYTES_MAX) -> str:
-    """The lines, each ended; those that do not fit are counted in their place."""
+    """The lines, escaped and ended; those that do not fit are counted in their place."""
     kept: list[str] = []
     room, left_out = bytes_max, 0
     for line in lines:
-        room -= len(line.encode()) + 1
+        shown = printable(line, keep="\t") if room >= 0 else ""
+        room -= len(shown.encode()) + 1
         if room >= 0:
-            kept.append(line)
+            kept.append(shown)
         else:
             room, left_out = -1, left_out + 1
     return "".join(f"{line}\n" for line in (*kept, *missing(left_out)))

@@ -1,0 +1,29 @@
+"""Escaping of untrusted text for terminals and logs."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+
+_UNSAFE: Final = re.compile(
+    r"[\x00-\x1f\x7f-\x9f"  # C0 and C1 controls
+    r"\u2028\u2029"  # line and paragraph separators
+    r"\u061c\u200e\u200f\u202a-\u202e\u2066-\u206f"  # bidirectional and shaping controls
+    r"\ud800-\udfff]"  # surrogates, which are written as raw bytes or cannot be written
+)
+"""Narrower than ``str.isprintable``, which rejects the joiners and spaces of ordinary text."""
+
+
+def printable(text: str, *, keep: str = "") -> str:
+    """Replace control characters, except those in ``keep``, with backslash escapes.
+
+    Backslashes stay as they are, so escaping twice changes nothing.
+    """
+    return _UNSAFE.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
+
+
+def printable_json(value: object, **options: Any) -> str:
+    """One line of JSON without control characters, which decodes to exactly ``value``."""
+    line = json.dumps(value, ensure_ascii=False, **options)
+    return _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", line)
