@@ -18,6 +18,7 @@ PAGES: Final = sorted(
 )
 _FENCE: Final = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
 _TOCTREE: Final = re.compile(r"^```\{toctree\}(.*?)^```", re.MULTILINE | re.DOTALL)
+_SOURCE: Final = re.compile(r"`((?:coord|client|tests|bench|jepsen-lite)/[\w/]+\.py)`")
 _CODE: Final = re.compile(r"`[^`\n]*`")
 _LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 _HEADING: Final = re.compile(r"^#{1,6} +(.+?) *#*$", re.MULTILINE)
@@ -60,6 +61,17 @@ def test_a_dead_link_is_seen(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# One way\n[here](#one-way) [gone](#other) [file](none.md)\n")
     assert [it for it in links(page) if not _exists(page, it)] == ["#other", "none.md"]
+
+
+def test_source_files_named_in_pages_exist():
+    """A moved module must not leave the manual pointing at its old path."""
+    named = {
+        (page.relative_to(ROOT).as_posix(), path)
+        for page in PAGES
+        for path in _SOURCE.findall(page.read_text(encoding="utf-8"))
+    }
+    assert named
+    assert not sorted((page, path) for page, path in named if not (ROOT / path).exists())
 
 
 def unlisted(docs):
