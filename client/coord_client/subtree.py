@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from coord.model.errors import (
     CoordError,
@@ -24,11 +24,8 @@ from coord.model.znode import Stat
 from coord.protocol.native_client import Reply
 from coord.protocol.pages import names_in_pages
 from coord_client.retry import backoff_ms
-from coord_client.values import ListedNode
+from coord_client.values import Created, ListedNode, Node
 from coord_client.watches import RECURSIVE, Subscription
-
-if TYPE_CHECKING:
-    from coord_client.client import Client
 
 DELETES_IN_FLIGHT: Final = 128
 """Bound of one batch of a recursive delete."""
@@ -36,6 +33,34 @@ RACES_MAX: Final = 16
 """Attempts of an operation made of several, when others keep changing the same nodes."""
 READS_IN_FLIGHT: Final = 256
 """Bound of one batch of a listing in pages."""
+
+
+class Tree(Protocol):
+    """The operations of Client that this module builds on."""
+
+    async def get(self, path: str, *, level: ReadLevel, timeout_s: float | None) -> Node:
+        """See Client.get."""
+
+    async def exists(self, path: str, *, level: ReadLevel, timeout_s: float | None) -> Stat | None:
+        """See Client.exists."""
+
+    async def children(
+        self, path: str, *, level: ReadLevel = ..., timeout_s: float | None
+    ) -> list[str]:
+        """See Client.children."""
+
+    async def create(
+        self, path: str, data: bytes, *, make_parents: bool, timeout_s: float | None
+    ) -> Created:
+        """See Client.create."""
+
+    async def set(self, path: str, data: bytes, *, timeout_s: float | None) -> Stat:
+        """See Client.set."""
+
+    async def delete(
+        self, path: str, *, version: int = ..., recursive: bool = ..., timeout_s: float | None
+    ) -> None:
+        """See Client.delete."""
 
 
 async def all_names(
@@ -75,7 +100,7 @@ async def create_above(create: Callable[[str], Awaitable[object]], path: str) ->
 
 
 async def set_or_create(
-    client: Client, path: str, data: bytes, make_parents: bool, timeout_s: float | None
+    client: Tree, path: str, data: bytes, make_parents: bool, timeout_s: float | None
 ) -> Stat:
     """Set the node or create it, whatever others do to it meanwhile."""
     for _ in range(RACES_MAX):
@@ -91,7 +116,7 @@ async def set_or_create(
 
 
 async def delete_with_all_below(
-    client: Client, path: str, version: int, timeout_s: float | None
+    client: Tree, path: str, version: int, timeout_s: float | None
 ) -> None:
     """Delete what is below ``path`` and then the node, however often others add to it."""
     for _ in range(RACES_MAX):
@@ -101,7 +126,7 @@ async def delete_with_all_below(
     return await client.delete(path, version=version, timeout_s=timeout_s)
 
 
-async def delete_below(client: Client, path: str, timeout_s: float | None) -> None:
+async def delete_below(client: Tree, path: str, timeout_s: float | None) -> None:
     """Delete everything below ``path``: try each child as a leaf, descend only where it is none.
 
     Raises what else a delete may raise (NoAuthError…), after the batch it happened in.
@@ -122,7 +147,7 @@ async def delete_below(client: Client, path: str, timeout_s: float | None) -> No
                 raise result
 
 
-async def list_in_pages(client: Client, subscription: Subscription, path: str) -> None:
+async def list_in_pages(client: Tree, subscription: Subscription, path: str) -> None:
     """Read for a watch stream what one listing cannot hold."""
     revision = subscription.listing_revision
     try:
@@ -136,7 +161,7 @@ async def list_in_pages(client: Client, subscription: Subscription, path: str) -
         subscription.walked(revision, found)
 
 
-async def walk(client: Client, path: str, *, recursive: bool, values: bool) -> list[ListedNode]:
+async def walk(client: Tree, path: str, *, recursive: bool, values: bool) -> list[ListedNode]:
     """The node at ``path``, then what is below it (its children only, unless ``recursive``).
 
     Read in pages: each node as of some revision at or after the call, not all as of one.
@@ -158,7 +183,7 @@ async def walk(client: Client, path: str, *, recursive: bool, values: bool) -> l
     return found
 
 
-async def _look(client: Client, path: str, *, values: bool) -> ListedNode | None:
+async def _look(client: Tree, path: str, *, values: bool) -> ListedNode | None:
     try:
         if not values:
             stat = await client.exists(path, level=ReadLevel.SESSION, timeout_s=math.inf)
@@ -169,7 +194,7 @@ async def _look(client: Client, path: str, *, values: bool) -> ListedNode | None
     return ListedNode(path, node.data, node.stat)
 
 
-async def _names(client: Client, path: str) -> list[str]:
+async def _names(client: Tree, path: str) -> list[str]:
     try:
         return await client.children(path, level=ReadLevel.SESSION, timeout_s=math.inf)
     except (NoNodeError, NoAuthError):
