@@ -1,4 +1,4 @@
-"""``coord elect`` and ``coord lock``: run a command while, and only while, holding."""
+"""``coord elect`` and ``coord lock``: run a command as the leader or lock holder."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ import click
 
 from coord.cli import context, exits, output, report, waiting
 from coord.cli.arguments import path_argument
-from coord.cli.children import Command
 from coord.cli.context import Target
 from coord.cli.holding import run_while_held
+from coord.cli.job import Command, SignalState, inherited_environment
 from coord.model.errors import CoordError, OperationTimeoutError
 
 if TYPE_CHECKING:
@@ -43,6 +43,11 @@ class Job:
     grace_s: float
     again: bool
 
+    @property
+    def subject(self) -> str:
+        """The lock or leadership, as messages name it."""
+        return f"{'leadership of' if self.role == 'leader' else 'lock'} {self.path}"
+
 
 def default_identity() -> str:
     """How others see this process: its host and process id."""
@@ -58,15 +63,14 @@ def hold_options(function: F) -> F:
             "--identity",
             default=default_identity,
             show_default="host:pid",
-            help="What others see as the holder's name.",
+            help="Name that other clients see for this process.",
         ),
         click.option(
             "--wait",
             "wait_s",
             type=click.FloatRange(min=0),
             metavar="SECONDS",
-            help="Give up if it is not obtained by then; 0: unless it is free. Default: wait as"
-            " long as it takes.",
+            help="Exit with code 75 after waiting this long; 0 tries once. Default: no limit.",
         ),
         click.option(
             "--grace",
@@ -75,9 +79,13 @@ def hold_options(function: F) -> F:
             default=GRACE_S,
             show_default=True,
             metavar="SECONDS",
-            help="Send SIGTERM so long before the hold can be lost; SIGKILL follows in time.",
+            help="Time between SIGTERM and SIGKILL when coord has to terminate processes.",
         ),
-        click.option("--again", is_flag=True, help="After a loss, wait and run the command anew."),
+        click.option(
+            "--again",
+            is_flag=True,
+            help="If the lock or leadership is lost, wait for it and run COMMAND again.",
+        ),
     ):
         function = decorate(function)
     return function
@@ -95,21 +103,33 @@ def elect_command(
     grace_s: float,
     again: bool,
 ) -> None:
-    r"""Run COMMAND while being the leader of the election at PATH.
+    r"""Run COMMAND as the leader of the election at PATH.
 
-    Waits to be elected, then runs COMMAND with COORD_ROLE=leader and the fencing token
-    in COORD_TOKEN. If the leadership can no longer be certain, COMMAND gets SIGTERM and
-    then SIGKILL, before another can be elected, and the exit code is 75. Otherwise the
-    exit code is COMMAND's own.
+    Waits to be elected, runs COMMAND and forwards signals to it. When COMMAND exits, any
+    processes that it left running are terminated before the leadership is released. On
+    systems other than Linux, this covers only COMMAND's process group.
+
+    If the session is about to expire, because the cluster is unreachable or coord is
+    suspended (Ctrl-Z), COMMAND and its descendants get SIGTERM and then SIGKILL. If the
+    leadership is already lost or coord is killed, they get SIGKILL at once.
+
+    Put -- before COMMAND if it has options.
 
     \b
     Environment of COMMAND:
-      COORD_TOKEN  fencing token: grows with every leadership
+      COORD_TOKEN  fencing token, greater for each new leader
       COORD_ROLE   leader
       COORD_PATH   PATH
-      COORD_GUARD  record that a transaction is guarded by, as in
+      COORD_GUARD  znode to guard transactions with, for example
                    coord txn "guard $COORD_GUARD $COORD_TOKEN" 'set /jobs/state done'
-      COORD_HOSTS  the nodes
+      COORD_HOSTS  the value of --hosts
+
+    \b
+    The exit code is that of COMMAND, or:
+      75     the leadership was lost, or not obtained within --wait
+      126    COMMAND could not be executed
+      127    COMMAND was not found
+      128+N  COMMAND was killed by signal N
     """
     _finish(target, Job(path, "leader", command, identity, wait_s, grace_s, again))
 
@@ -128,19 +148,31 @@ def lock_command(
 ) -> None:
     r"""Run COMMAND while holding the lock at PATH.
 
-    Waits in line, then runs COMMAND with COORD_ROLE=holder and the fencing token in
-    COORD_TOKEN. If the lock can no longer be certain, COMMAND gets SIGTERM and then
-    SIGKILL, before another can get it, and the exit code is 75. Otherwise the exit code
-    is COMMAND's own.
+    Waits for the lock, runs COMMAND and forwards signals to it. When COMMAND exits, any
+    processes that it left running are terminated before the lock is released. On
+    systems other than Linux, this covers only COMMAND's process group.
+
+    If the session is about to expire, because the cluster is unreachable or coord is
+    suspended (Ctrl-Z), COMMAND and its descendants get SIGTERM and then SIGKILL. If the
+    lock is already lost or coord is killed, they get SIGKILL at once.
+
+    Put -- before COMMAND if it has options.
 
     \b
     Environment of COMMAND:
-      COORD_TOKEN  fencing token: grows with every grant
+      COORD_TOKEN  fencing token, greater for each new holder
       COORD_ROLE   holder
       COORD_PATH   PATH
-      COORD_GUARD  record that a transaction is guarded by, as in
+      COORD_GUARD  znode to guard transactions with, for example
                    coord txn "guard $COORD_GUARD $COORD_TOKEN" 'set /jobs/state done'
-      COORD_HOSTS  the nodes
+      COORD_HOSTS  the value of --hosts
+
+    \b
+    The exit code is that of COMMAND, or:
+      75     the lock was lost, or not obtained within --wait
+      126    COMMAND could not be executed
+      127    COMMAND was not found
+      128+N  COMMAND was killed by signal N
     """
     _finish(target, Job(path, "holder", command, identity, wait_s, grace_s, again))
 
@@ -152,15 +184,17 @@ def _finish(target: Target, job: Job) -> None:
 
 async def work(client: Client, target: Target, job: Job) -> int:
     """Obtain, run, release; the exit code. A signal ends the wait or reaches the command."""
-    with waiting.never_stopped(), waiting.signals() as arrived:
+    inherited = SignalState.current()
+    with waiting.signals() as arrived:
         while True:
             hold = await _obtain(client, job, arrived)
             if isinstance(hold, int):
                 return hold
+            hold.defer_release()
             try:
-                code = await _run(hold, target, job, arrived)
+                code = await _run(hold, target, job, arrived, inherited)
             finally:
-                await _release(hold, target)
+                await _release(hold, target, job)
             if code is not None:
                 return code
             if arrived.has_stop or not job.again:
@@ -193,22 +227,22 @@ async def _obtain(client: Client, job: Job, arrived: asyncio.Queue[int]) -> Hold
         arrived.put_nowait(asked.result())  # It came with the hold: the command hears of it.
     try:
         hold = acquiring.result()
-    except OperationTimeoutError as error:
-        output.note(f"not obtained: {error}")
+    except OperationTimeoutError:
+        output.note(f"coord: {job.subject} not obtained: timed out")
         return exits.TEMPORARY
     except ForeignPathError as error:
         report.error(error)
         return exits.REFUSED
     if hold is None:
-        output.note(f"not obtained: others hold {job.path} or wait for it")
+        output.note(f"coord: {job.subject} not obtained: another client holds it or is waiting")
         return exits.TEMPORARY
     return hold
 
 
 def environment_of(hold: Hold, target: Target, job: Job) -> dict[str, str]:
-    """What the command is told."""
+    """The command's environment."""
     return {
-        **os.environ,
+        **inherited_environment(),
         "COORD_TOKEN": str(hold.token),
         "COORD_ROLE": job.role,
         "COORD_PATH": job.path,
@@ -217,25 +251,25 @@ def environment_of(hold: Hold, target: Target, job: Job) -> dict[str, str]:
     }
 
 
-async def _run(hold: Hold, target: Target, job: Job, arrived: asyncio.Queue[int]) -> int | None:
+async def _run(
+    hold: Hold, target: Target, job: Job, arrived: asyncio.Queue[int], inherited: SignalState
+) -> int | None:
     """The command's exit code, or None if the hold was lost."""
     if target.as_json:
         output.json_line({"event": "held", "path": job.path, "token": hold.token})
+    environment = environment_of(hold, target, job)
+    command = Command(job.argv, environment, inherited, lambda: hold.remaining_s, job.grace_s)
     try:
-        command = await Command.start(job.argv, environment_of(hold, target, job))
+        await command.start()
+        code = await run_while_held(command, lost=hold.wait_lost(), signals=arrived)
     except FileNotFoundError:
-        return _not_started(job.argv, "no such command", exits.NOT_FOUND)
+        return _not_started(job.argv, "command not found", exits.NOT_FOUND)
     except OSError as error:
         return _not_started(job.argv, error.strerror or str(error), exits.NOT_EXECUTABLE)
-    code = await run_while_held(
-        command,
-        lost=hold.wait_lost(),
-        remaining_s=lambda: hold.remaining_s,
-        signals=arrived,
-        grace_s=job.grace_s,
-    )
-    if code is None:
-        output.note(f"the hold on {job.path} was lost or no longer certain: command ended")
+    if code is None and command.helper_died:
+        output.note(f"coord: command killed: a guardian process for {job.subject} died")
+    elif code is None:
+        output.note(f"coord: command terminated: {job.subject} was lost or about to expire")
     return code
 
 
@@ -244,9 +278,9 @@ def _not_started(argv: Sequence[str], reason: str, code: int) -> int:
     return code
 
 
-async def _release(hold: Hold, target: Target) -> None:
-    """Let the next one in at once; if nobody answers, the end of the session does it later."""
+async def _release(hold: Hold, target: Target, job: Job) -> None:
+    """Release now, so that the next client need not wait for the session to end."""
     try:
         await hold.release(target.timeout_s)
     except CoordError as error:
-        output.note(f"not released, it ends with the session: {error}")
+        output.note(f"coord: {job.subject} will be released when the session ends: {error}")

@@ -47,20 +47,6 @@ def signals(wanted: Iterable[signal.Signals] = STOP_SIGNALS) -> Iterator[Signals
             loop.remove_signal_handler(number)
 
 
-@contextmanager
-def never_stopped() -> Iterator[None]:
-    """Ctrl-Z, and writing to a terminal from its background, do not stop this process: it could
-    send no heartbeats, and its session would end while what depends on it runs on.
-    """
-    stops = (signal.SIGTSTP, signal.SIGTTOU)
-    held = {number: signal.signal(number, signal.SIG_IGN) for number in stops}
-    try:
-        yield
-    finally:
-        for number, before in held.items():
-            signal.signal(number, before)
-
-
 async def interrupted() -> int:
     """Wait for the first signal that asks to stop, and name it."""
     with signals() as arrived:

@@ -16,6 +16,7 @@ from click.testing import CliRunner, Result
 
 from coord.cli import exits, waiting
 from coord.cli.context import Target
+from coord.cli.job import Command
 from coord.cli.root import root
 from coord_client import Client
 from coord_client.recipes import Lock
@@ -130,7 +131,7 @@ def test_lost_hold_ends_the_command(service: Service, stubborn: bool) -> None:
     result = service.run("lock", "/job", *_waiting_program(service, stubborn=stubborn))
 
     assert result.exit_code == exits.TEMPORARY, result.output
-    assert "lost or no longer certain" in result.stderr
+    assert "lock /job was lost" in result.stderr
 
 
 def test_signal_reaches_the_command(service: Service) -> None:
@@ -141,21 +142,24 @@ def test_signal_reaches_the_command(service: Service) -> None:
     assert result.exit_code == exits.of_signal(signal.SIGTERM)
 
 
-def test_a_terminal_stops_nobody_who_holds(service: Service) -> None:
-    """Stopped by Ctrl-Z, `coord lock` would send no heartbeats while its command runs on."""
-    stops = (signal.SIGTSTP, signal.SIGTTOU)
-    before = list(map(signal.getsignal, stops))
-    seen: list[object] = []
+def test_next_client_waits_until_the_command_is_dead(service, monkeypatch) -> None:
+    """Deleting the holder znode does not pass the lock on while the kill is under way."""
+    kill, order = Command.kill, []
 
-    def look(_cluster: FakeCluster, _client: Client) -> None:
-        seen.extend(map(signal.getsignal, stops))
-        os.kill(os.getpid(), signal.SIGTERM)
+    def slow_kill(command):
+        asyncio.get_running_loop().call_later(0.2, lambda: (order.append("kill"), kill(command)))
 
-    service.meanwhile = look
-    service.run("lock", "/job", *_waiting_program(service))
+    async def take_over(client):
+        await client.delete("/job/holder")
+        await Lock(client, "/job").acquire()
+        order.append("next holder")
 
-    assert seen == [signal.SIG_IGN, signal.SIG_IGN]
-    assert list(map(signal.getsignal, stops)) == before
+    monkeypatch.setattr(Command, "kill", slow_kill)
+    service.meanwhile = lambda _cluster, client: client.spawn(take_over(client), "take-over")
+    result = service.run("lock", "/job", *_waiting_program(service))
+
+    assert result.exit_code == exits.TEMPORARY
+    assert order[0] == "kill"
 
 
 def test_nohup_is_for_the_command_too(service: Service, tmp_path: Path) -> None:

@@ -1,164 +1,101 @@
-"""A command runs only while its hold is certain: signals, order, exit codes."""
-
-from __future__ import annotations
+"""When a job is signalled, and which exit code results."""
 
 import asyncio
 import signal
-from collections.abc import Callable
 
 import pytest
 
-from coord.cli import exits
-from coord.cli.holding import KILL_MARGIN_S, run_while_held
+from coord.cli.guardian import KILL_MARGIN_S, Lease
+from coord.cli.holding import run_while_held
+
+
+def test_sigterm_then_sigkill_before_the_lease_expires():
+    """SIGTERM is sent once; SIGKILL is repeated."""
+    lease = Lease(expiry=10, grace_s=3)
+    due = [lease.due(at) for at in (6.9, 7, 9, 10 - KILL_MARGIN_S, 11)]
+
+    assert due == [None, signal.SIGTERM, None, signal.SIGKILL, signal.SIGKILL]
+
+
+def test_expired_lease_has_no_grace_period():
+    """For example after the machine was suspended."""
+    assert Lease(expiry=10, grace_s=3).due(15) == signal.SIGKILL
+
+
+def test_renewal_counts_only_before_sigterm():
+    """A job that was asked to exit must exit."""
+    lease = Lease(expiry=10, grace_s=3)
+    lease.expiry = 20
+    assert lease.due(16) is None
+    assert lease.due(17) == signal.SIGTERM
+    lease.expiry = 60
+    assert lease.due(20) == signal.SIGKILL
+
+
+def test_loss_cuts_the_grace_period_short():
+    """Another client may already hold the lock."""
+    lease = Lease(expiry=10, grace_s=3)
+    assert lease.due(1, has_exited=True) == signal.SIGTERM
+    lease.revoke(2)
+    assert lease.due(2) == signal.SIGKILL
 
 
 class FakeCommand:
-    """A command that ends when told to; ``obeys`` are the signals it ends on."""
+    """Records what run_while_held does to it."""
 
-    def __init__(self, *, obeys: frozenset[int] = frozenset({signal.SIGTERM})) -> None:
-        self.received: list[int] = []
-        self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._obeys = obeys | {signal.SIGKILL}
-
-    async def wait(self) -> int:
-        """Until :meth:`end` or a signal it obeys."""
-        return await asyncio.shield(self._ended)
-
-    def end(self, code: int) -> None:
-        """The command ends by itself."""
-        if not self._ended.done():
-            self._ended.set_result(code)
-
-    def signal(self, number: int) -> None:
-        """Remember it, and obey."""
-        self.received.append(number)
-        if number in self._obeys:
-            self.end(-number)
-
-
-class Hold:
-    """A hold whose remaining time the test sets, and whose loss it announces."""
-
-    def __init__(self, remaining_s: float = 60.0) -> None:
-        self.left_s = remaining_s
-        self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.signals: asyncio.Queue[int] = asyncio.Queue()
-
-    def remaining_s(self) -> float:
-        """What the client library would say."""
-        return self.left_s
-
-    def run(self, command: FakeCommand, grace_s: float = 3.0) -> asyncio.Task[int | None]:
-        """Begin to look after ``command``."""
-        return asyncio.create_task(
-            run_while_held(
-                command,
-                lost=self.lost,
-                remaining_s=self.remaining_s,
-                signals=self.signals,
-                grace_s=grace_s,
-            )
-        )
-
-
-async def _until(condition: Callable[[], bool]) -> None:
-    for _ in range(1_000):
-        if condition():
-            return
-        await asyncio.sleep(0)
-    raise AssertionError("the condition did not come true")
+    def __init__(self):
+        self.calls = asyncio.Queue()
+        self.signals = asyncio.Queue()
+        self.ended = asyncio.Future()
+        self.lost = asyncio.Future()
+        self.renewals = asyncio.Semaphore(0)
+        self.renew = self.renewals.release
+        self.signal = self.calls.put_nowait
+        self.kill = lambda: self.calls.put_nowait("kill")
+        self.wait = lambda: self.ended
+        self.task = asyncio.create_task(run_while_held(self, lost=self.lost, signals=self.signals))
 
 
 @pytest.mark.parametrize(("ended", "code"), [(0, 0), (75, 75), (-signal.SIGSEGV, 139)])
-async def test_exit_code_passes_through(ended: int, code: int) -> None:
-    """A command that ends by itself decides the exit code."""
-    command, hold = FakeCommand(), Hold()
-    task = hold.run(command)
-    command.end(ended)
+async def test_exit_code_passes_through(ended, code):
+    """A signal is reported as a shell would."""
+    command = FakeCommand()
+    command.ended.set_result(ended)
 
-    assert await task == code
-    assert command.received == []
-
-
-async def test_asked_to_end_while_the_hold_lasts() -> None:
-    """When the remaining time falls to the grace, SIGTERM comes, while the hold still lasts."""
-    command, hold = FakeCommand(), Hold(remaining_s=3.0)
-    task = hold.run(command, grace_s=3.0)
-
-    assert await task is None
-    assert command.received == [signal.SIGTERM]
+    assert await command.task == code
+    assert command.calls.empty()
 
 
-async def test_killed_before_the_hold_can_end() -> None:
-    """A command that ignores SIGTERM is killed before the last moment, not after it."""
-    command, hold = FakeCommand(obeys=frozenset()), Hold(remaining_s=KILL_MARGIN_S + 0.01)
-    task = hold.run(command)
-
-    assert await task is None
-    assert command.received == [signal.SIGTERM, signal.SIGKILL]
-
-
-async def test_certain_loss_kills_at_once() -> None:
-    """Once another may hold it there is no time for courtesy."""
-    command, hold = FakeCommand(), Hold()
-    task = hold.run(command)
-    hold.lost.set_result(None)
-
-    assert await task is None
-    assert command.received == [signal.SIGKILL]
+async def test_lease_is_renewed_and_signals_are_forwarded():
+    """Renewals need no event."""
+    command = FakeCommand()
+    for _ in range(2):
+        await command.renewals.acquire()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        command.signals.put_nowait(number)
+        assert await command.calls.get() == number
+    command.ended.set_result(0)
+    assert await command.task == 0
 
 
-async def test_time_that_ran_out_unseen_kills_at_once() -> None:
-    """After a suspended machine wakes, the hold may have ended long ago: kill, do not ask."""
-    command, hold = FakeCommand(), Hold(remaining_s=-5.0)
+async def test_loss_kills_and_waits():
+    """The caller releases the lock as soon as the call returns."""
+    command = FakeCommand()
+    command.lost.set_result(None)
 
-    assert await hold.run(command) is None
-    assert command.received == [signal.SIGKILL]
-
-
-async def test_loss_while_the_command_takes_its_time() -> None:
-    """The hold is lost while a command still works on its SIGTERM: it is killed then."""
-    command, hold = FakeCommand(obeys=frozenset()), Hold(remaining_s=30.0)
-    task = hold.run(command, grace_s=30.0)
-    await _until(lambda: command.received == [signal.SIGTERM])
-    hold.lost.set_result(None)
-
-    assert await task is None
-    assert command.received == [signal.SIGTERM, signal.SIGKILL]
+    assert await command.calls.get() == "kill"
+    assert not command.task.done()
+    command.ended.set_result(None)
+    assert await command.task is None
 
 
-async def test_signals_are_passed_on() -> None:
-    """SIGINT and SIGTERM to us reach the command, which decides how to end."""
-    command, hold = FakeCommand(obeys=frozenset({signal.SIGTERM})), Hold()
-    task = hold.run(command)
-    hold.signals.put_nowait(signal.SIGINT)
-    await _until(lambda: command.received == [signal.SIGINT])
-    hold.signals.put_nowait(signal.SIGTERM)
+async def test_cancellation_kills():
+    """The command does not continue unsupervised."""
+    command = FakeCommand()
+    await command.renewals.acquire()
+    command.task.cancel()
 
-    assert await task == exits.of_signal(signal.SIGTERM)
-    assert command.received == [signal.SIGINT, signal.SIGTERM]
-
-
-async def test_renewed_hold_lets_the_command_run() -> None:
-    """Heartbeats that are confirmed in time push the moment away; nothing is signalled."""
-    command, hold = FakeCommand(), Hold(remaining_s=3.001)
-    task = hold.run(command, grace_s=3.0)
-    await asyncio.sleep(0)
-    hold.left_s = 60.0
-    hold.signals.put_nowait(signal.SIGUSR1)
-    await _until(lambda: command.received == [signal.SIGUSR1])
-    command.end(0)
-
-    assert await task == 0
-
-
-async def test_cancelled_wait_leaves_no_command() -> None:
-    """Whatever ends the waiting, the command does not run on without a guard."""
-    command, hold = FakeCommand(), Hold()
-    task = hold.run(command)
-    await asyncio.sleep(0)
-    task.cancel()
+    assert await command.calls.get() == "kill"
+    command.ended.set_result(None)
     with pytest.raises(asyncio.CancelledError):
-        await task
-
-    assert command.received == [signal.SIGKILL]
+        await command.task

@@ -69,6 +69,7 @@ class Hold:
         self._changed = asyncio.Event()
         self._is_over = False
         self._is_released = False
+        self._releases_on_loss = True
         self.path = record.path
         """The holder record."""
         self.token = record.stat.mzxid
@@ -101,6 +102,13 @@ class Hold:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(remaining_s - margin_s, TIMER_MAX_S)):
                     await self._changed.wait()
+
+    def defer_release(self) -> None:
+        """After a loss, keep the next client waiting until :meth:`release` or the session's end.
+
+        This gives the holder time to stop its work if someone deletes the holder record.
+        """
+        self._releases_on_loss = False
 
     async def release(self, timeout_s: float | None = None) -> None:
         """Give it up; the next in line is granted it. If it is lost already, returns at once.
@@ -158,7 +166,7 @@ class Hold:
                 task.cancel()
             await asyncio.gather(record, lost, return_exceptions=True)
         self._end()
-        if not self._is_released:
+        if self._releases_on_loss and not self._is_released:
             self._is_released = True
             await self._release()
 
