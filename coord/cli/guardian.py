@@ -145,6 +145,7 @@ class _Guardian:
         self._has_exited = False
         self._is_stopped = False
         self._group_got_sigterm = False
+        self._sent_sigkill = False
         self._reported_survivors = False
 
     def run(self, backup: int, messages: list[Any]) -> int | None:
@@ -183,7 +184,11 @@ class _Guardian:
             self._kill()
 
     def _has_processes(self) -> bool:
-        return descendants.has_child() if self._is_subreaper else terminal.group_exists(self._pid)
+        if self._is_subreaper:
+            return descendants.has_child()
+        # Zombies count as group members, and init may never reap them: do not wait for ever.
+        is_overdue = self._sent_sigkill and now() > self._lease.kill_at + KILL_MARGIN_S
+        return not is_overdue and terminal.group_exists(self._pid)
 
     def _reap(self) -> None:
         for pid, status in descendants.reap(os.WUNTRACED | os.WCONTINUED):
@@ -230,10 +235,12 @@ class _Guardian:
                 descendants.send(process, signal.SIGCONT)
 
     def _kill(self) -> None:
+        is_late = self._sent_sigkill and now() > self._lease.kill_at + _REPORT_AFTER_S
+        self._sent_sigkill = True
         if not self._has_exited or not self._is_subreaper:
             self._signal(signal.SIGKILL)
         if self._is_subreaper:
-            if not self._reported_survivors and now() > self._lease.kill_at + _REPORT_AFTER_S:
+            if is_late and not self._reported_survivors:
                 self._reported_survivors = True
                 self._channel.send("waiting", [each.pid for each in descendants.find()[:20]])
             descendants.kill()

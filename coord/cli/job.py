@@ -90,7 +90,10 @@ class Command:
         with theirs, contextlib.ExitStack() as stack:
             stack.enter_context(self._socket).setblocking(False)
             self._is_subreaper = stack.enter_context(_adopting_orphans())
-            self._backup = _start_helpers(theirs)
+            try:
+                self._backup = _start_helpers(theirs)
+            except OSError as error:
+                raise OSError(f"the guardian process failed to start: {error}") from error
             theirs.close()
             with contextlib.suppress(ConnectionError):  # wait() reports a guardian that died.
                 launch = guardian.encode(*self._launch)

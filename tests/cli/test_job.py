@@ -176,6 +176,20 @@ print("survived")
     assert process.stdout.read() == b""
 
 
+def test_process_group_is_killed_on_other_systems(start, tmp_path):
+    """The helpers run as they would without subreapers."""
+    runner = tmp_path / "runner.py"
+    runner.write_text(
+        "import runpy, sys; from coord.cli import job\n"
+        "job._GUARDIAN = job._GUARDIAN.replace('main()', 'sys.platform = \"other\"; main()')\n"
+        "sys.platform = 'other'; del sys.argv[:2]; runpy.run_path(sys.argv[0], None, '__main__')"
+    )
+    process = start("trap '' TERM; sleep 300 & exit 7", prefix=[sys.executable, runner])
+
+    assert process.wait() == 7
+    assert _all_gone(process, 20)
+
+
 def test_inherited_child_is_left_alone(start):
     """After ``other & exec coord lock``, coord has a child that is not part of the job."""
     prefix = ["sh", "-c", 'sleep 300 >/dev/null & echo $!; exec "$@"', "sh"]
