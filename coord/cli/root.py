@@ -45,7 +45,7 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         ),
     },
     "Coordinate": {
-        "elect": Entry("hold", "elect_command", "Run a command while being the leader."),
+        "elect": Entry("hold", "elect_command", "Run a command as the elected leader."),
         "lock": Entry("hold", "lock_command", "Run a command while holding a lock."),
         "why-session": Entry("history", "why_session_command", "Why a session ended."),
     },
