@@ -218,7 +218,8 @@ def parse(lines: Iterable[str]) -> History:
             if not line.endswith("\n"):
                 history.is_cut_short = True
                 break
-            raise HistoryError(f"line {number}: not JSON ({error})") from None
+            reason = getattr(error, "msg", error)  # Without the parser's own "line 1".
+            raise HistoryError(f"line {number}: not JSON ({reason})") from None
         try:
             _take(history, record, number)
         except _WrongError as error:

@@ -35,8 +35,8 @@ class Cell(NamedTuple):
     @property
     def name(self) -> str:
         """For people."""
-        where = "" if self.cluster == "local" else f" of {self.cluster}"
-        return f"{self.workload} × {self.faults}, {self.nodes} nodes{where}, seed {self.seed}"
+        where = "" if self.cluster == "local" else f" ({self.cluster})"
+        return f"{self.workload} × {self.faults}, {self.nodes} servers{where}, seed {self.seed}"
 
 
 def cells(
@@ -198,7 +198,7 @@ def _one(cell: Cell, base: Settings, tell: parallel.Tell) -> dict[str, Any]:
     except ClusterError as error:
         return row_of(cell, base, f"could not be run: {error}")
     except ExceptionGroup as errors:  # The tool's own fault must not end a campaign of days.
-        return row_of(cell, base, f"the tool failed: {_first(errors)!r} (see {run.directory})")
+        return row_of(cell, base, f"internal error: {_first(errors)!r} (see {run.directory})")
     _keep(result)
     return row_of(cell, base, result)
 

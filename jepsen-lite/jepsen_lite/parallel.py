@@ -48,7 +48,7 @@ class _Job(Generic[T]):
             said = self.connection.recv()
         except EOFError:
             self._process.join()
-            return f"its process ended with {self._process.exitcode}"
+            return f"the worker process exited with status {self._process.exitcode}"
         if isinstance(said, Exception):
             raise said
         if isinstance(said, str):

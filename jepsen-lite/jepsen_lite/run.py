@@ -107,7 +107,7 @@ class Run:
         if client not in cluster.clients or client not in kind.clients:
             able = ", ".join(name for name in kind.clients if name in cluster.clients) or "none"
             raise ClusterError(
-                f"{kind.name} on {cluster.name} cannot use the client {client}; it can use: {able}"
+                f"{kind.name} on {cluster.name} cannot use client {client}; supported: {able}"
             )
         if lack := cluster.lack_of(kind.needs):
             raise ClusterError(f"{kind.name}: {lack}")
@@ -144,7 +144,7 @@ class Run:
                     lambda: counts.ok,
                 )
                 await self._drive(cluster, traffic, writer)
-        self._enter("judging")
+        self._enter("checking")
         judgements = await asyncio.to_thread(judge.judge, path)
         return self._result([self._own(max(kind.ok_min, self.settings.ok)), *judgements])
 
@@ -219,12 +219,12 @@ class Run:
             await traffic.open()
             await traffic.prepare()
         except StoreError as error:
-            raise ClusterError(f"the clients cannot begin: {error.text}") from error
+            raise ClusterError(f"cannot prepare the workload: {error.text}") from error
 
     async def _fault_time(self, cluster: Cluster) -> None:
         assert self.schedule is not None
         loop = asyncio.get_running_loop()
-        self._enter("traffic")
+        self._enter("running")
         self.traffic_since_s = time.monotonic()
         until_s = loop.time() + self.settings.time_s
         await asyncio.sleep(QUIET_S)
@@ -256,8 +256,8 @@ class Run:
                 code = node.process.exit_code
                 self.seen.add(
                     "node-ended",
-                    f"{node.name} ended by itself with exit code {code}; its log:"
-                    f" {node.process.log_file}",
+                    f"{node.name} exited unexpectedly with status {code};"
+                    f" see {node.process.log_file}",
                 )
                 await node.start()
         since_s = time.monotonic()
@@ -291,7 +291,7 @@ class Run:
         except ClusterError as error:
             self.seen.cannot_say(str(error))
         if follower.missed:
-            self.seen.cannot_say(f"{follower.missed} log entries were cut before they were read")
+            self.seen.cannot_say(f"{follower.missed} log entries were compacted before being read")
 
     # --- what came of it ------------------------------------------------------------------------
 
@@ -303,7 +303,7 @@ class Run:
         if counts.ok < ok_min:
             seen.cannot_say(f"only {counts.ok} operations succeeded; the minimum is {ok_min}")
         for text in self.schedule.unproven:
-            seen.cannot_say(f"{text} was never seen to take effect")
+            seen.cannot_say(f"fault {text} had no verified effect")
         seen.figures |= {
             "ok": counts.ok,
             "fail": counts.fail,

@@ -51,7 +51,7 @@ def test_exit_code_is_the_verdict(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert "VALID" in capsys.readouterr().out
 
     assert cli.main(["check", _file(tmp_path, _register(1, 7))]) == 1
-    assert "a value that nobody wrote" in capsys.readouterr().out
+    assert "a value that was never written" in capsys.readouterr().out
 
     assert cli.main(["check", "--min-ok", "9", _file(tmp_path, _register(1))]) == 3
     assert "the minimum is 9" in capsys.readouterr().out

@@ -61,7 +61,7 @@ def test_the_wall_clock_goes_both_ways_and_the_other_does_not(machine: Machine) 
     clock.move(wall_ms=0)
     assert clock.wall_ms() == machine.wall_ms()
     for wrong in ({"forward_ms": -1}, {"rate": -0.5}, {"rate": 100.0}):
-        with pytest.raises(ValueError, match="does not go back"):
+        with pytest.raises(ValueError, match="cannot go back"):
             clock.move(**wrong)
     assert clock.monotonic_ms() == 1_000
 

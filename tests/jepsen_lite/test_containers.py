@@ -117,7 +117,7 @@ async def test_isolation_takes_all_networks_and_gives_them_back(
     fault = make("isolation:one", cluster, random.Random(0))
     assert await fault.start() == ["n1"]
     assert not fake.read()["networks"]
-    assert "no network" in await fault.verify()
+    assert "no attached network" in await fault.verify()
     fake.write(networks={"b": {}})
     with pytest.raises(NoEffectError, match="still attached to b"):
         await fault.verify()
@@ -151,11 +151,11 @@ def test_one_run_at_a_time_and_what_was_left_is_removed(fake: FakeEngine, tmp_pa
 async def test_what_the_engine_refuses_is_said(fake: FakeEngine, tmp_path: Path) -> None:
     """And the project is left empty."""
     file = tmp_path / "compose.yml"
-    with pytest.raises(ClusterError, match="name the compose file"):
+    with pytest.raises(ClusterError, match="set --compose-file"):
         ComposeCluster(tmp_path, file, 3, first_port=23_000)
     file.touch()
     cluster = ComposeCluster(tmp_path, file, 2, first_port=23_000)
-    with pytest.raises(ClusterError, match="has node1, node2, node10: use --nodes"):
+    with pytest.raises(ClusterError, match="defines node1, node2, node10; set --nodes"):
         await cluster.start()
     fake.write(fails="config")
     await cluster.stop()

@@ -89,13 +89,13 @@ def test_every_name_leads_somewhere() -> None:
 @pytest.mark.parametrize("text", ["melt", "kill:everyone", "kill:", "flapping:one", ""])
 def test_unknown_faults_and_targets_are_refused(text: str) -> None:
     """With what there is instead."""
-    with pytest.raises(UnknownFaultError, match=r"there is no|no target"):
+    with pytest.raises(UnknownFaultError, match=r"unknown fault|no target"):
         kind_of(text)
 
 
 def test_a_fault_that_a_cluster_cannot_have_is_refused() -> None:
     """Loudly: nothing must silently not happen."""
-    with pytest.raises(UnknownFaultError, match="nobody can start, kill"):
+    with pytest.raises(UnknownFaultError, match="does not support starting, killing"):
         make("kill", FakeCluster(), random.Random(0))
 
 
@@ -133,10 +133,10 @@ async def test_a_partition_that_something_crossed_has_no_effect() -> None:
     cluster = FakeCluster(3)
     fault = make("partition:leader", cluster, random.Random(0))
     await fault.start()
-    with pytest.raises(NoEffectError, match="nobody tried"):
+    with pytest.raises(NoEffectError, match="no traffic reached"):
         await fault.verify()
     cluster.weather.path("n1", "n2").held_frames += 1
-    assert "1 frames and connections had to wait" in await fault.verify()
+    assert "1 frames and connections were blocked" in await fault.verify()
     cluster.weather.path("n2", "n1").crossed_bytes += 10
     with pytest.raises(NoEffectError, match="10 bytes crossed from n2 to n1"):
         await fault.verify()
@@ -287,7 +287,7 @@ async def test_a_fault_that_breaks_is_healed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("error", "words"),
     [
-        (TimeoutError(), ": what it struck did not come back in time"),
+        (TimeoutError(), ": timed out waiting for the targets to recover"),
         (ClusterError("no engine"), " could not be healed: no engine"),
         (NoEffectError("nobody answered"), " could not be healed: nobody answered"),
     ],

@@ -136,7 +136,7 @@ def test_a_mistake_of_the_tool_does_not_end_the_campaign(
     fakes.verdicts[:] = [Verdict.VALID] * 2
     ledger = Ledger(tmp_path / "ledger")
     assert go(ledger, tmp_path / "out", CELLS[1:4]) == ["unknown", "valid", "unknown"]
-    assert ledger.rows()[0]["why"][0].startswith("the tool failed: KeyError('harness') (see")
+    assert ledger.rows()[0]["why"][0].startswith("internal error: KeyError('harness') (see")
 
 
 def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRun]) -> None:
@@ -192,7 +192,7 @@ def test_clusters_are_told_apart(tmp_path: Path, fakes: type[FakeRun]) -> None:
     cells = [CELLS[0], CELLS[0]._replace(cluster="etcd")]
     assert len(go(ledger, tmp_path / "out", cells)) == 2
     assert ledger.done() == set(cells)
-    assert "of etcd" in cells[1].name
+    assert "(etcd)" in cells[1].name
 
 
 def test_the_summary_says_how_long_a_fault_hurt() -> None:
@@ -327,8 +327,8 @@ def test_what_cannot_be_started_ends_with_4(
     """A client that cannot do the work, a cluster that does not answer."""
     base = ["run", "--workload", "lock", "--out", str(tmp_path)]
     assert cli.main([*base, "--client", "kazoo"]) == 4
-    assert "it can use: native" in capsys.readouterr().err
+    assert "supported: native" in capsys.readouterr().err
     assert cli.main([*base, "--planted", "lock-without-fence"]) == 4
     assert "is a client bug" in capsys.readouterr().err
     assert cli.main([*base, "--hosts", "127.0.0.1:1"]) == 4
-    assert "127.0.0.1:1 do not answer" in capsys.readouterr().err
+    assert "not responding: 127.0.0.1:1" in capsys.readouterr().err

@@ -73,7 +73,7 @@ def test_a_child_that_dies_is_said_and_the_others_go_on() -> None:
         return {}
 
     rows = dict(parallel.each(range(4), die, 2, lambda _lines: None))
-    assert rows == {0: {}, 1: "its process ended with -9", 2: {}, 3: {}}
+    assert rows == {0: {}, 1: "the worker process exited with status -9", 2: {}, 3: {}}
 
 
 def test_what_the_work_raises_ends_all() -> None:

@@ -54,7 +54,7 @@ def test_what_would_harm_is_refused(change: dict[str, float], tmp_path: Path) ->
     """Time that stands still leaves waits behind that never end."""
     clock = PreloadedClock(Path("library"), tmp_path / "clock")
     clock.begin()
-    with pytest.raises(ValueError, match="time goes on"):
+    with pytest.raises(ValueError, match="cannot go back"):
         clock.move(**change)
 
 
@@ -82,5 +82,5 @@ async def test_a_server_is_asked_how_long_it_has_run(tmp_path: Path) -> None:
         again = await node.clock()
         assert again["monotonic_ms"] == pytest.approx(again["system_ms"])
         age_ms = 0
-        with pytest.raises(OSError, match="n1 does not serve"):
+        with pytest.raises(OSError, match="n1 is not serving"):
             await node.clock()

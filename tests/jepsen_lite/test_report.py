@@ -87,7 +87,7 @@ def test_page_tells_the_story() -> None:
     """Verdict in words, command to run it again, faults with their longest gap."""
     text = page(_history(), _result())
 
-    assert "kept its promises" in text
+    assert "Every check listed below passed" in text
     assert "jepsen-lite run --seed 4" in text
     assert "kill:leader" in text
     assert "no process is left" in text
@@ -166,7 +166,7 @@ def test_report_of_a_run_and_of_a_history(
 
     target = tmp_path / "other.html"
     assert cli.main(["report", str(tmp_path / "history.jsonl"), "--to", str(target)]) == 0
-    assert "no read was stale" in target.read_text()
+    assert "no read returned a stale" in target.read_text()
     assert str(target) in capsys.readouterr().out
 
 
@@ -188,7 +188,7 @@ def test_what_was_run_stands_above_and_may_be_anything() -> None:
     history.meta["settings"] = {
         "faults": ["kill:leader", "<b>"], "nodes": 3, "cluster": "local", "time_s": 9.0, "seed": 4
     }  # fmt: skip
-    shown = "register × kill:leader + &lt;b&gt; on 3 nodes of local, 9.0 s, seed 4"
+    shown = "register × kill:leader + &lt;b&gt; on 3 servers (local), 9.0 s, seed 4"
     assert f"<p class=what>{shown}</p>" in page(history, _result())
 
 

@@ -58,7 +58,7 @@ def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
     """Faults are in the history with their proof, nodes come back, data agree."""
     result = go(tmp_path, "register", "kill:leader", nodes=3, time_s=6.0)
     assert result.verdict is Verdict.VALID, why(result)
-    assert "all nodes have digest" in result.figures["converged"]
+    assert "all servers have digest" in result.figures["converged"]
     faults = history_file.read(result.directory / HISTORY).faults
     assert faults
     assert all(fault.name == "kill:leader" and fault.verified for fault in faults)
@@ -75,7 +75,9 @@ def test_members_are_removed_and_come_back(tmp_path: Path) -> None:
 
 def test_a_workload_is_refused_where_it_cannot_do_its_part(tmp_path: Path) -> None:
     """Before anything is started: who operates another's cluster is not the tool."""
-    with pytest.raises(ClusterError, match="membership: on remote nobody can change its member"):
+    with pytest.raises(
+        ClusterError, match="membership: cluster remote does not support membership"
+    ):
         go(tmp_path, "membership", cluster="remote", hosts="127.0.0.1:1")
 
 
@@ -132,5 +134,5 @@ def test_a_run_lasts_until_enough_was_done(tmp_path: Path) -> None:
 
 def test_a_server_that_does_not_start_is_said_at_once(tmp_path: Path) -> None:
     """With where its log is, and no process left behind."""
-    with pytest.raises(ClusterError, match=r"n1: it ended with 78 \(see .*server.log\)"):
+    with pytest.raises(ClusterError, match=r"n1: exited with status 78 \(see .*server.log\)"):
         go(tmp_path, "register", server={"raft.heartbeat_ms": "nonsense"})

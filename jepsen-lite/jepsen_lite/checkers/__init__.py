@@ -41,33 +41,38 @@ class Checker(NamedTuple):
 
 CHECKERS: Final[dict[str, Checker]] = {
     "append": Checker("the transactions are strictly serializable", append.check),
-    "bank": Checker("every read of the accounts adds up", bank.check),
-    "counter": Checker("every increment counted once, and reads show it", counter.check),
-    "fencing": Checker("tokens only grow, and old ones no longer write", fencing.check),
+    "bank": Checker("every read of the accounts has the expected total", bank.check),
+    "counter": Checker(
+        "every read is consistent with each increment being applied once", counter.check
+    ),
+    "fencing": Checker(
+        "fencing tokens increase, and writes with stale tokens are rejected", fencing.check
+    ),
     "linearizability": Checker(
-        "a search found a legal order of all operations of each key", linearizability.check
+        "the operations on each key are linearizable", linearizability.check
     ),
     "members": Checker(
-        "lists of members have one order and change one voter at a time", members.check
+        "membership changes are totally ordered and change one voter at a time", members.check
     ),
     "once": Checker("repeated requests had one effect and one result", once.check),
     "order": Checker(
-        "the committed log explains every answer, in an order that agrees with time", order.check
+        "replies match the committed log, and the log order respects real time", order.check
     ),
-    "queue": Checker("values came out once, in the order in which they went in", queue.check),
-    "sequence": Checker("numbers are unique and grow", sequence.check),
+    "queue": Checker("values were dequeued at most once, in FIFO order", queue.check),
+    "sequence": Checker("sequence numbers are unique and increasing", sequence.check),
     "sessions": Checker(
-        "sessions ended neither early nor late, and clients were told the truth", sessions.check
+        "sessions expired neither early nor late, and their ephemeral znodes were deleted",
+        sessions.check,
     ),
-    "set": Checker("nothing added was lost, and reads never went back", sets.check),
-    "unique-ids": Checker("no id was handed out twice", sequence.check_unique),
+    "set": Checker("no added element was lost, and no read was stale", sets.check),
+    "unique-ids": Checker("no id was issued twice", sequence.check_unique),
     "versions": Checker(
-        "every version has one maker, and versions agree with time", versions.check
+        "each version was written once, and version order respects real time", versions.check
     ),
     "watches": Checker(
-        "watches told every change once, in order, and before newer answers", watches.check
+        "watches delivered every change once, in order, and before any newer reply", watches.check
     ),
-    "zones": Checker("no read was stale, none showed what was never written", zones.check),
+    "zones": Checker("no read returned a stale or unwritten value", zones.check),
 }
 
 MODELS: Final[dict[str, tuple[str, ...]]] = {

@@ -29,7 +29,7 @@ _WORDS: Final = (
     "appended before",
     "was read by",
     "did not yet see the append of",
-    "was over before the begin of",
+    "completed before the start of",
 )
 
 
@@ -98,7 +98,7 @@ def _take_reads(judgement: Judgement, lists: dict[Hashable, _List], op: Op) -> N
         mine = own.get(key, [])
         base = read[: len(read) - len(mine)]
         if read[len(base) :] != mine or known.get(key, base) != base:
-            sentence = f"{op} read {value!r:.80} of {key!r}, against what it did or read before"
+            sentence = f"{op} read {value!r:.80} from {key!r}, contradicting its earlier steps"
             judgement.add("internal", sentence, op.id)
         elif key not in known:
             known[key] = base
@@ -121,7 +121,9 @@ def _take_read(
         key_list.longest, key_list.longest_by = read, op
     writer = key_list.writers.get(read[-1]) if read else None
     if writer is not None and writer is not op and key_list.appended[writer.id][-1] != read[-1]:
-        judgement.add("G1b", f"{op} read {key!r} amid {writer}", op.id, writer.id)
+        judgement.add(
+            "G1b", f"{op} read an intermediate state of {key!r} from {writer}", op.id, writer.id
+        )
     key_list.readers.setdefault(len(read), []).append(op)
 
 
@@ -136,9 +138,7 @@ def _check_elements(
         if writer is None:
             judgement.add("phantom", f"{op} read {element!r} of {key!r}: never appended", op.id)
         elif not writer.may_have_happened:
-            judgement.add(
-                "G1a", f"{op} read what {writer} appended, which failed", op.id, writer.id
-            )
+            judgement.add("G1a", f"{op} read an element from the failed {writer}", op.id, writer.id)
         elif writer is op:
             judgement.add("internal", f"{op} read its own later append to {key!r}", op.id)
 
@@ -153,7 +153,7 @@ def _check_whole(judgement: Judgement, key: Hashable, key_list: _List) -> None:
         if elements != key_list.appended[writer_id] and not judgement.found:
             writer, reader = key_list.writers[elements[0]], key_list.longest_by
             assert reader is not None
-            sentence = f"{reader} shows {key!r} without or in another order than {writer}"
+            sentence = f"{reader} omits or reorders the appends to {key!r} by {writer}"
             judgement.add("torn", sentence, reader.id, writer.id)
 
 
@@ -230,7 +230,7 @@ def _report_cycles(judgement: Judgement, graph: Graph, ops: dict[int, Op]) -> No
         told = ", which ".join(
             f"{_WORDS[kind]} {_next(steps, at)}" for at, (_, kind) in enumerate(steps)
         )
-        judgement.add(name, f"a cycle: {steps[0][0]} {told}", *(op.id for op, _ in steps))
+        judgement.add(name, f"dependency cycle: {steps[0][0]} {told}", *(op.id for op, _ in steps))
 
 
 def _next(steps: list[tuple[Op, int]], at: int) -> Op:
@@ -249,4 +249,4 @@ def _worst_cycle(graph: Graph, members: set[int]) -> tuple[list[tuple[int, int]]
             cycle = graph.cycle(members, kinds | extra, single)
             if cycle:
                 return cycle, name + suffix
-    raise AssertionError("a tangle without a cycle")
+    raise AssertionError("strongly connected component has no cycle")

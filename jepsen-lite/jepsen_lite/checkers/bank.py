@@ -23,18 +23,18 @@ def check(history: History) -> Judgement:
         if accounts is None:
             accounts = set(balances)
         if set(balances) != accounts:
-            judgement.add("accounts", f"{op} shows other accounts than {reads[0]}", op.id)
+            judgement.add("accounts", f"{op} and {reads[0]} returned different accounts", op.id)
         elif sum(balances.values()) != total:
             _report_total(judgement, op, total)
         if not history.meta.get("overdraft") and any(value < 0 for value in balances.values()):
-            judgement.add("overdraft", f"{op} shows an account below zero", op.id)
+            judgement.add("overdraft", f"{op} returned a negative balance", op.id)
     if not reads:
-        judgement.cannot_say("nobody read the accounts")
+        judgement.cannot_say("the history has no successful read of the accounts")
     judgement.figures = {"operations": len(history.ops), "reads": len(reads)}
     return judgement
 
 
 def _report_total(judgement: Judgement, op: Op, total: int) -> None:
     shown = sum(op.result.values())
-    made = "made" if shown > total else "lost"
+    made = "created" if shown > total else "lost"
     judgement.add("total", f"{op} adds up to {shown} instead of {total}: money was {made}", op.id)

@@ -31,7 +31,7 @@ def check(history: History) -> Judgement:
         if judgement.found == before and all(op.value == 1 for op in adds):
             _check_fit(judgement, key, adds, reads)
     if not reads_seen:
-        judgement.cannot_say("nobody read the counter")
+        judgement.cannot_say("the history has no successful read of the counter")
     judgement.figures = {"operations": checked, "reads": reads_seen}
     return judgement
 
@@ -66,10 +66,10 @@ def _check_bounds(
         low = up_sure.before(op.invoke_ns) + down_tried.until(op.end_ns)
         high = up_tried.until(op.end_ns) + down_sure.before(op.invoke_ns)
         if op.result < low:
-            sentence = f"{under(key)}{op}: acknowledged before it began was at least {low}"
+            sentence = f"{under(key)}{op} is below the lowest possible value, {low}"
             judgement.add("lost", sentence, op.id)
         elif op.result > high:
-            sentence = f"{under(key)}{op}: tried before it was over was at most {high}"
+            sentence = f"{under(key)}{op} is above the highest possible value, {high}"
             judgement.add("too-much", sentence, op.id)
 
 
@@ -83,7 +83,7 @@ def _check_fit(
     placed = [Placed(ranks[op.result], op) for op in reads]
     stale = backwards(placed)
     for later, earlier in stale:
-        sentence = f"{under(key)}{later.op} shows less than {earlier.op}, which was over before it"
+        sentence = f"{under(key)}{later.op} returned less than the earlier {earlier.op}"
         judgement.add("stale", sentence, later.op.id, earlier.op.id)
     if stale:
         return
@@ -114,5 +114,5 @@ def _check_fit(
 
 
 def _report_lost(judgement: Judgement, key: str | int | None, op: Op) -> None:
-    sentence = f"{under(key)}{op} is missing in reads that began after it was over"
+    sentence = f"{under(key)}{op} is missing from reads that began after it completed"
     judgement.add("lost", sentence, op.id)

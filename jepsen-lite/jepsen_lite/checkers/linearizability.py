@@ -159,13 +159,13 @@ def check_model(history: History, model: Model, steps_max: int = STEPS_MAX) -> J
         checked += len(calls)
         steps += search.steps
         if search.outcome is None:
-            judgement.cannot_say(f"{under(key)}no decision within {steps_max} steps")
+            judgement.cannot_say(f"{under(key)}the search reached its limit of {steps_max} steps")
         elif not search.outcome:
             culprit, stuck = search.culprit, search.stuck
             judgement.add(
                 "order",
-                f"{under(key)}no order of its operations is legal: {stuck.explained} of them can"
-                f" be explained, then the state is {stuck.state!r:.80} and {culprit} does not fit",
+                f"{under(key)}not linearizable: {culprit} is impossible in state"
+                f" {stuck.state!r:.80} (longest valid order: {stuck.explained} of {len(calls)})",
                 culprit.id,
             )
     judgement.figures = {"operations": checked, "steps": steps}

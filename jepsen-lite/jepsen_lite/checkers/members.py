@@ -27,10 +27,10 @@ def check(history: History) -> Judgement:
     lists = _by_version(judgement, told)
     for op in lists.values():
         if not _voters(op):
-            judgement.add("nobody", f"{op} shows no voter at all", op.id)
+            judgement.add("nobody", f"{op} returned no voters", op.id)
     _check_steps(judgement, lists)
     for later, earlier in backwards([Placed(op.result["version"], op) for op in told]):
-        sentence = f"{later.op} began after {earlier.op} was over, and shows an older list"
+        sentence = f"{later.op} returned an older membership than the earlier {earlier.op}"
         judgement.add("backwards", sentence, later.op.id, earlier.op.id)
     for change in changes:
         if change.is_ok:
@@ -55,7 +55,10 @@ def _by_version(judgement: Judgement, told: Iterable[Op]) -> dict[int, Op]:
         other = lists.setdefault(op.result["version"], op)
         if _members(op) != _members(other):
             judgement.add(
-                "two-lists", f"{op} and {other} differ and have one version", op.id, other.id
+                "two-lists",
+                f"{op} and {other} list different members for one version",
+                op.id,
+                other.id,
             )
     return lists
 
@@ -87,4 +90,4 @@ def _check_kept(judgement: Judgement, change: Op, told: list[Op], changes: list[
         if not {"remove": role is None, "add": role is not None, "promote": role == VOTER}[
             change.f
         ]:
-            judgement.add("forgotten", f"{op} does not show {change}", op.id, change.id)
+            judgement.add("forgotten", f"{op} does not reflect {change}", op.id, change.id)

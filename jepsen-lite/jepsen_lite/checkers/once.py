@@ -23,7 +23,7 @@ def check(history: History) -> Judgement:
                 judgement.add("two-results", sentence, op.id, answered[0].id)
     finals = [op for op in history.ops if op.f == "effects" and op.is_ok]
     if not finals:
-        judgement.cannot_say("nobody counted the effects")
+        judgement.cannot_say("the history has no successful effects operation")
     for final in finals:
         _check_effects(judgement, submits, final)
     judgement.figures = {"operations": sum(map(len, submits.values())), "requests": len(submits)}
@@ -38,9 +38,9 @@ def _check_effects(judgement: Judgement, submits: dict[str, list[Op]], final: Op
             judgement.add("twice", f"request {request!r} took effect {count} times", final.id, *ids)
         if count and not any(op.may_have_happened for op in ops):
             what = "failed" if ops else "was never sent"
-            judgement.add("phantom", f"request {request!r} took effect and {what}", final.id)
+            judgement.add("phantom", f"request {request!r} took effect but {what}", final.id)
     for request, ops in submits.items():
         over = [op for op in ops if op.is_ok and op.end_ns < final.invoke_ns]
         if over and not final.result.get(request):
-            sentence = f"{over[0]} was acknowledged and had no effect"
+            sentence = f"{over[0]} was acknowledged but had no effect"
             judgement.add("lost", sentence, final.id, over[0].id)

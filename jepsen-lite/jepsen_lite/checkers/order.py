@@ -50,7 +50,7 @@ def check(history: History) -> Judgement:
     judgement.figures["entries"] = len(log)
     if any(call.code in NOT_MODELLED for call in history.calls):
         what = next(NOT_MODELLED[c.code] for c in history.calls if c.code in NOT_MODELLED)
-        judgement.cannot_say(f"answers depend on {what}, which the model does not know")
+        judgement.cannot_say(f"replies depend on {what}, which this checker does not cover")
         return judgement
     if call := next(filter(_is_uncheckable, history.calls), None):
         judgement.cannot_say(
@@ -59,7 +59,7 @@ def check(history: History) -> Judgement:
     try:
         _Replay(judgement, history.calls).run(log)
     except (LookupError, TypeError, ValueError) as error:
-        judgement.cannot_say(f"the log holds what the model cannot read ({error})")
+        judgement.cannot_say(f"the log cannot be replayed ({error})")
         return judgement
     _check_real_time(judgement, history.calls)
     _check_session_order(judgement, history.calls)
@@ -88,22 +88,22 @@ def _agreed(judgement: Judgement, runs: list[LogRun]) -> list[Entry] | None:
             entry = (run.term, run.kind, payload)
             other = held.setdefault(index, entry)
             if other != entry:
-                sentence = f"nodes {teller[index]} and {run.node} differ in log entry {index}"
+                sentence = f"servers {teller[index]} and {run.node} differ in log entry {index}"
                 judgement.add("agreement", sentence)
                 return None
             teller.setdefault(index, run.node)
     if not held:
-        judgement.cannot_say("the history holds no log")
+        judgement.cannot_say("the history has no log records")
         return None
     last = max(held)
     missing = next((index for index in range(1, last + 1) if index not in held), None)
     if missing is not None or min(held) < 1:
-        judgement.cannot_say(f"log entry {missing} is missing: it was cut before it was read")
+        judgement.cannot_say(f"log entry {missing} was compacted before it could be read")
         return None
     log = [held[index] for index in range(1, last + 1)]
     for index in range(2, last + 1):
         if log[index - 1][0] < log[index - 2][0]:
-            judgement.add("log", f"the term falls at log entry {index}")
+            judgement.add("log", f"the term decreases at log entry {index}")
     return log
 
 
@@ -141,10 +141,10 @@ class _Replay:
                 self._compare_reads(index)
         for calls in self._reads.values():
             for call in calls:
-                self._found("read", call, f"names revision {call.revision}, after the log's end")
+                self._found("read", call, f"has revision {call.revision}, past the end of the log")
         for call in self._asked.values():
             if call.outcome is Outcome.OK:
-                self._found("lost", call, "was acknowledged and is not in the log")
+                self._found("lost", call, "was acknowledged but is not in the log")
 
     def _found(self, rule: str, call: Call, what: str) -> None:
         args = f"{call.args!r:.80}"
@@ -156,10 +156,10 @@ class _Replay:
         for call in self._reads.pop(index, ()):
             code, body = self._model.read(call.kind, call.args[0])
             if code != call.code:
-                self._found("read", call, f"got code {call.code}, the log says {code}")
+                self._found("read", call, f"returned code {call.code}, expected {code}")
             elif code == 0 and call.body[: len(body)] != (meant := plain(body)):
                 got = f"{call.body!r:.120}"
-                self._found("read", call, f"got {got}, the log says {meant!r:.120}")
+                self._found("read", call, f"returned {got}, expected {meant!r:.120}")
 
     def _compare_write(self, answer: Answer) -> None:
         key = (answer.session, answer.seq)
@@ -168,22 +168,26 @@ class _Replay:
             self._unasked(answer, self._failed.get(key))
             return
         if not _is_request(call, answer):
-            self._found("garbled", call, f"is entry {answer.entry} of the log, which does other")
+            self._found("garbled", call, f"differs from its log entry, {answer.entry}")
         if call.outcome is not Outcome.OK:
             return
         if call.revision not in {answer.entry, UNKNOWN_REVISION}:
-            self._found("revision", call, f"was told {call.revision}, and is entry {answer.entry}")
+            self._found(
+                "revision", call, f"returned revision {call.revision}, expected {answer.entry}"
+            )
         if call.code != answer.code:
-            self._found("answer", call, f"got code {call.code}, the log says {answer.code}")
+            self._found("answer", call, f"returned code {call.code}, expected {answer.code}")
         elif answer.code == 0 and call.body != (meant := _body(answer)):
-            self._found("answer", call, f"got {call.body!r:.120}, the log says {meant!r:.120}")
+            self._found("answer", call, f"returned {call.body!r:.120}, expected {meant!r:.120}")
 
     def _unasked(self, answer: Answer, failed: Call | None) -> None:
         """The service itself may close a session whose client left."""
         if failed is not None and _is_request(failed, answer):
-            self._found("phantom", failed, f"was said to have failed, and is entry {answer.entry}")
+            self._found(
+                "phantom", failed, f"was reported as failed but is log entry {answer.entry}"
+            )
         elif answer.session in self._sessions and answer.kind != CLOSE_SESSION:
-            sentence = f"log entry {answer.entry} is a write of session {answer.session} that it"
+            sentence = f"log entry {answer.entry} is a write that session {answer.session}"
             self._judgement.add("unasked", f"{sentence} never sent")
 
 
@@ -236,7 +240,7 @@ def _check_real_time(judgement: Judgement, calls: list[Call]) -> None:
             continue
         is_same_write = call.kind in WRITES and call.revision == newest.revision
         if call.revision < newest.revision or is_same_write:
-            sentence = f"{_name(call)} began after {_name(newest)} was over"
+            sentence = f"{_name(call)} began after {_name(newest)} completed"
             judgement.add("stale", sentence, *(c.op for c in (call, newest) if c.op >= 0))
 
 

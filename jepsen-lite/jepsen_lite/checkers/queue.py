@@ -66,15 +66,17 @@ def _items(judgement: Judgement, key: str | int | None, ops: list[Op]) -> list[_
 
 def _take_out(judgement: Judgement, key: str | int | None, op: Op, item: _Item | None) -> None:
     if item is None:
-        judgement.add("phantom", f"{under(key)}{op} got what nobody put in", op.id)
+        judgement.add(
+            "phantom", f"{under(key)}{op} returned a value that was never enqueued", op.id
+        )
     elif not item.into.may_have_happened:
-        sentence = f"{under(key)}{op} got what {item.into} put in, which failed"
+        sentence = f"{under(key)}{op} returned the value of the failed {item.into}"
         judgement.add("aborted", sentence, op.id, item.into.id)
     elif op.end_ns < item.into.invoke_ns:
-        sentence = f"{under(key)}{op} was over before {item.into} began"
+        sentence = f"{under(key)}{op} completed before {item.into} began"
         judgement.add("future", sentence, op.id, item.into.id)
     elif item.out is not None:
-        sentence = f"{under(key)}{op} and {item.out} got the same value"
+        sentence = f"{under(key)}{op} and {item.out} returned the same value"
         judgement.add("duplicate", sentence, op.id, item.out.id)
 
 
@@ -96,9 +98,9 @@ def _check_order(
                 last_out = earlier
         if last_out is None or item.out is None or item.out.end_ns >= last_out.out_ns:
             continue
-        when = "never came out" if last_out.out is None else f"came out later, by {last_out.out}"
+        when = "never dequeued" if last_out.out is None else f"dequeued later by {last_out.out}"
         sentence = (
-            f"{under(key)}{item.out} overtook {last_out.into}, which went in before and {when}"
+            f"{under(key)}{item.out} skipped {last_out.into}, which was enqueued first and {when}"
         )
         judgement.add("order", sentence, item.out.id, last_out.into.id)
 
@@ -124,5 +126,5 @@ def _check_empty(
             continue
         at = bisect_left(starts, op.invoke_ns)
         if at and op.end_ns < occupied[at - 1][1]:
-            sentence = f"{under(key)}{op} found nothing, though something was inside all the time"
+            sentence = f"{under(key)}{op} returned no value while the queue was not empty"
             judgement.add("empty", sentence, op.id)

@@ -20,16 +20,16 @@ def check(history: History) -> Judgement:
         made = [op for op in ops if op.f == "create" and op.is_ok]
         checked += len(made)
         if not all(isinstance(op.result, int) for op in made):
-            raise TypeError("a number handed out is none")
+            raise TypeError("a sequence number is not an integer")
         _check_unique(judgement, made, f"under {key!r}")
         for later, earlier in backwards([Placed(op.result, op) for op in made]):
-            sentence = f"{later.op} began after {earlier.op} was over, and has the smaller number"
+            sentence = f"{later.op} received a smaller number than the earlier {earlier.op}"
             judgement.add("order", sentence, later.op.id, earlier.op.id)
         placed = [op for op in made if op.revision != UNKNOWN_REVISION]
         placed.sort(key=lambda op: op.revision)
         for before, after in pairwise(placed):
             if after.result < before.result:
-                sentence = f"{after} comes after {before} in the log, and has the smaller number"
+                sentence = f"{after} follows {before} in the log but has a smaller number"
                 judgement.add("revision", sentence, after.id, before.id)
     judgement.figures = {"operations": checked}
     return judgement
@@ -39,7 +39,7 @@ def check_unique(history: History) -> Judgement:
     """Ids: no two generated alike."""
     judgement = Judgement("unique-ids")
     made = [op for op in history.ops if op.f == "generate" and op.is_ok]
-    _check_unique(judgement, made, "anywhere")
+    _check_unique(judgement, made, "across all keys")
     judgement.figures = {"operations": len(made)}
     return judgement
 
@@ -49,5 +49,5 @@ def _check_unique(judgement: Judgement, made: list[Op], where: str) -> None:
     for op in made:
         other = owners.setdefault(frozen(op.result), op)
         if other is not op:
-            sentence = f"{op} and {other} got the same; it must be unique {where}"
+            sentence = f"{op} and {other} returned the same value, which must be unique {where}"
             judgement.add("duplicate", sentence, op.id, other.id)

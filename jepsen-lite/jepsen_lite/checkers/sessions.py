@@ -70,7 +70,9 @@ def check(history: History) -> Judgement:
         creation = made.get(look.key)
         if creation is None or (look.result not in {None, creation.session}):
             if look.result is not None:
-                judgement.add("E1", f"{look} shows an ephemeral that nobody made", look.id)
+                judgement.add(
+                    "E1", f"{look} found an ephemeral znode that was never created", look.id
+                )
             continue
         owner = sessions.get(creation.session)
         if owner is not None:
@@ -79,7 +81,7 @@ def check(history: History) -> Judgement:
                 _check_absent(judgement, owner, creation, look)
                 _check_late(judgement, whole, owner, look)
     if not looks:
-        judgement.cannot_say("nobody looked for ephemerals")
+        judgement.cannot_say("the history has no successful look operation to check")
     judgement.figures = {"operations": len(history.ops), "sessions": len(sessions)}
     return judgement
 
@@ -114,7 +116,7 @@ def _check_told(judgement: Judgement, session: _Session) -> None:
     earliest_ns = session.alive_until_ns(told.end_ns)
     if told.end_ns < earliest_ns:
         early_ms = (earliest_ns - told.end_ns) // 1_000_000
-        judgement.add("E3", f"{told}: {early_ms} ms before its timeout was over", told.id)
+        judgement.add("E3", f"{told}: the session expired {early_ms} ms early", told.id)
 
 
 def _check_after_end(judgement: Judgement, session: _Session) -> None:
@@ -132,14 +134,14 @@ def _check_look(judgement: Judgement, session: _Session, creation: Op, look: Op)
     if look.result is None:
         return
     if look.end_ns < creation.invoke_ns:
-        judgement.add("E1", f"{look} shows {creation} before it began", look.id, creation.id)
+        judgement.add("E1", f"{look} found the znode before {creation} began", look.id, creation.id)
     if not creation.may_have_happened:
         judgement.add(
-            "E1", f"{look} shows what {creation} made, which failed", look.id, creation.id
+            "E1", f"{look} found the znode of the failed {creation}", look.id, creation.id
         )
     if session.ended is not None and look.invoke_ns > session.ended.end_ns:
         rule = "E5" if session.ended.f == "expired" else "E1"
-        sentence = f"{look} shows an ephemeral after {session.ended}"
+        sentence = f"{look} found an ephemeral znode after {session.ended}"
         judgement.add(rule, sentence, look.id, session.ended.id)
 
 
@@ -150,7 +152,7 @@ def _check_absent(judgement: Judgement, session: _Session, creation: Op, look: O
     if look.end_ns >= session.ends_from_ns:
         return
     if look.end_ns < session.alive_until_ns(look.end_ns):
-        sentence = f"{look} lacks what {creation} made, though its session cannot have ended yet"
+        sentence = f"{look} did not find the znode of {creation}, whose session had not timed out"
         judgement.add("E3", sentence, look.id, creation.id)
 
 
@@ -160,7 +162,7 @@ def _check_late(judgement: Judgement, whole: _Whole, session: _Session, look: Op
         return
     due_ns = max(session.gone.end_ns, whole.since_ns(look)) + session.timeout_ns + whole.late_ns
     if look.invoke_ns > due_ns:
-        sentence = f"{look} shows an ephemeral whose client is gone since {session.gone}"
+        sentence = f"{look} found an ephemeral znode that should have expired after {session.gone}"
         judgement.add("E4", sentence, look.id, session.gone.id)
 
 

@@ -29,7 +29,7 @@ def check(history: History) -> Judgement:
         reads_seen += len(reads)
         _check_key(judgement, key, adds, reads)
     if not reads_seen:
-        judgement.cannot_say("nobody read the set")
+        judgement.cannot_say("the history has no successful read of the set")
     judgement.figures = {"operations": checked, "reads": reads_seen}
     return judgement
 
@@ -73,11 +73,11 @@ def _laid_out(
         elements = [frozen(item) for item in op.result]
         found = set(elements)
         if len(found) < len(elements):
-            judgement.add("duplicate", f"{under(key)}{op} holds an element twice", op.id)
+            judgement.add("duplicate", f"{under(key)}{op} returned an element twice", op.id)
         if not held <= found:
             assert before is not None
             missing = next(iter(held - found))
-            sentence = f"{under(key)}{op} lacks {missing!r:.60}, {before} has it and is no newer"
+            sentence = f"{under(key)}{op} lacks {missing!r:.60}, so it conflicts with {before}"
             judgement.add("torn", sentence, op.id, before.id)
         rank += len(found) > len(held) or before is None
         for element in found - held:
@@ -92,23 +92,23 @@ def _check_added(
     judgement: Judgement, key: str | int | None, read: Op, element: Hashable, adds: list[Op] | None
 ) -> None:
     if adds is None:
-        sentence = f"{under(key)}{read} shows {element!r:.60}, which nobody added"
+        sentence = f"{under(key)}{read} returned {element!r:.60}, which was never added"
         judgement.add("phantom", sentence, read.id)
     elif not any(op.may_have_happened for op in adds):
-        sentence = f"{under(key)}{read} shows what {adds[0]} added, which failed"
+        sentence = f"{under(key)}{read} returned the element of the failed {adds[0]}"
         judgement.add("aborted", sentence, read.id, adds[0].id)
 
 
 def _report(judgement: Judgement, key: str | int | None, later: Op, earlier: Op) -> None:
     if later.f == "add":
-        rule, what = "future", f"{earlier} shows {later.value!r:.60} or came after it"
+        rule, what = "future", f"{earlier} already reflects {later.value!r:.60}"
         if earlier.f == "add":
-            rule, what = "reversed", f"{earlier} was seen only after it"
-        sentence = f"{under(key)}{later} began after {earlier.f} #{earlier.id} was over, but {what}"
+            rule, what = "reversed", f"became visible before {earlier}"
+        sentence = f"{under(key)}{later} began after #{earlier.id} completed, but {what}"
     elif earlier.f == "add":
         rule = "lost"
-        sentence = f"{under(key)}{later} lacks {earlier.value!r:.60}, though {earlier} was over"
+        sentence = f"{under(key)}{later} lacks {earlier.value!r:.60} from the earlier {earlier}"
     else:
         rule = "stale"
-        sentence = f"{under(key)}{later} shows less than {earlier}, which was over before it"
+        sentence = f"{under(key)}{later} returned fewer elements than the earlier {earlier}"
     judgement.add(rule, sentence, later.id, earlier.id)

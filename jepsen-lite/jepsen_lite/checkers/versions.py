@@ -85,7 +85,7 @@ def _check_existence(judgement: Judgement, chain: _Chain, ops: list[Op]) -> None
             return
         searches.append(search)
     if any(search.outcome is None for search in searches):
-        judgement.cannot_say(f"{under(chain.key)}no decision within {STEPS_MAX} steps")
+        judgement.cannot_say(f"{under(chain.key)}the search reached its limit of {STEPS_MAX} steps")
         return
     op = max(searches, key=lambda search: search.stuck.explained).culprit
     sentence = f"{under(chain.key)}no order of creates, writes and deletes explains {op}"
@@ -111,7 +111,7 @@ def _version(result: Json) -> Version | None:
         return None
     born, version = result.get("born", 0), result["version"]
     if not isinstance(born, int) or not isinstance(version, int):
-        raise TypeError(f"{version!r:.40} born {born!r:.40} is no version")
+        raise TypeError(f"version {version!r:.40} and born {born!r:.40} must be integers")
     return born, version
 
 
@@ -140,11 +140,13 @@ def _make(judgement: Judgement, chain: _Chain, version: Version, op: Op) -> None
     else:
         wanted = 0 if op.f == "create" else max(version[1], 1)
     if version[1] != wanted:
-        judgement.add("wrong-version", f"{under(chain.key)}{op} cannot make {version[1]}", op.id)
+        judgement.add(
+            "wrong-version", f"{under(chain.key)}{op} cannot produce version {version[1]}", op.id
+        )
     if version in chain.makers:
         other = chain.makers[version]
-        sentence = f"{under(chain.key)}{op} and {other} both made version {version[1]}"
-        judgement.add("lost-update", f"{sentence}: one of them is lost", op.id, other.id)
+        sentence = f"{under(chain.key)}{op} and {other} both wrote version {version[1]}"
+        judgement.add("lost-update", f"{sentence}: one update was lost", op.id, other.id)
         return
     chain.makers[version] = op
     _see(judgement, chain, version, frozen(value), op)
@@ -153,7 +155,7 @@ def _make(judgement: Judgement, chain: _Chain, version: Version, op: Op) -> None
 def _see(judgement: Judgement, chain: _Chain, version: Version, value: Hashable, op: Op) -> None:
     held, other = chain.values.setdefault(version, (value, op))
     if held != value:
-        sentence = f"{under(chain.key)}{op} and {other} differ in what version {version[1]} holds"
+        sentence = f"{under(chain.key)}{op} and {other} disagree on version {version[1]}"
         judgement.add("two-values", sentence, op.id, other.id)
 
 
@@ -163,7 +165,9 @@ def _check_initial(judgement: Judgement, chain: _Chain, initial: Hashable) -> No
     if first[1] == 0 and first not in chain.makers:
         value, op = chain.values[first]
         if value != initial:
-            judgement.add("phantom", f"{under(chain.key)}{op} shows another version 0", op.id)
+            judgement.add(
+                "phantom", f"{under(chain.key)}{op} differs from the initial value", op.id
+            )
 
 
 def _name_guesses(judgement: Judgement, chain: _Chain) -> None:
@@ -180,11 +184,13 @@ def _name_guesses(judgement: Judgement, chain: _Chain) -> None:
         if version in chain.makers or is_first:
             continue
         if maker is None or maker not in chain.guesses:
-            sentence = f"{under(chain.key)}{seen_by} shows version {version[1]}: nobody made it"
+            sentence = f"{under(chain.key)}{seen_by} returned version {version[1]}, never written"
             judgement.add("phantom", sentence, seen_by.id)
             continue
         if maker.f == "cas" and maker.value.get("version") + 1 != version[1]:
-            judgement.add("wrong-version", f"{under(chain.key)}{maker} made {version[1]}", maker.id)
+            judgement.add(
+                "wrong-version", f"{under(chain.key)}{maker} wrote version {version[1]}", maker.id
+            )
         chain.guesses.remove(maker)
         chain.makers[version] = maker
 
@@ -222,7 +228,7 @@ def _check_gaps(judgement: Judgement, chain: _Chain) -> None:
             maker = writes[used]
             used += 1
         else:
-            sentence = f"{under(chain.key)}version {gap[1]} was made by no operation"
+            sentence = f"{under(chain.key)}no operation wrote version {gap[1]}"
             judgement.add("gap", sentence, chain.values[max(chain.values)][1].id)
             continue
         chain.guesses.remove(maker)
@@ -242,7 +248,7 @@ def _check_real_time(judgement: Judgement, chain: _Chain) -> None:
     places = {one.op.id: one.place for one in placed}
     for op, before in newest_before(placed, [one.op for one in placed]):
         if before is not None and places[op.id] < before.place:
-            sentence = f"{under(chain.key)}{op} began after {before.op} was over, and is older"
+            sentence = f"{under(chain.key)}{op} saw an older state than the earlier {before.op}"
             judgement.add("stale", sentence, op.id, before.op.id)
     if not judgement.found and not chain.was_deleted:
         _check_refused(judgement, chain, placed)
@@ -268,7 +274,7 @@ def _check_refused(judgement: Judgement, chain: _Chain, placed: list[Placed]) ->
         if low == expected:
             low += 1
         if (born, low) > _highest(chain, op, top, after[op.id]):
-            sentence = f"{under(chain.key)}{op} was refused, though the version was as expected"
+            sentence = f"{under(chain.key)}{op} was refused although the version matched"
             judgement.add("refused", sentence, op.id)
         else:
             heappush(over, (op.end_ns, (born, low, 1)))

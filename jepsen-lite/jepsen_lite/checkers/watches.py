@@ -79,7 +79,7 @@ def check(history: History) -> Judgement:
     if unplaced := next((op for op in replies if op.revision == UNKNOWN_REVISION), None):
         judgement.cannot_say(f"{unplaced} has no revision, so a missing event cannot be detected")
     if not events:
-        judgement.cannot_say("no watch heard of anything")
+        judgement.cannot_say("the history has no watch events")
     judgement.figures = {"operations": len(history.ops), "events": events, "watches": len(watches)}
     return judgement
 
@@ -124,7 +124,7 @@ def _answered(judgement: Judgement, watch: _Watch, op: Op) -> None:
         return
     owed = watch.owed_after(max(watch.told, watch.shown))
     if owed is not None and owed <= op.revision:
-        sentence = f"{op} shows revision {op.revision} before {watch.op} told of {owed}"
+        sentence = f"{op} returned revision {op.revision} before {watch.op} delivered {owed}"
         judgement.add("newer-state", sentence, op.id, watch.op.id)
         watch.shown = op.revision
 
@@ -132,17 +132,19 @@ def _answered(judgement: Judgement, watch: _Watch, op: Op) -> None:
 def _hear(judgement: Judgement, watches: dict[Any, _Watch], writes: _Writes, op: Op) -> None:
     watch = watches.get(op.value["watch"])
     if watch is None:
-        judgement.add("filter", f"{op} came to a watch that was not open", op.id)
+        judgement.add("filter", f"{op} was delivered to a watch that was not open", op.id)
         return
     revision, changes = op.result["revision"], op.result["changes"]
     if not changes:
         _skipped(judgement, watch, op, revision + 1)
         if revision < watch.newest:
-            judgement.add("ordered", f"{op}: a bookmark older than what was told", op.id)
+            judgement.add("ordered", f"{op}: the bookmark is older than a delivered event", op.id)
         watch.told = max(watch.told, revision)
         return
     if revision == watch.newest:
-        judgement.add("unique", f"{op}: revision {revision} was told before", op.id, watch.op.id)
+        judgement.add(
+            "unique", f"{op}: revision {revision} was delivered twice", op.id, watch.op.id
+        )
         return
     if revision < watch.newest or revision <= watch.told:
         sentence = f"{op}: revision {revision} came after {max(watch.newest, watch.told)}"
@@ -156,7 +158,7 @@ def _hear(judgement: Judgement, watches: dict[Any, _Watch], writes: _Writes, op:
 def _skipped(judgement: Judgement, watch: _Watch, op: Op, revision: int) -> None:
     owed = watch.owed_after(watch.told)
     if owed is not None and owed < revision:
-        sentence = f"{op}: {watch.op} was never told of revision {owed}"
+        sentence = f"{op}: {watch.op} skipped revision {owed}"
         judgement.add("reliable", sentence, op.id, watch.op.id)
 
 
@@ -174,12 +176,15 @@ def _check_content(
     for kind, path, value in changes:
         told.add((kind, path))
         if not watch.wants(kind, path):
-            judgement.add("filter", f"{op}: {kind} {path} is not what {watch.op} asked for", op.id)
+            judgement.add("filter", f"{op}: {kind} {path} does not match {watch.op}", op.id)
         elif (kind, path) in known:
             meant, by = known[kind, path]
             if value is not None and meant is not None and value != meant:
                 judgement.add(
-                    "content", f"{op} says {value!r:.60}, {by} did otherwise", op.id, by.id
+                    "content",
+                    f"{op} delivered {value!r:.60}, which differs from {by}",
+                    op.id,
+                    by.id,
                 )
         else:
             _check_tried(judgement, writes, op, kind, path, value)
@@ -200,9 +205,9 @@ def _check_tried(
     if not fitting:
         failed = writes.failed.get((kind, path), ())
         blame = next((write for write in failed if value in {None, write.value}), None)
-        what = "nobody did that" if blame is None else f"{blame} was said to have failed"
+        what = "no such write was sent" if blame is None else f"{blame} was reported as failed"
         ids = [] if blame is None else [blame.id]
         judgement.add("phantom", f"{op}: {kind} {path} {value!r:.60}: {what}", op.id, *ids)
     elif all(write.invoke_ns > op.end_ns for write in fitting):
-        sentence = f"{op} came before {fitting[0]} began"
+        sentence = f"{op} was delivered before {fitting[0]} began"
         judgement.add("phantom", sentence, op.id, fitting[0].id)

@@ -79,7 +79,7 @@ def _clusters(judgement: Judgement, key: str | int | None, ops: list[Op]) -> lis
             elif cluster.write is not None and op.end_ns < cluster.write.invoke_ns:
                 judgement.add(
                     "future",
-                    f"{under(key)}{op} was over before {cluster.write} began",
+                    f"{under(key)}{op} completed before {cluster.write} began",
                     op.id,
                     cluster.write.id,
                 )
@@ -95,10 +95,10 @@ def _clusters(judgement: Judgement, key: str | int | None, ops: list[Op]) -> lis
 
 def _phantom(judgement: Judgement, key: str | int | None, op: Op, failed: Op | None) -> None:
     if failed is not None:
-        sentence = f"{under(key)}{op} shows what {failed} wrote, which was said to have failed"
+        sentence = f"{under(key)}{op} returned the value of the failed {failed}"
         judgement.add("aborted", sentence, op.id, failed.id)
     else:
-        judgement.add("phantom", f"{under(key)}{op} shows a value that nobody wrote", op.id)
+        judgement.add("phantom", f"{under(key)}{op} returned a value that was never written", op.id)
 
 
 def _conflicts(clusters: list[_Cluster]) -> Iterator[tuple[_Cluster, _Cluster]]:
@@ -124,10 +124,10 @@ def _report(judgement: Judgement, key: str | int | None, one: _Cluster, other: _
     if one.first is None or other.first is None:
         later = other if one.first is None else one
         stale = one if one.first is None else other
-        sentence = f"{stale.last} still shows the initial value, though {later.first} was over"
+        sentence = f"{stale.last} returned the initial value after {later.first} completed"
     else:
         sentence = (
-            f"{one.first} was over before {other.last} began, and {other.first} before {one.last}:"
-            " neither value can have come first"
+            f"{one.first} completed before {other.last} began, and {other.first} before {one.last}:"
+            " neither value can have been written first"
         )
     judgement.add("stale", f"{under(key)}{sentence}", *dict.fromkeys(op.id for op in shown))

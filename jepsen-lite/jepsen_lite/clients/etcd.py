@@ -169,7 +169,7 @@ class EtcdStore(Store):
                 success.append(_remove(part.path))
         answer = await self._txn(compare, success, [])
         if not answer.get("succeeded"):
-            raise ConflictError("a condition does not hold")
+            raise ConflictError("a transaction condition failed")
         return _revision(answer)
 
 

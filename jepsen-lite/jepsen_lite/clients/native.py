@@ -63,7 +63,7 @@ class _Dial:
 
     async def __call__(self, host: Host, link: Link) -> None:
         if self._is_over:
-            raise ConnectionRefusedError("this client has vanished")
+            raise ConnectionRefusedError("the workload disconnected this client")
         self._link = link
         await self._dial(host, link)
 
@@ -126,7 +126,7 @@ class NativeStore(Store):
         """Close, and be told that the session has ended. Raises InDoubtError if nobody says so."""
         await self.close()
         if not self._session.was_closed:
-            raise store.InDoubtError("the close was not answered")
+            raise store.InDoubtError("no reply to the close request")
 
     def vanish(self) -> None:
         """Be gone as if the machine had lost power: the service hears nothing any more."""

@@ -88,7 +88,7 @@ class KazooStore(Store):
     async def open(self) -> None:
         connected = self._client.start_async()
         if not await asyncio.to_thread(connected.wait, OPEN_WITHIN_S):
-            raise UnavailableError("no session in time")
+            raise UnavailableError("timed out opening a session")
         if self._barrier == "write":
             await self.ensure(self._own)
 
@@ -108,7 +108,7 @@ class KazooStore(Store):
             async with asyncio.timeout(self._timeout_s):
                 await answered.wait()
         except TimeoutError:
-            raise InDoubtError("no answer in time") from None
+            raise InDoubtError("request timed out") from None
         if asked.exception is not None:
             raise translated(asked.exception) from asked.exception
         return asked.value

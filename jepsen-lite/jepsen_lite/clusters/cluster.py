@@ -22,18 +22,18 @@ OpenStore = Callable[[int], Awaitable["Store"]]
 class Ability(Enum):
     """Something that can be done to a cluster. Faults and workloads name those they need."""
 
-    PROCESSES = "start, kill and freeze its processes"
-    PATHS = "cut the paths between its nodes and to its clients"
-    SLOWNESS = "delay and narrow these paths"
-    PACKETS = "lose packets on these paths"
-    NETWORKS = "take the whole network of a node away"
-    FRAMES = "lose, double and reorder the messages between its nodes"
-    CLOCK = "move the clock of a node"
-    FREEZE = "stop the clock of a node"
-    DISK = "slow, fail and roll back the disk of a node"
-    FILES = "damage the files of a node that is down"
-    MEMBERS = "change its membership"
-    ADMIN = "move its leadership, take snapshots"
+    PROCESSES = "starting, killing and pausing servers"
+    PATHS = "network partitions"
+    SLOWNESS = "latency and bandwidth limits"
+    PACKETS = "packet loss"
+    NETWORKS = "detaching a server from its networks"
+    FRAMES = "dropping, duplicating and reordering peer messages"
+    CLOCK = "clock changes"
+    FREEZE = "clock freezes"
+    DISK = "disk faults"
+    FILES = "file corruption"
+    MEMBERS = "membership changes"
+    ADMIN = "leadership transfers and snapshots"
 
 
 class Node(Protocol):
@@ -118,7 +118,7 @@ class Cluster(ABC):
     def lack_of(self, needs: frozenset[Ability]) -> str:
         """What of ``needs`` cannot be done here, as a sentence; empty if all can."""
         missing = sorted(ability.value for ability in needs - self.abilities)
-        return f"on {self.name} nobody can {'; '.join(missing)}" if missing else ""
+        return f"cluster {self.name} does not support {'; '.join(missing)}" if missing else ""
 
     @property
     def majority(self) -> int:

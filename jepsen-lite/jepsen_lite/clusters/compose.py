@@ -44,7 +44,7 @@ class ComposeCluster(CoordCluster):
 
     def __init__(self, home: Path, file: Path, count: int, *, first_port: int) -> None:
         if not file.exists():
-            raise ClusterError(f"there is no {file}: name the compose file by --compose-file")
+            raise ClusterError(f"{file} does not exist; set --compose-file")
         self.weather = Weather()
         self._home = home
         self._engine = Engine(file.resolve())
@@ -65,7 +65,9 @@ class ComposeCluster(CoordCluster):
         self._engine.take()
         services, asked = self._engine.services(), [node.service for node in self.containers]
         if services != asked:
-            raise ClusterError(f"{self._engine.file} has {', '.join(services)}: use --nodes")
+            raise ClusterError(
+                f"{self._engine.file} defines {', '.join(services)}; set --nodes to match"
+            )
         self._engine.compose("up", "--detach", "--no-build", *services)
         for node in self.containers:
             node.container.found()

@@ -38,7 +38,7 @@ class Engine:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             lock.close()
-            raise ClusterError("another run uses the containers") from error
+            raise ClusterError("the containers are in use by another run") from error
         self._lock = lock
         self.compose("down", "--volumes", "--remove-orphans")
 

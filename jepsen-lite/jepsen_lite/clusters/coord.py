@@ -37,7 +37,7 @@ class CoordCluster(Cluster):
         return self.nodes[number - 1] if number else None
 
     async def wait_healthy(self, within_s: float) -> None:
-        missing = "nobody has been asked"
+        missing = "no status received"
         try:
             async with asyncio.timeout(within_s):
                 while missing:
@@ -54,16 +54,16 @@ class CoordCluster(Cluster):
         for node, status in zip(self.nodes, said, strict=True):
             if status is None:
                 code = node.process.exit_code
-                how = f"it ended with {code}" if code is not None else "it does not answer"
+                how = f"exited with status {code}" if code is not None else "no response"
                 return f"{node.name}: {how} (see {node.process.log_file})"
             if not status["leader"]:
-                return f"{node.name} knows no leader: {status['why_no_leader']}"
+                return f"{node.name} has no leader: {status['why_no_leader']}"
         answers = [status for status in said if status is not None]
         if len({(status["term"], status["leader"]) for status in answers}) > 1:
-            return "the nodes name different leaders"
+            return "the servers report different leaders"
         applied = [int(status["applied"]) for status in answers]
         if max(applied) - min(applied) > LAG_MAX:
-            return f"a node is {max(applied) - min(applied)} entries behind"
+            return f"a server is {max(applied) - min(applied)} entries behind"
         return ""
 
     async def wait_converged(self, within_s: float) -> str:
@@ -76,17 +76,17 @@ class CoordCluster(Cluster):
                     asked = (watching.digest_of(node.direct) for node in self.nodes)
                     seen = list(await asyncio.gather(*asked))
         except TimeoutError:
-            raise ClusterError(f"the nodes do not reach the same index: {seen}") from None
+            raise ClusterError(f"the servers did not reach the same index: {seen}") from None
         index, digest = next(each for each in seen if each)
         if len({each[1] for each in seen if each}) != 1:
-            raise DivergedError(f"at index {index} the nodes hold different data: {seen}")
-        return f"all nodes have digest {digest} at index {index}"
+            raise DivergedError(f"the servers hold different data at index {index}: {seen}")
+        return f"all servers have digest {digest} at index {index}"
 
     async def log(self) -> AsyncIterator[LogRun]:
         for node in self.nodes:
             try:
                 runs = await whole_log(node)
             except (CoordError, OSError) as error:
-                raise ClusterError(f"{node.name} does not tell its log: {error}") from error
+                raise ClusterError(f"cannot read the log of {node.name}: {error}") from error
             for run in runs:
                 yield run

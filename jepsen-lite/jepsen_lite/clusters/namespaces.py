@@ -49,7 +49,7 @@ def check_able() -> None:
     if missing:
         raise ClusterError(f"netns needs {', '.join(missing)}: apt-get install iproute2 iptables")
     if os.geteuid() != 0:
-        raise ClusterError("netns needs root: only it can make network namespaces")
+        raise ClusterError("netns needs root to create network namespaces")
 
 
 class Namespaces:
@@ -71,7 +71,7 @@ class Namespaces:
                 _remove(network)
                 lock.close()
         if self._lock is None:
-            raise ClusterError(f"{RUNS_MAX} runs in namespaces are under way")
+            raise ClusterError(f"the limit of {RUNS_MAX} concurrent netns runs is reached")
 
     def seen(self, number: int = _HARNESS) -> str:
         """The address of a node (of the clients) that faults stand before."""

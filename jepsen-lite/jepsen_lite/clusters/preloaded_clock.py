@@ -52,7 +52,7 @@ class PreloadedClock:
         once a second. Raises ValueError."""
         rate = self._rate if rate is None else rate
         if forward_ms < 0 or rate < RATE_MIN:
-            raise ValueError(f"time goes on, at {RATE_MIN} times its pace or more")
+            raise ValueError(f"the clock cannot go back or run at a rate below {RATE_MIN}")
         self._offset_s += forward_ms / 1_000
         if rate != self._rate:
             # The library counts the rate from the start of the process.

@@ -26,7 +26,7 @@ class RemoteNode:
         self.process = ServerProcess(Path())
 
     async def start(self) -> None:
-        raise ClusterError(f"{self.address} is not ours to start")
+        raise ClusterError(f"cannot start the remote server {self.address}")
 
 
 class RemoteCluster(Cluster):
@@ -42,7 +42,7 @@ class RemoteCluster(Cluster):
         self.weather = Weather()
         addresses = [address for address in hosts.split(",") if address]
         if not addresses:
-            raise ClusterError("name the nodes of the remote cluster: --hosts HOST:PORT,…")
+            raise ClusterError("--cluster remote requires --hosts HOST:PORT,…")
         self.nodes = tuple(RemoteNode(at, each) for at, each in enumerate(addresses, 1))
         self._root = f"/jepsen-{run}"
         self._has_root = False
@@ -76,7 +76,7 @@ class RemoteCluster(Cluster):
         said = await watching.all_status(node.direct for node in self.nodes)
         silent = [n.address for n, s in zip(self.nodes, said, strict=True) if not s]
         if silent:
-            raise ClusterError(f"{', '.join(silent)} do not answer")
+            raise ClusterError(f"not responding: {', '.join(silent)}")
 
     async def versions(self) -> dict[str, Any]:
         said = await watching.all_status(node.direct for node in self.nodes)

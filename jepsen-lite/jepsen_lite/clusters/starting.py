@@ -73,4 +73,4 @@ def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset(
         return ComposeCluster(home.resolve(), file, count, first_port=first_port)
     if settings.cluster == "remote":
         return RemoteCluster(settings.hosts, home.name)
-    raise ClusterError(f"there is no cluster {settings.cluster!r}: {', '.join(CLUSTERS)}")
+    raise ClusterError(f"unknown cluster {settings.cluster!r}; choose from {', '.join(CLUSTERS)}")

@@ -62,7 +62,7 @@ class ZooKeeperNode(PeerNode):
             name, _, value = line.partition("\t")
             if name == "zk_uptime":
                 return float(value)
-        raise OSError(f"{self.name} does not serve")
+        raise OSError(f"{self.name} is not serving requests")
 
 
 class ZooKeeperCluster(PeerCluster):

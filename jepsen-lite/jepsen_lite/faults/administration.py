@@ -26,7 +26,7 @@ class _Again(Fault):
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
         super().__init__(cluster, dice, word)
         self.done = 0
-        self._last_error = "never tried"
+        self._last_error = "not attempted"
         self._work: asyncio.Task[None] | None = None
 
     async def start(self) -> list[str]:
@@ -50,7 +50,7 @@ class _Again(Fault):
     async def verify(self) -> str:
         if not self.done:
             raise NoEffectError(self._last_error)
-        return f"done {self.done} times"
+        return f"completed {self.done} times"
 
     async def stop(self) -> None:
         if self._work is not None:
@@ -63,7 +63,7 @@ class Transfer(_Again):
     """Leadership moves."""
 
     name = "transfer"
-    summary = "move the leadership to another node every half second"
+    summary = "transfer leadership every 0.5 s"
 
     async def once(self) -> None:
         asked = self.dice.choice(self.cluster.nodes)
@@ -80,14 +80,14 @@ class Transfer(_Again):
             try:
                 await super()._repeat()
             except TimeoutError:
-                self._last_error = "the leadership did not arrive"
+                self._last_error = "the leadership transfer did not complete"
 
 
 class Snapshot(_Again):
     """Snapshots are taken, and the log is cut."""
 
     name = "snapshot"
-    summary = "take snapshots on all nodes, one after another, twice a second"
+    summary = "take a snapshot every 0.5 s, on each server in turn"
 
     async def once(self) -> None:
         node = self.cluster.nodes[self.done % len(self.cluster.nodes)]
@@ -99,7 +99,7 @@ class Wipe(Fault):
     """A node loses its disk and joins again as a new incarnation."""
 
     name = "wipe"
-    summary = "kill a node and delete its data; it must come back as a new member"
+    summary = "kill a server and delete its data; it must rejoin as a new member"
     needs = frozenset({Ability.PROCESSES, Ability.MEMBERS})
     words: ClassVar[tuple[str, ...]] = ("one", "leader")
 
@@ -126,7 +126,7 @@ class Wipe(Fault):
         left = [node.name for node in self.struck if node.directory.exists()]
         if left:
             raise NoEffectError(f"{', '.join(left)} still have data")
-        return f"the data of {', '.join(names(self.struck))} is gone"
+        return f"deleted the data of {', '.join(names(self.struck))}"
 
     async def stop(self) -> None:
         for node in self.struck:
@@ -174,7 +174,7 @@ class Membership(Wipe):
     """A member is removed by the operator, later wiped and added again."""
 
     name = "membership"
-    summary = "remove a member; later wipe it, add and promote it"
+    summary = "remove a member, then wipe, add and promote it"
 
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
         super().__init__(cluster, dice, word)
@@ -198,7 +198,7 @@ class Membership(Wipe):
 
     async def _change(self, action: str, node: Any) -> None:
         """Until it has happened. Raises NoEffectError."""
-        last = "nobody answered"
+        last = "no server responded"
         for _ in range(40):
             asked = self.dice.choice([n for n in self.cluster.nodes if n is not node])
             try:

@@ -66,10 +66,10 @@ def kind_of(text: str) -> tuple[type[Fault], str | None]:
     name, colon, word = text.partition(":")
     kind = FAULTS.get(name)
     if kind is None:
-        raise UnknownFaultError(f"there is no fault {name!r}: {', '.join(FAULTS)}")
+        raise UnknownFaultError(f"unknown fault {name!r}; choose from {', '.join(FAULTS)}")
     if colon and word not in kind.words:
         choice = ", ".join(kind.words) or "none"
-        raise UnknownFaultError(f"{name} has no target {word!r}: {choice}")
+        raise UnknownFaultError(f"{name} has no target {word!r}; its targets: {choice}")
     return kind, word or None
 
 

@@ -52,9 +52,9 @@ class _Clock(Fault):
             if before is None or after is None or node.process.starts != starts:
                 continue  # killed meanwhile, by another fault: a new process has a new clock
             if not self.is_wrong(before, after):
-                raise NoEffectError(f"the clock of {node.name} is right")
+                raise NoEffectError(f"the clock of {node.name} did not change")
             shown.append(f"{node.name}: {_difference(before, after)}")
-        return "; ".join(shown) or "the nodes went down meanwhile"
+        return "; ".join(shown) or "the servers stopped during the fault"
 
     async def stop(self) -> None:
         for node in self.struck:
@@ -82,7 +82,7 @@ class ClockJump(_Clock):
     """Monotonic time jumps ahead; the wall clock jumps either way."""
 
     name = "clock-jump"
-    summary = "jump 0.1 to 20 s ahead; the wall clock up to an hour either way"
+    summary = "advance the clock by 0.1 to 20 s; shift wall time by up to an hour"
 
     def change(self) -> dict[str, float]:
         forward = int(10 ** self.dice.uniform(2, 4.3))
@@ -98,7 +98,7 @@ class ClockDrift(_Clock):
     """Time goes at half to twice its pace."""
 
     name = "clock-drift"
-    summary = "time passes at 0.5 to 2 times its pace"
+    summary = "run the clock at 0.5 to 2 times normal speed"
 
     def change(self) -> dict[str, float]:
         return {"rate": self.dice.choice((0.5, 0.7, 1.5, 2.0))}
@@ -114,7 +114,7 @@ class ClockFreeze(_Clock):
 
     name = "clock-freeze"
     needs = frozenset({Ability.CLOCK, Ability.FREEZE})
-    summary = "time stands still for the node"
+    summary = "stop the clock"
 
     def change(self) -> dict[str, float]:
         return {"rate": 0.0}

@@ -47,7 +47,7 @@ class _OnDisks(Fault):
         """No call was affected. Raises NoEffectError, unless another fault had the nodes down."""
         if all(node.process.is_running and not node.process.is_paused for node in self.struck):
             raise NoEffectError(what)
-        return "the nodes were down"
+        return "the servers were down"
 
     def hits(self) -> Counts:
         """What the shims have done since the fault began, on all struck nodes."""
@@ -67,7 +67,7 @@ class SlowDisk(_OnDisks):
     """Every sync takes longer."""
 
     name = "slow-disk"
-    summary = "each sync of a node takes 20 to 200 ms more"
+    summary = "add 20 to 200 ms to each disk sync"
 
     def strike(self, node: Any) -> None:
         node.disk.behave(sync_delay_ms=self.dice.randint(20, 200))
@@ -75,7 +75,7 @@ class SlowDisk(_OnDisks):
     async def verify(self) -> str:
         hits = self.hits()
         if not hits.delayed:
-            return self.nothing("nothing was synced")
+            return self.nothing("no sync was attempted")
         return f"{hits.delayed} syncs were delayed"
 
 
@@ -83,7 +83,7 @@ class StuckDisk(_OnDisks):
     """A sync does not return until the fault is over."""
 
     name = "stuck-disk"
-    summary = "syncs of a node do not return"
+    summary = "block disk syncs"
     words = ("one", "leader", "minority")
 
     def strike(self, node: Any) -> None:
@@ -92,15 +92,15 @@ class StuckDisk(_OnDisks):
     async def verify(self) -> str:
         hits = self.hits()
         if not hits.delayed:
-            return self.nothing("nothing was synced")
-        return f"{hits.delayed} syncs hang"
+            return self.nothing("no sync was attempted")
+        return f"{hits.delayed} syncs were blocked"
 
 
 class FailingDisk(_OnDisks):
     """Syncs or writes return errors; a node must end rather than acknowledge anything."""
 
     name = "failing-disk"
-    summary = "syncs or writes of a node fail (EIO, ENOSPC); it must end and acknowledge nothing"
+    summary = "fail syncs or writes (EIO, ENOSPC); the server must exit without acknowledging"
     words = ("one", "leader", "minority")
 
     def strike(self, node: Any) -> None:
@@ -118,9 +118,10 @@ class FailingDisk(_OnDisks):
     async def verify(self) -> str:
         hits = self.hits()
         if not hits.failed:
-            raise NoEffectError("nothing was written")
+            raise NoEffectError("no write was attempted")
         ends = ", ".join(
-            f"{node.name} {'runs' if node.process.is_running else 'ended'}" for node in self.struck
+            f"{node.name} {'is running' if node.process.is_running else 'exited'}"
+            for node in self.struck
         )
         return f"{hits.failed} calls failed; {ends}"
 
@@ -129,7 +130,7 @@ class FullDisk(_OnDisks):
     """The file system has nothing left: writes are refused, deletes pass."""
 
     name = "full-disk"
-    summary = "the file system of a node says that nothing is free"
+    summary = "report zero free disk space"
 
     def strike(self, node: Any) -> None:
         node.disk.behave(is_full=True)
@@ -137,15 +138,15 @@ class FullDisk(_OnDisks):
     async def verify(self) -> str:
         hits = self.hits()
         if not hits.refused:
-            return self.nothing("no node has looked at its disk")
-        return f"nodes were told {hits.refused} times that nothing is free"
+            return self.nothing("no server checked its free space")
+        return f"zero free space was reported {hits.refused} times"
 
 
 class PowerLoss(_OnDisks):
     """Killed; of what was not synced, any part is gone; another boot."""
 
     name = "power-loss"
-    summary = "kill nodes in the middle of syncs, undo a part of what was unsynced, another boot"
+    summary = "kill servers, discard some unsynced writes and change the boot id"
     words = ("one", "leader", "majority", "all")
 
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
@@ -169,8 +170,8 @@ class PowerLoss(_OnDisks):
         back, known = (sum(each) for each in zip(*self._lost, strict=True))
         alive = [node.name for node in self.struck if node.process.is_running]
         if alive or not known:
-            raise NoEffectError(f"{alive} still run, {known} pages were not synced")
-        return f"{back} of {known} unsynced pages were put back, with a new boot id"
+            raise NoEffectError(f"still running: {alive}; unsynced pages: {known}")
+        return f"rolled back {back} of {known} unsynced pages and changed the boot id"
 
     async def stop(self) -> None:
         for node in self.struck:
@@ -181,7 +182,7 @@ class Corruption(Fault):
     """Bits flip in the files of a minority while it is down; it must stop or heal, never lie."""
 
     name = "corruption"
-    summary = "flip bits in the files of a minority; it is given a new disk when the fault is over"
+    summary = "flip bits in the files of a minority of servers, then wipe them"
     needs = frozenset({Ability.PROCESSES, Ability.FILES, Ability.MEMBERS})
     flips: ClassVar[int] = 64
 
@@ -204,9 +205,9 @@ class Corruption(Fault):
 
     async def verify(self) -> str:
         if not self._flipped:
-            raise NoEffectError("there was nothing to damage")
+            raise NoEffectError("no files to corrupt")
         did = ", ".join(
-            f"{node.name} {'serves' if node.process.is_running else 'refuses to run'}"
+            f"{node.name} {'is running' if node.process.is_running else 'refused to start'}"
             for node in self.struck
         )
         return f"{self._flipped} bits were flipped; {did}"

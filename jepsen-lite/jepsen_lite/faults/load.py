@@ -80,15 +80,15 @@ class Overload(_Crowd):
 
     async def verify(self) -> str:
         if not self.done:
-            raise NoEffectError("nobody could write")
-        return f"{self.done} writes beside the workload's"
+            raise NoEffectError("no additional write succeeded")
+        return f"{self.done} additional writes succeeded"
 
 
 class Stampede(_Crowd):
     """Hundreds of sessions lose their connections at one moment and come back at once."""
 
     name = "stampede"
-    summary = "200 more sessions; all connections of clients break at one moment, every second"
+    summary = "open 200 more sessions and reset all client connections every second"
     size = 200
 
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
@@ -107,8 +107,8 @@ class Stampede(_Crowd):
 
     async def verify(self) -> str:
         if not self.done:
-            raise NoEffectError("no connection was broken")
-        return f"{self.done} connections of clients were broken"
+            raise NoEffectError("no connection was reset")
+        return f"{self.done} client connections were reset"
 
     async def stop(self) -> None:
         if self._breaking is not None:

@@ -45,7 +45,7 @@ class _Weather(Fault):
         hits = self._count() - self._before
         if not hits:
             raise NoEffectError("no message was affected")
-        return f"{hits} messages were {self.done} on {len(self._paths)} ways"
+        return f"{hits} messages were {self.done} on {len(self._paths)} links"
 
     async def stop(self) -> None:
         self.cluster.weather.lay(self, {})
@@ -55,7 +55,7 @@ class Delay(_Weather):
     """100 ± 50 ms on each way."""
 
     name = "delay"
-    summary = "50 to 150 ms more for each message between nodes"
+    summary = "delay peer messages by 50 to 150 ms"
     needs = frozenset({Ability.PATHS, Ability.SLOWNESS})
     conditions = Conditions(delay_s=0.05, jitter_s=0.1)
     counter = "held_frames"
@@ -66,55 +66,55 @@ class Bandwidth(_Weather):
     """A thin line."""
 
     name = "bandwidth"
-    summary = "128 KiB/s on each way between nodes"
+    summary = "limit peer links to 128 KiB/s"
     needs = frozenset({Ability.PATHS, Ability.SLOWNESS})
     conditions = Conditions(bytes_per_s=128 * 1024)
     counter = "held_frames"
-    done = "held back"
+    done = "throttled"
 
 
 class Drop(_Weather):
     """Messages are lost within connections."""
 
     name = "drop"
-    summary = "lose 20 % of the messages between nodes"
+    summary = "drop 20% of peer messages"
     needs = frozenset({Ability.PATHS, Ability.FRAMES})
     conditions = Conditions(drop=0.2)
     counter = "dropped"
-    done = "lost"
+    done = "dropped"
 
 
 class Loss(_Weather):
     """Packets are lost: TCP hides that, and is slow."""
 
     name = "packet-loss"
-    summary = "lose 20 % of the packets between nodes"
+    summary = "drop 20% of peer packets"
     needs = frozenset({Ability.PATHS, Ability.PACKETS})
     conditions = Conditions(drop=0.2)
     counter = "dropped"
-    done = "lost in packets"
+    done = "dropped as packets"
 
 
 class Duplicate(_Weather):
     """Messages arrive twice, the second time later, also over another connection."""
 
     name = "duplicate"
-    summary = "deliver 20 % of the messages between nodes twice"
+    summary = "duplicate 20% of peer messages"
     needs = frozenset({Ability.PATHS, Ability.FRAMES})
     conditions = Conditions(duplicate=0.2)
     counter = "duplicated"
-    done = "doubled"
+    done = "duplicated"
 
 
 class Reorder(_Weather):
     """Messages are overtaken."""
 
     name = "reorder"
-    summary = "deliver 20 % of the messages between nodes up to 0.3 s late, out of order"
+    summary = "reorder 20% of peer messages by up to 0.3 s"
     needs = frozenset({Ability.PATHS, Ability.FRAMES})
     conditions = Conditions(reorder=0.2)
     counter = "reordered"
-    done = "overtaken"
+    done = "reordered"
 
 
 class Reset(Fault):
@@ -122,7 +122,7 @@ class Reset(Fault):
     whoever asked does not know."""
 
     name = "reset"
-    summary = "break the connections between nodes, and of clients before their answers arrive"
+    summary = "reset peer connections, and client connections that await a reply"
     needs = frozenset({Ability.PATHS})
     words: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
 
@@ -148,8 +148,8 @@ class Reset(Fault):
 
     async def verify(self) -> str:
         if not self._broken:
-            raise NoEffectError("there was no connection to break")
-        return f"{self._broken} connections were broken"
+            raise NoEffectError("no connection to reset")
+        return f"{self._broken} connections were reset"
 
     async def stop(self) -> None:
         if self._breaking is not None:

@@ -52,8 +52,8 @@ class _Cut(Fault):
             tried += now_held - held
         ways = len(self._before)
         if not tried and not self._is_any_down():
-            raise NoEffectError("nobody tried to cross")
-        return f"no byte crossed {ways} ways; {tried} frames and connections had to wait"
+            raise NoEffectError("no traffic reached the blocked links")
+        return f"no data crossed {ways} links; {tried} frames and connections were blocked"
 
     def _is_any_down(self) -> bool:
         """Whether another fault has silenced a node."""
@@ -73,7 +73,7 @@ class Partition(_Cut):
     """Some nodes do not hear some others."""
 
     name = "partition"
-    summary = "cut the ways between nodes, in the shape that the target names"
+    summary = "block links between servers"
     words: ClassVar[tuple[str, ...]] = ("one", "leader", "halves", "bridge", "ring", "one-way")
 
     async def start(self) -> list[str]:
@@ -122,7 +122,7 @@ class ClientPartition(_Cut):
     """Clients cannot reach some nodes; the nodes hear each other."""
 
     name = "client-partition"
-    summary = "cut clients from one node, the leader or a majority"
+    summary = "block links between clients and servers"
     words: ClassVar[tuple[str, ...]] = ("one", "leader", "majority")
 
     async def start(self) -> list[str]:
@@ -150,8 +150,8 @@ class _Changing(_Cut):
 
     async def verify(self) -> str:
         if not self.changes:
-            raise NoEffectError("no way was cut")
-        return f"ways were cut and healed {self.changes} times"
+            raise NoEffectError("no link was blocked")
+        return f"links were blocked and restored {self.changes} times"
 
     async def stop(self) -> None:
         if self._changing is not None:
@@ -165,7 +165,7 @@ class Flapping(_Changing):
     """The leader is cut off and back, again and again."""
 
     name = "flapping"
-    summary = "isolate the leader of the moment for up to a second, again and again"
+    summary = "repeatedly isolate the current leader for up to 1 s"
 
     async def change(self) -> None:
         while True:
@@ -181,7 +181,7 @@ class Swizzle(_Changing):
     """Nodes are cut off one after another and come back in another order."""
 
     name = "swizzle"
-    summary = "cut off nodes one by one, let them back in another order"
+    summary = "isolate servers one by one, then reconnect them in another order"
 
     async def change(self) -> None:
         while True:
@@ -205,7 +205,7 @@ class Isolation(Fault):
     """Nodes lose their network altogether, clients and all."""
 
     name = "isolation"
-    summary = "take the whole network of nodes away, from each other and from clients"
+    summary = "detach containers from all their networks"
     needs = frozenset({Ability.NETWORKS})
     words: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "majority")
 
@@ -226,8 +226,8 @@ class Isolation(Fault):
     async def verify(self) -> str:
         for container, _ in self._struck:
             if left := await asyncio.to_thread(container.networks):
-                raise NoEffectError(f"a node is still attached to {', '.join(left)}")
-        return "the engine says that no network is attached"
+                raise NoEffectError(f"a server is still attached to {', '.join(left)}")
+        return "the container engine reports no attached network"
 
     async def stop(self) -> None:
         while self._struck:

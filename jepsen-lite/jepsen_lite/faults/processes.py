@@ -29,7 +29,7 @@ class Kill(_OnNodes):
     """``kill -9``, and a start when the fault is over."""
 
     name = "kill"
-    summary = "kill -9 the processes of nodes; start them again"
+    summary = "kill servers (SIGKILL), then restart them"
 
     async def start(self) -> list[str]:
         nodes = await self.choose()
@@ -39,8 +39,8 @@ class Kill(_OnNodes):
     async def verify(self) -> str:
         alive = [node.name for node in self.struck if node.process.is_running]
         if alive:
-            raise NoEffectError(f"{', '.join(alive)} still run")
-        return f"no process of {', '.join(names(self.struck))} is left"
+            raise NoEffectError(f"still running: {', '.join(alive)}")
+        return f"killed {', '.join(names(self.struck))}"
 
     async def stop(self) -> None:
         for node in self.struck:
@@ -51,7 +51,7 @@ class Pause(_OnNodes):
     """SIGSTOP, and SIGCONT when the fault is over."""
 
     name = "pause"
-    summary = "freeze the processes of nodes (SIGSTOP); let them go on"
+    summary = "pause servers (SIGSTOP), then resume them"
 
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
         super().__init__(cluster, dice, word)
@@ -69,10 +69,10 @@ class Pause(_OnNodes):
         there = [node for node in self.struck if self._is_the_same(node)]
         awake = [node.name for node in there if not node.process.is_paused]
         if awake:
-            raise NoEffectError(f"{', '.join(awake)} are not stopped")
+            raise NoEffectError(f"not paused: {', '.join(awake)}")
         if not there:
-            return "the nodes were down, or went down meanwhile"
-        return f"the kernel says that {', '.join(names(there))} are stopped"
+            return "the servers were down during the fault"
+        return f"the kernel reports {', '.join(names(there))} as stopped"
 
     def _is_the_same(self, node: Node) -> bool:
         """Not killed meanwhile by another fault, and not started again."""
@@ -87,7 +87,7 @@ class Restart(_OnNodes):
     """SIGTERM in turn, each started again before the next goes down."""
 
     name = "restart"
-    summary = "stop nodes in good order (SIGTERM) and start them again, one after another"
+    summary = "restart servers gracefully (SIGTERM), one at a time"
 
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
         super().__init__(cluster, dice, word)
@@ -107,9 +107,9 @@ class Restart(_OnNodes):
     async def verify(self) -> str:
         same = [n.name for n in self.struck if n.process.starts == self._starts[n.name]]
         if same:
-            raise NoEffectError(f"{', '.join(same)} were not restarted")
+            raise NoEffectError(f"not restarted: {', '.join(same)}")
         late = f"; {', '.join(self._unclean)} had to be killed" if self._unclean else ""
-        return f"new processes of {', '.join(names(self.struck))}{late}"
+        return f"restarted {', '.join(names(self.struck))}{late}"
 
     async def stop(self) -> None:
         for node in self.struck:

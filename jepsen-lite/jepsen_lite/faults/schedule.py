@@ -95,7 +95,7 @@ class Schedule:
             if text in self.unproven:
                 self.unproven.remove(text)
         except (NoEffectError, ClusterError, TimeoutError) as error:
-            self._on_problem(f"{text} had no effect: {str(error) or 'it took too long'}")
+            self._on_problem(f"{text} had no effect: {str(error) or 'timed out'}")
         finally:
             self.active.pop(text, None)
             await self._heal(text, fault)
@@ -119,6 +119,6 @@ class Schedule:
         try:
             await fault.stop()
         except TimeoutError:
-            self._on_problem(f"{text}: what it struck did not come back in time")
+            self._on_problem(f"{text}: timed out waiting for the targets to recover")
         except (NoEffectError, ClusterError) as error:
             self._on_problem(f"{text} could not be healed: {error}")

@@ -29,7 +29,7 @@ def rates(facts: Facts) -> str:
         layers.append(_area(facts, base, upper, top, outcome))
         base = upper
     body = "".join(layers) + _scale([0.0, top / 2, top], lambda v: v / top, "{:,.0f}")
-    return _frame(facts, body, "Operations a second")
+    return _frame(facts, body, "Operations per second")
 
 
 def latencies(facts: Facts) -> str:

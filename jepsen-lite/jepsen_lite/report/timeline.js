@@ -100,7 +100,7 @@
   }
 
   function describe(op) {
-    const took = op[2] === null ? "no answer" : ((op[2] - op[1]) * 1000).toFixed(2) + " ms";
+    const took = op[2] === null ? "no reply" : ((op[2] - op[1]) * 1000).toFixed(2) + " ms";
     return `#${op[4]} ${op[5]} · ${op[3]} · at ${op[1].toFixed(4)} s, ${took}`;
   }
 
@@ -169,7 +169,7 @@
   }
   if (data.ops.length < data.total) {
     document.getElementById("timeline-note").append(
-      ` Drawn: ${data.ops.length} of ${data.total} operations, all offending ones among them.`);
+      ` Showing ${data.ops.length} of ${data.total} operations, including all violations.`);
   }
   window.addEventListener("resize", draw);
   draw();

@@ -39,7 +39,7 @@ class MovableClock:
         """``rate``: how fast time goes (0: it stands still). ``forward_ms``: jump ahead.
         ``wall_ms``: how far the wall clock is off. Raises ValueError."""
         if forward_ms < 0 or not 0 <= (1.0 if rate is None else rate) <= RATE_MAX:
-            raise ValueError("monotonic time does not go back, nor faster than tenfold")
+            raise ValueError("the monotonic clock cannot go back or run more than 10 times as fast")
         with self._lock:
             self._shown_ms = self._now() + forward_ms
             self._since_ms = float(self._system.monotonic_ms())

@@ -51,7 +51,7 @@ class Set(_Below):
 
     name = "set"
     model = "set"
-    summary = "add children to a node, list them"
+    summary = "add children to a znode and list them"
 
     async def step(self, worker: Worker) -> None:
         key, store = await self.key_for(worker), worker.store
@@ -82,7 +82,7 @@ class Counter(_Below):
 
     name = "counter"
     model = "counter"
-    summary = "add to counters by compare-and-set, read them"
+    summary = "increment counters with compare-and-set and read them"
 
     async def step(self, worker: Worker) -> None:
         key, store, dice = await self.key_for(worker, b"0"), worker.store, worker.dice
@@ -106,7 +106,7 @@ class Counter(_Below):
             except ConflictError:
                 continue
             return Answer(None, written.revision)
-        raise ConflictError("others were faster every time")
+        raise ConflictError("version conflict on every attempt")
 
     async def _read(self, store: Store, key: int) -> Answer:
         node = await store.get(self.path(key))
@@ -119,7 +119,7 @@ class Queue(_Below):
     name = "queue"
     model = "queue"
     clients = ("native", "kazoo")
-    summary = "put values into queues of sequential nodes, take them out"
+    summary = "enqueue and dequeue with sequential znodes"
     active = 2
 
     async def step(self, worker: Worker) -> None:
@@ -165,7 +165,7 @@ class Sequence(_Below):
     name = "sequence"
     model = "sequence"
     clients = ("native", "kazoo")
-    summary = "create sequential nodes, delete some of them"
+    summary = "create sequential znodes and delete some of them"
 
     async def step(self, worker: Worker) -> None:
         key, store = await self.key_for(worker), worker.store
@@ -184,7 +184,7 @@ class Once(_Below):
     name = "once"
     model = "once"
     clients = ("native",)
-    summary = "sequential creates with a name inside: sent again as often as need be, applied once"
+    summary = "retried sequential creates, each of which must apply exactly once"
     requests_max: ClassVar[int] = 20_000
 
     async def step(self, worker: Worker) -> None:

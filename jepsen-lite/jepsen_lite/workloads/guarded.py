@@ -56,7 +56,7 @@ class Guarded(Workload):
     name = "guarded"
     model = "lock"
     clients = ("native",)
-    summary = "increments of a number outside the service, under locks whose holders may be late"
+    summary = "increment an external counter under locks whose holders may stall"
     ok_min = 20
     locks: ClassVar[int] = 8
     workers = 16

@@ -37,7 +37,7 @@ class Membership(Workload):
     name = "membership"
     model = "membership"
     clients = ("native",)
-    summary = "read the list of members while one client removes, adds and promotes them"
+    summary = "read the membership while one client removes, adds and promotes servers"
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESSES, Ability.MEMBERS})
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
@@ -133,7 +133,7 @@ async def _until_in_force(worker: Worker, action: str, node: int) -> Answer:
             while not _is_in_force((await _read(store)).result["members"], action, node):
                 await asyncio.sleep(LOOK_EVERY_S)
     except (TimeoutError, ConflictError, UnavailableError) as error:
-        raise InDoubtError(f"{action} {node} is not in force yet: {error}") from error
+        raise InDoubtError(f"{action} {node} has not taken effect: {error}") from error
     return Answer()
 
 

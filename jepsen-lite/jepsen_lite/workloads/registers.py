@@ -65,7 +65,7 @@ class Register(_Keys):
 
     name = "register"
     model = "register"
-    summary = "reads and writes of unique values in single nodes"
+    summary = "reads and writes of unique values"
 
     async def step(self, worker: Worker) -> None:
         key, store = self.keys.choose(worker.dice), worker.store
@@ -115,7 +115,7 @@ class VersionedRegister(_Keys):
 
     name = "versions"
     model = "versions"
-    summary = "set, set by version, create and delete, judged by the versions the service gave"
+    summary = "sets, conditional sets, creates and deletes, checked by znode version"
 
     async def step(self, worker: Worker) -> None:
         key, store, dice = self.keys.choose(worker.dice), worker.store, worker.dice

@@ -32,7 +32,7 @@ class Sessions(Workload):
     name = "session"
     model = "session"
     clients = ("native",)
-    summary = "sessions that close, vanish or are cut off, and their ephemeral nodes"
+    summary = "sessions that close or expire, and their ephemeral znodes"
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)

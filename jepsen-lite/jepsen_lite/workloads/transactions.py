@@ -110,7 +110,7 @@ class Bank(_Optimistic):
 
     name = "bank"
     model = "bank"
-    summary = "transfers between accounts; every read must add up"
+    summary = "transfers between accounts; the total must stay constant"
 
     def meta(self) -> dict[str, Json]:
         return {"total": ACCOUNTS * OPENING_BALANCE}
@@ -147,7 +147,7 @@ class Bank(_Optimistic):
         found = await self.read_all(store, [order["from"], order["to"]])
         left = int(found[order["from"]].data) - order["amount"]
         if left < 0:
-            raise ConflictError("not enough money")
+            raise ConflictError("insufficient balance")
         then = {order["from"]: left, order["to"]: int(found[order["to"]].data) + order["amount"]}
         parts = [Put(self.path(k), str(then[k]).encode(), n.version) for k, n in found.items()]
         return Answer(None, await store.commit(parts))

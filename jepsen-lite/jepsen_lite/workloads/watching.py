@@ -32,7 +32,7 @@ class Watch(Workload):
     name = "watch"
     model = "watch"
     clients = ("native",)
-    summary = "watch streams against the writes they must tell"
+    summary = "watch streams, which must deliver every write"
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)
