@@ -10,8 +10,9 @@ from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, READ, Identity, permits
+from coord.model.acl import Identity
 from coord.model.errors import (
     OK,
     UNFORESEEN,
@@ -30,10 +31,10 @@ from coord.model.errors import (
 )
 from coord.model.limits import FRAME_BYTES_MAX, REVISION_MAX
 from coord.model.paths import check_path
-from coord.node.callers import judged_by, listed, require_operator
-from coord.node.identity import redacted, user_names
+from coord.node.identity import user_names
 from coord.node.peer_messages import AdminAnswer, AdminCall
 from coord.node.reconfig import ACTION as RECONFIGURE
+from coord.node.repeats import visible_result
 from coord.node.replacement import tolerance
 from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
 from coord.raft import RaftRefusal
@@ -109,7 +110,9 @@ class Admin:
         """Answer now, or once the leader or the snapshot has."""
         try:
             if request.op in FOR_OPERATORS:
-                require_operator(conn.identities_here, conn.address, self._super_digest)
+                authorization.require_operator(
+                    conn.identities_here, conn.address, self._super_digest
+                )
             if request.op == rq.SNAPSHOT:
                 self._snapshot(conn, xid)
             elif request.op in LEADER_ONLY:
@@ -298,7 +301,7 @@ class Admin:
         limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
         who = conn.identities_here if conn is not None else ()
         rows, following = self.history(path, before, limit, who)
-        return [[_shown(row, who) for row in rows], self.reader.floor, following]
+        return [[_shown(self.reader, row, who) for row in rows], self.reader.floor, following]
 
     def history(
         self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
@@ -307,12 +310,15 @@ class Admin:
         their values are large; the oldest revision looked at, 0: there are no more). Raises
         NoNodeError, NoAuthError."""
         today = self.reader.acl(path)
-        if today is not None and not permits(today[0], READ, who):
+        access = authorization.HistoryAccess(self.reader)
+        if not access.may_read(path, who):
+            if today is None:
+                return [], 0
             raise NoAuthError(f"the ACL of {path} does not allow reading its history")
         found, following = _page(self.reader.past(path, before), limit)
         if not found and today is None:
             raise NoNodeError(f"{path} does not exist and nothing of it is retained")
-        allowed = [row for row in found if permits(row["acl"], READ, who)]
+        allowed = [row for row in found if access.may_read_former(path, row["acl"], who)]
         return allowed, following
 
     def _do_why_session(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
@@ -332,10 +338,13 @@ class Admin:
     def _judged_by(self, conn: Connection | None) -> tuple[Identity, ...]:
         if conn is None:
             return ()
-        return judged_by(conn.identities_here, conn.address, self._super_digest)
+        return authorization.session_viewer(conn.identities_here, conn.address, self._super_digest)
 
     def _owned(self, paths: list[str], who: tuple[Identity, ...]) -> dict[str, Any]:
-        return {"ephemerals": listed(self.reader, paths, who), "ephemeral_count": len(paths)}
+        return {
+            "ephemerals": authorization.visible_paths(self.reader, paths, who),
+            "ephemeral_count": len(paths),
+        }
 
     def _open_session(self, session: int, who: tuple[Identity, ...]) -> dict[str, Any]:
         row = self._store.machine.sessions.get(session)
@@ -355,7 +364,7 @@ class Admin:
     def _do_result_of(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         """What became of a write, also after its session's end: [outcome, code, revision, body],
         outcome "applied", "not applied" or "unknown"."""
-        del conn
+        who = conn.identities_here if conn is not None else ()
         session, seq = _integer(arguments, "session"), _integer(arguments, "seq")
         machine = self._store.machine
         row = machine.sessions.get(session)
@@ -363,14 +372,14 @@ class Admin:
             _check_secret(row.secret_hash, arguments["secret"])
             if seq > row.last_seq:
                 return ["not yet", 0, 0, []]
-            return _outcome(machine.sessions.results_of(session, seq))
+            return _outcome(self.reader, who, machine.sessions.results_of(session, seq))
         ended = machine.ended_session(session)
         if ended is None:
             raise SessionExpiredError(f"session {session:#x} is no longer known")
         _check_secret(ended["secret_hash"], arguments["secret"])
         if seq > ended["last_seq"]:
             return ["not applied", 0, 0, []]
-        return _outcome(machine.result_of(session, seq))
+        return _outcome(self.reader, who, machine.result_of(session, seq))
 
     def _do_sessions(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         who = self._judged_by(conn)
@@ -394,10 +403,9 @@ def _page(past: Iterator[dict[str, Any]], limit: int) -> tuple[list[dict[str, An
     return rows, 0
 
 
-def _shown(row: dict[str, Any], who: tuple[Identity, ...]) -> dict[str, Any]:
+def _shown(reader: TreeReader, row: dict[str, Any], who: tuple[Identity, ...]) -> dict[str, Any]:
     """A row without hashes of passwords: of who wrote it, or of an ACL that is not ``who``'s."""
-    acl = row["acl"]
-    shown = acl if permits(acl, ADMIN, who) else redacted(acl)
+    shown = authorization.visible_acl(reader, row["path"], row["acl"], who)
     return {**row, "who": row["who"] and user_names(row["who"]), "acl": shown}
 
 
@@ -446,8 +454,9 @@ def _check_secret(expected: bytes, secret: object) -> None:
         raise AuthFailedError("the session's secret does not match")
 
 
-def _outcome(stored: Any) -> list[Any]:
+def _outcome(reader: TreeReader, who: tuple[Identity, ...], stored: Any) -> list[Any]:
     if stored is None:
         return ["unknown", 0, 0, []]
     code, revision, body = stored
+    code, body = visible_result(reader, who, code, body)
     return ["applied", code, revision, list(body)]

@@ -34,6 +34,7 @@ from coord.node.admission import Admission, result_bytes
 from coord.node.callers import with_acls_resolved
 from coord.node.connection import Connection, Phase, Waiting
 from coord.node.outboxes import Outboxes
+from coord.node.quota_writes import QuotaWrite, affects_quota, authorize
 from coord.node.repeats import answer_to, result_frame
 
 if TYPE_CHECKING:
@@ -121,6 +122,7 @@ class Gateway:
             rq.HangUp: self._refuse_and_close,
             rq.Ping: self._pong,
             rq.Admin: self._call_admin,
+            QuotaWrite: self._check_quota_write,
         }
         """What neither reads one node nor writes."""
         for service in (streams, *services):
@@ -401,7 +403,16 @@ class Gateway:
 
     # --- writes ---------------------------------------------------------------------------------
 
-    def _write(self, conn: Connection, xid: int, request: Any, seq: int, acked: int) -> None:
+    def _write(
+        self,
+        conn: Connection,
+        xid: int,
+        request: Any,
+        seq: int,
+        acked: int,
+        *,
+        is_checked: bool = False,
+    ) -> None:
         if seq != conn.next_seq or conn.phase is not Phase.ATTACHED:
             if not conn.is_zookeeper:
                 self._out_of_order(conn, xid, seq)
@@ -412,6 +423,9 @@ class Gateway:
             assert conn.phase is Phase.ATTACHED, "held until then, and from its end on"
             seq = conn.next_seq
             acked = seq - 1
+        if not is_checked and affects_quota(request):
+            self._defer_quota_write(conn, xid, QuotaWrite(request, seq, acked))
+            return
         conn.acked = max(conn.acked, acked)
         refusal = self.admission.refusal(conn, request, seq)
         if refusal is not None:
@@ -438,6 +452,24 @@ class Gateway:
         self.admission.bytes_in_flight += len(command)
         self._forwarder.commands.append(command)
 
+    def _defer_quota_write(self, conn: Connection, xid: int, write: QuotaWrite) -> None:
+        self._waiting_reads[conn] = None
+        conn.wait_first(Waiting(xid, write, 0, 0, self._rounds.join()))
+        self._forwarder.wake()
+
+    def _check_quota_write(self, conn: Connection, xid: int, write: QuotaWrite) -> None:
+        steps = authorize(lambda: self._reads.reader, write.request, conn.identities_here)
+
+        def step() -> bool:
+            request = next(steps)
+            if request is None:
+                return False
+            self._write(conn, xid, request, write.seq, write.acked, is_checked=True)
+            self._forwarder.wake()
+            return True
+
+        self._turns.add(conn, step)
+
     def _write_without_quorum(self, conn: Connection, xid: int, request: Any) -> None:
         if type(request) is rq.Close:
             self.send(conn, conn.codec.reply(xid, self._reads.reader.revision, ()))
@@ -458,7 +490,7 @@ class Gateway:
         if isinstance(answer, CoordError):
             self._answer_in_order(conn, xid, answer)
         else:
-            self._outboxes.put(conn, result_frame(conn, xid, *answer))
+            self._outboxes.put(conn, result_frame(self._reads.reader, conn, xid, *answer))
 
     def _answer_in_order(self, conn: Connection, xid: int, error: CoordError) -> None:
         """The refused write was next in line: it stays ahead of everything that waits."""
@@ -531,7 +563,9 @@ class Gateway:
             self.close(conn)
             return False
         else:
-            frame = result_frame(conn, xid, applied.code, applied.index, applied.body)
+            frame = result_frame(
+                self._reads.reader, conn, xid, applied.code, applied.index, applied.body
+            )
         if conn.events:
             conn.events.append((applied.index, frame))
         else:

@@ -85,14 +85,6 @@ def _is_valid(entry: Acl) -> bool:
             return False
 
 
-def redacted(acl: tuple[Acl, ...]) -> tuple[Acl, ...]:
-    """An ACL as somebody without ADMIN sees it: hashes of passwords are hidden."""
-    return tuple(
-        entry._replace(id=f"{entry.id.partition(':')[0]}:x") if entry.scheme == "digest" else entry
-        for entry in acl
-    )
-
-
 def user_names(identities: Sequence[Identity]) -> list[Identity]:
     """(scheme, user name) of each identity, without hashes of passwords: what WhoAmI replies."""
     return [

@@ -10,18 +10,17 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
+from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, READ, permits
+from coord.model.acl import ADMIN, READ
 from coord.model.errors import (
     CoordError,
     ListingExpiredError,
-    NoAuthError,
     NoNodeError,
     StorageError,
 )
 from coord.model.limits import PAGE_CHILDREN_MAX, PINNED_LISTING_MS_MAX, PINNED_LISTINGS_MAX
 from coord.model.znode import Stat
-from coord.node.identity import redacted
 from coord.node.listings import LISTED_BETWEEN
 
 if TYPE_CHECKING:
@@ -156,13 +155,7 @@ class ReadServer:
 
     def may_read(self, conn: Connection, path: str) -> bool:
         """READ on a node that exists; True for one that does not."""
-        try:
-            self.check_readable(conn, path)
-        except NoAuthError:
-            return False
-        except NoNodeError:
-            return True
-        return True
+        return authorization.may_read(self.reader, path, conn.identities_here)
 
     def serve(self, conn: Connection, xid: int, request: Any) -> bytes | None:
         """The reply frame; refusals become error replies. None: the connection is held until the
@@ -203,6 +196,8 @@ class ReadServer:
         limit = min(request.limit or PAGE_CHILDREN_MAX, PAGE_CHILDREN_MAX)
         reader = self.reader
         if paged and request.revision:
+            if reader.stat(path) is not None:
+                self._check(conn, reader, path, READ)  # The pinned ACL may be out of date.
             reader = self.pages.next(session, path, request.revision)
         if paged and reader.stat(path) is not None:
             self._check(conn, reader, path, READ)  # Before thousands of names are read.
@@ -232,8 +227,8 @@ class ReadServer:
             raise NoNodeError(f"node {request.path} does not exist")
         if self.reader.is_restricted:
             self._check(conn, self.reader, request.path, READ | ADMIN)
-            if not permits(found[0], ADMIN, conn.identities_here):
-                return redacted(found[0]), found[1]
+            who = conn.identities_here
+            return authorization.visible_acl(self.reader, request.path, found[0], who), found[1]
         return found
 
     def _sync(self, conn: Connection, request: rq.Sync) -> tuple[Any, ...]:
@@ -246,5 +241,4 @@ class ReadServer:
         if reader.is_restricted:
             found = reader.acl(path)
             assert found is not None, "found a moment ago in the same transaction"
-            if not permits(found[0], wanted, conn.identities_here):
-                raise NoAuthError(f"the ACL of {path} does not allow this")
+            authorization.require(path, found[0], wanted, conn.identities_here)

@@ -11,14 +11,14 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import WRITE, permits
+from coord.model.acl import WRITE
 from coord.model.errors import (
     BadArgumentsError,
     BadVersionError,
     ConnectionLostError,
     CoordError,
-    NoAuthError,
     ReconfigDisabledError,
 )
 from coord.model.paths import CONFIG
@@ -81,8 +81,7 @@ class Reconfigurer:
         if request.version not in (-1, current):
             raise BadVersionError(f"the configuration has version {current}")
         arguments = wanted(request)
-        if not permits(acl[0], WRITE, conn.identities_here):
-            raise NoAuthError(f"the ACL of {CONFIG} does not allow this")
+        authorization.require(CONFIG, acl[0], WRITE, conn.identities_here)
         return arguments
 
     def _decided(self, conn: Connection, xid: int, outcome: list[Any] | CoordError) -> None:

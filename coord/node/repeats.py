@@ -8,15 +8,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from coord.model.authorization import TreeView, Who, visible_error
 from coord.model.errors import (
     OK,
     BadArgumentsError,
     CoordError,
+    NoAuthError,
     NotReadyError,
     ResultUnknownError,
     SequenceGapError,
 )
 from coord.node.connection import Phase
+from coord.node.quota_writes import single_denial
 
 if TYPE_CHECKING:
     from coord.node.connection import Connection
@@ -38,13 +41,26 @@ def answer_to(
     return ResultUnknownError(f"result of seq {seq} is not kept") if stored is None else stored
 
 
+def visible_result(
+    tree: TreeView, who: Who, code: int, body: tuple[Any, ...]
+) -> tuple[int, tuple[Any, ...]]:
+    """(code, body) of an applied write as its client receives them."""
+    if code == OK or not body:
+        return code, body
+    denial = single_denial(body[0])
+    if denial is not None:
+        return NoAuthError.code, (denial,)
+    return code, (visible_error(tree, body[0], who), *body[1:])
+
+
 def result_frame(
-    conn: Connection, xid: int, code: int, revision: int, body: tuple[Any, ...]
+    tree: TreeView, conn: Connection, xid: int, code: int, revision: int, body: tuple[Any, ...]
 ) -> bytes:
     """The reply that carries a write's result. A refused one's ``body`` is (message,) or
     (message, detail)."""
     if code == OK:
         return conn.codec.reply(xid, revision, body)
+    code, body = visible_result(tree, conn.identities_here, code, body)
     message = body[0] if body else ""
     detail = body[1] if len(body) > 1 else None
     return conn.codec.error(xid, revision, code, message, detail)

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from coord.model import requests as rq
-from coord.model.acl import READ, permits, permits_packed
+from coord.model.authorization import HistoryAccess, may_read
 from coord.model.errors import (
     CompactedError,
     CoordError,
@@ -22,7 +22,6 @@ from coord.model.errors import (
     StorageError,
     TooLargeError,
 )
-from coord.model.events import ChangeKind
 from coord.model.limits import MIB
 from coord.model.paths import join
 from coord.model.znode import Stat
@@ -35,7 +34,6 @@ from coord.watch.replay import events_for
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.model.acl import Acl
     from coord.model.events import Change, WatchEvent
     from coord.node.connection import Connection
     from coord.node.gateway import Gateway
@@ -46,7 +44,6 @@ if TYPE_CHECKING:
     from coord.store.reader import TreeReader
     from coord.watch.registry import WatchRegistry
 
-_CHILDREN: Final = int(ChangeKind.CHILDREN)
 LIST_ENTRIES_MAX: Final = 10_000
 LIST_BYTES_MAX: Final = 1 * MIB
 STEP_CHANGES: Final = 4
@@ -83,6 +80,7 @@ class Streams:
         self.reader = reader
         self._store = store
         self._past = Past()
+        self._access: tuple[TreeReader, int, HistoryAccess] | None = None
         self._behind: deque[_Behind] = deque()
         """Invariant: the connection of each is held, so that it has one at most."""
         self._has_turn = False
@@ -182,8 +180,8 @@ class Streams:
         events: list[WatchEvent] = []
         for change in changes:
             events.extend(events_for(request.path, request.mode, change))
-        parents = _Parents(self.reader)
-        readable = [event for event in events if _may_hear(conn, event, parents)]
+        access = self._replay_access()
+        readable = [event for event in events if access.may_replay(event, conn.identities_here)]
         is_over = bool(readable) and request.mode == StreamMode.ONE_SHOT
         if is_over:
             del readable[1:]
@@ -193,13 +191,22 @@ class Streams:
                 self.gateway.send(conn, frame)
         return is_over
 
+    def _replay_access(self) -> HistoryAccess:
+        """Shared until the tree changes: after a failover many streams replay the same paths."""
+        reader, cached = self.reader, self._access
+        if cached is None or cached[0] is not reader or cached[1] != reader.revision:
+            cached = self._access = (reader, reader.revision, HistoryAccess(reader))
+        return cached[2]
+
     def _list_watch(self, conn: Connection, xid: int, request: rq.ListWatch) -> tuple[Any, ...]:
         """(history id, complete, entries): the node first, then its subtree or children."""
         if self.reader.stat(request.path) is None:
             raise NoNodeError(f"node {request.path} does not exist")
         if not self._readable(conn, request.path):
             raise NoAuthError(f"the ACL of {request.path} does not allow listing it")
-        found, more = self._listing(request)
+        found, more = self._listing(conn, request)
+        # Filter first: the size limit must not reveal the size of a protected value.
+        found = [entry for entry in found if self._readable(conn, entry[0])]
         size = sum(len(path) + 80 for path, _ in found)
         if request.with_values:
             size += sum(Stat.unpack(stat).data_length for _, stat in found)
@@ -208,7 +215,6 @@ class Streams:
                 f"{request.path} has more than {LIST_ENTRIES_MAX} nodes or 1 MiB below it; list"
                 " it in pages and open a watch from the listing's revision"
             )
-        found = [entry for entry in found if self._readable(conn, entry[0])]
         mode = 2 if request.recursive else 1
         self.registry.add_stream(conn, xid, request.path, mode, request.with_values)
         entries = [
@@ -216,11 +222,15 @@ class Streams:
         ]
         return (self._store.machine.history_id, True, entries)
 
-    def _listing(self, request: rq.ListWatch) -> tuple[list[tuple[str, bytes]], bool]:
+    def _listing(
+        self, conn: Connection, request: rq.ListWatch
+    ) -> tuple[list[tuple[str, bytes]], bool]:
         """(path, packed Stat) of what is asked for, whether there is more. Data are read once it
         is known that they are few."""
         if request.recursive:
-            return self.reader.look(request.path, "", LIST_ENTRIES_MAX)
+            return self.reader.look(
+                request.path, "", LIST_ENTRIES_MAX, partial(self._readable, conn)
+            )
         listed = self.reader.children(request.path, "", LIST_ENTRIES_MAX)
         assert listed is not None, "the caller has looked"
         names, _, more = listed
@@ -234,10 +244,7 @@ class Streams:
 
     def _readable(self, conn: Connection, path: str) -> bool:
         """READ on a node that exists; True for one that does not."""
-        if self.reader.stat(path) is None or not self.reader.is_restricted:
-            return True
-        found = self.reader.acl(path)
-        return found is None or permits(found[0], READ, conn.identities_here)
+        return may_read(self.reader, path, conn.identities_here)
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -248,16 +255,16 @@ class Streams:
             self.on_crowd()
         shared: tuple[dict[int, bytes], dict[int, bytes]] = ({}, {})
         encoded: Shared = {}
-        parents = _Parents(self.reader)
+        access = HistoryAccess(self.reader)
         for owner, heard in matches:
             conn: Connection = owner  # type: ignore[assignment]  # owners are our connections
             frames = shared[conn.is_zookeeper]
             watch_id, event = heard[0]
             if len(heard) == 1 and watch_id == ONE_SHOT_ID:
-                if _may_hear(conn, event, parents):
+                if access.may_receive(event, conn.identities_here):
                     outboxes.tell(conn, event.revision, _one_shot(conn, event, frames))
                 continue
-            events = [pair for pair in heard if _may_hear(conn, pair[1], parents)]
+            events = [pair for pair in heard if access.may_receive(pair[1], conn.identities_here)]
             told = self._frames(conn, events, frames, encoded)
             if told is None:
                 self.registry.drop_owner(conn)  # It hears of nothing behind what it has missed.
@@ -304,6 +311,7 @@ class Streams:
         self._bookmarked = revision
         if not self._behind:
             self._past.forget()
+            self._access = None
 
     def has_any(self, conn: Connection) -> bool:
         """Whether the connection watches anything."""
@@ -314,35 +322,12 @@ class Streams:
         self.registry.drop_owner(conn)
 
 
-class _Parents:
-    """ACLs of the nodes whose list of children changed, each looked up once."""
-
-    def __init__(self, reader: TreeReader) -> None:
-        self._reader = reader
-        self._known: dict[str, tuple[Acl, ...]] = {}
-
-    def acl_of(self, path: str) -> tuple[Acl, ...]:
-        """Today's; of a parent that is gone, what it had at last."""
-        acl = self._known.get(path)
-        if acl is None:
-            acl = self._known[path] = self._reader.last_acl(path) or ()
-        return acl
-
-
 def _one_shot(conn: Connection, event: WatchEvent, shared: dict[int, bytes]) -> bytes:
     """The event's frame, made once for all connections on one wire."""
     frame = shared.get(id(event))
     if frame is None:
         frame = shared[id(event)] = conn.codec.one_shot(event)
     return frame
-
-
-def _may_hear(conn: Connection, event: WatchEvent, parents: _Parents) -> bool:
-    """READ is asked at delivery: of the node that changed as it was left by the change, of the
-    parent if the list of its children did."""
-    if event.kind == _CHILDREN:
-        return permits(parents.acl_of(event.path), READ, conn.identities_here)
-    return permits_packed(event.change.acl, READ, conn.identities_here)
 
 
 def _bookmark(conn: Connection, watch_id: int, revision: int) -> bytes:

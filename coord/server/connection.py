@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 LINGER_MS: Final = 5_000
 """For the last bytes of a connection that the node ends: nobody holds one by not reading."""
 
-Words = Callable[[bytes], bytes | None]
+Words = Callable[[bytes, str], bytes | None]
 """Answers a four-letter word; None: closed without an answer."""
 
 
@@ -53,7 +53,7 @@ class ClientConnection(asyncio.Protocol):
         newcomers: Newcomers,
         on_closed: Callable[[ClientConnection], None] | None = None,
         *,
-        words: Words = lambda _word: None,
+        words: Words = lambda _word, _address: None,
         serves_zookeeper: bool = True,
         request_bytes_max: int = DATA_BYTES_MAX,
     ) -> None:
@@ -190,7 +190,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _answer_word(self, word: bytes) -> None:
         """The answer ends with the connection."""
-        answer = self._words(word)
+        answer = self._words(word, self._address)
         if answer:
             self.write(answer)
         self.close()

@@ -39,7 +39,7 @@ class ClientListener:
         per_address_max: int,
         before_input: Callable[[], None],
         on_closed: Callable[[], None] = lambda: None,
-        words: Words = lambda _word: None,
+        words: Words = lambda _word, _address: None,
         serves_zookeeper: bool = True,
         request_bytes_max: int = DATA_BYTES_MAX,
     ) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -190,11 +190,16 @@ class TreeReader:
             entries.append((found, self._data(record), record[STAT_AT:STAT_END]))
         return entries, False
 
-    def look(self, path: str, after: str, limit: int) -> tuple[list[tuple[str, bytes]], bool]:
-        """As ``subtree``, without the data: (path, packed Stat) of at most ``limit`` nodes."""
+    def look(
+        self, path: str, after: str, limit: int, enter: Callable[[str], bool] | None = None
+    ) -> tuple[list[tuple[str, bytes]], bool]:
+        """As ``subtree``, without the data: (path, packed Stat) of at most ``limit`` nodes.
+
+        The descendants of a znode for which ``enter`` is false are skipped.
+        """
         found = [
             (below, record[STAT_AT:STAT_END])
-            for below, record in islice(self._walk(path, after), limit + 1)
+            for below, record in islice(self._walk(path, after, enter), limit + 1)
         ]
         return found[:limit], len(found) > limit
 
@@ -318,21 +323,26 @@ class TreeReader:
             if length == expected + len(name) and record.startswith(stem, PATH_AT):
                 yield name.decode(), record
 
-    def _walk(self, path: str, after: str) -> Iterator[tuple[str, bytes]]:
+    def _walk(
+        self, path: str, after: str, enter: Callable[[str], bool] | None = None
+    ) -> Iterator[tuple[str, bytes]]:
         """The subtree in depth-first order, behind ``after``."""
         levels: list[tuple[str, Iterator[tuple[str, bytes]]]] = []
         if after:
             at = path
-            for name in after[len(path) :].strip("/").split("/") if after != path else ():
+            steps = after[len(path) :].strip("/").split("/") if after != path else []
+            for name in [*steps, ""]:
+                if enter is not None and not enter(at):
+                    break
                 levels.append((at, self._children(at, name)))
                 at = join(at, name)
-            levels.append((at, self._children(at, "")))
         else:
             record = self._find(path)
             if record is None:
                 return
             yield path, record
-            levels.append((path, self._all_children(path, record)))
+            if enter is None or enter(path):
+                levels.append((path, self._all_children(path, record)))
         while levels:
             parent, names = levels[-1]
             found = next(names, None)
@@ -342,7 +352,7 @@ class TreeReader:
             name, record = found
             here = join(parent, name)
             yield here, record
-            if Node.of(record).children:
+            if Node.of(record).children and (enter is None or enter(here)):
                 levels.append((here, self._all_children(here, record)))
 
     def _all_children(self, path: str, parent: bytes) -> Iterator[tuple[str, bytes]]:

@@ -9,12 +9,12 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple
 
-from coord.model.acl import ADMIN, CREATE, DELETE, WRITE, identities_of_address, permits
+from coord.model import authorization
+from coord.model.acl import ADMIN, CREATE, DELETE, WRITE, identities_of_address
 from coord.model.errors import (
     BadArgumentsError,
     BadVersionError,
     LimitError,
-    NoAuthError,
     NoChildrenForEphemeralsError,
     NodeExistsError,
     NoNodeError,
@@ -383,8 +383,7 @@ class Tree:
         row = self.sessions.get(self.session)
         if row is not None:
             who += identities_of_address(row.address)
-        if not permits(acl_of(record), wanted, who):
-            raise NoAuthError(f"the ACL of {path} does not allow this")
+        authorization.require(path, acl_of(record), wanted, who)
 
     def due_of(self, record: bytes, node: Node) -> int | None:
         """The log_ms from which the reaper may delete the node; None: never while it is so."""

@@ -120,19 +120,19 @@ TREES: Final = (
         (0,),
         "a node's ACL decides who may write it",
         _TREE,
-        "        if not permits(acl_of(record), wanted, who):",
-        "        if not acl_of(record):",
+        "        authorization.require(path, acl_of(record), wanted, who)",
+        "        pass",
     ),
     one(
         "acl-from-last-fold",
         (43,),
         "an ACL decides as the entry before has left it, on every node alike",
         _TREE,
-        "        if not permits(acl_of(record), wanted, who):",
+        "        authorization.require(path, acl_of(record), wanted, who)",
         "        folded = self.txn.env.engine_get(\n"
         "            self.keys.key(path.encode()), None, self.tables.nodes.base\n"
         "        )\n"
-        "        if not permits(acl_of(folded or record), wanted, who):",
+        "        authorization.require(path, acl_of(folded or record), wanted, who)",
         "restricted",
     ),
 )

@@ -6,7 +6,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import SUPER, Acl
-from coord.node.callers import GONE_ASKED_MAX, listed
+from coord.model.authorization import DELETED_LOOKUPS_MAX, visible_paths
 from coord.store.reader import TreeReader
 from tests.node.single import Single, create
 
@@ -15,20 +15,21 @@ def test_few_directories_that_are_gone_are_asked_for(monkeypatch: pytest.MonkeyP
     """Each may take milliseconds, and a session may have left nodes in thousands of them."""
     single = Single()
     client = single.client()
-    for number in range(GONE_ASKED_MAX + 10):
+    for number in range(DELETED_LOOKUPS_MAX + 10):
         client.call(create(f"/{number}"))
         client.call(rq.Delete(f"/{number}", -1))
-    paths = [f"/{number}/worker" for number in range(GONE_ASKED_MAX + 10)]
+    paths = [f"/{number}/worker" for number in range(DELETED_LOOKUPS_MAX + 10)]
     asked: list[str] = []
     last_acl = TreeReader.last_acl
 
     def ask(reader: TreeReader, path: str) -> tuple[Acl, ...] | None:
-        asked.append(path)
+        if reader.stat(path) is None:
+            asked.append(path)
         return last_acl(reader, path)
 
     monkeypatch.setattr(TreeReader, "last_acl", ask)
 
-    assert listed(single.node.reader, paths, ()) == paths[:GONE_ASKED_MAX]
-    assert len(asked) == GONE_ASKED_MAX
-    assert listed(single.node.reader, paths, (SUPER,)) == paths
-    assert len(asked) == GONE_ASKED_MAX
+    assert visible_paths(single.node.reader, paths, ()) == paths[:DELETED_LOOKUPS_MAX]
+    assert len(asked) == DELETED_LOOKUPS_MAX
+    assert visible_paths(single.node.reader, paths, (SUPER,)) == paths
+    assert len(asked) == DELETED_LOOKUPS_MAX

@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.model.acl import ALL, OPEN, READ, SUPER, WRITE, Acl
+from coord.model.authorization import redacted
 from coord.model.errors import AuthFailedError
 from coord.model.limits import ACL_ENTRIES_MAX
 from coord.node.identity import (
     USER_BYTES_MAX,
     digest_of,
     prove,
-    redacted,
     resolve_acl,
     user_names,
 )

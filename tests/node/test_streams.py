@@ -61,7 +61,7 @@ def test_a_listing_that_is_too_large_is_refused_unread(monkeypatch: pytest.Monke
 
 
 def test_a_closed_directory_is_not_listed() -> None:
-    """As ``children`` refuses it. From above, as with events, each node's own ACL decides."""
+    """As ``children`` refuses it. A recursive listing from above does not enter it."""
     single = Single()
     client, stranger = single.client(), single.client()
     client.call(create("/a"))
@@ -72,7 +72,7 @@ def test_a_closed_directory_is_not_listed() -> None:
 
     listed = stranger.call(rq.ListWatch("/a", True, True))
     told = {path for path, _, _ in listed.body[2]}
-    assert told == {"/a", "/a/open", "/a/closed/b", "/a/closed/b/c"}
+    assert told == {"/a", "/a/open"}
     for recursive in (True, False):
         refused = stranger.call(rq.ListWatch("/a/closed", recursive, True))
         assert refused.code == NoAuthError.code

@@ -42,7 +42,7 @@ class House:
         )
         self.address: tuple[str, int] = ("", 0)
 
-    def answer(self, word: bytes) -> bytes | None:
+    def answer(self, word: bytes, _address: str) -> bytes | None:
         """All but one."""
         return None if word == b"wchp" else word.upper() + b"!\n"
 

@@ -29,7 +29,7 @@ class Door:
             per_address_max=10,
             before_input=lambda: None,
             on_closed=self.closed.set,
-            words=lambda _: ANSWER,
+            words=lambda *_: ANSWER,
         )
 
     async def client(self) -> socket.socket:

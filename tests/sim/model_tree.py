@@ -78,6 +78,8 @@ class Tree:
         """Open session → paths of its ephemerals, in the order of their creation."""
         self.changes: list[ModelChange] = []
         """What the entry applied last has changed."""
+        self.hidden_at: dict[str, int] = {}
+        """Path → last entry that left it unreadable for anonymous clients."""
         self._index = 0
         self._wall_ms = 0
         self._who: Identities = ()
@@ -248,6 +250,8 @@ class Tree:
     ) -> None:
         stat, data = (None, None) if kind == DELETED else (node.stat(), node.data)
         hidden = not permits(node.acl, MAY_READ, ())
+        if hidden:
+            self.hidden_at[path] = self._index
         self.changes.append(ModelChange(kind, path, stat, data, prev_stat, prev_data, hidden))
 
     def _set_acl(self, _session: int, path: str, acl: Any, version: int) -> tuple[Any, ...]:
@@ -256,6 +260,8 @@ class Tree:
             raise _RefusedError(BAD_VERSION)
         node.acl = acl
         node.aversion += 1
+        if not permits(acl, MAY_READ, ()):
+            self.hidden_at[path] = self._index
         return (node.stat(),)
 
     def _check(self, _session: int, path: str, version: int) -> tuple[Any, ...]:

@@ -32,6 +32,7 @@ class Replay:
     term_starts: dict[int, int] = field(default_factory=dict)
     """Term → index of its first entry."""
     changes: list[tuple[int, ModelChange]] = field(default_factory=list)
+    hidden_at: dict[str, int] = field(default_factory=dict)
     last: int = 0
 
     def is_open(self, session: int, revision: int) -> bool:
@@ -99,6 +100,7 @@ def replayed(log: list[Committed]) -> Replay:
             replay.opened[entry.index] = entry.index
             replay.timeouts_ms[entry.index] = answer.arguments[0]
     replay.ended = model.ended
+    replay.hidden_at = model.tree.hidden_at
     return replay
 
 

@@ -16,7 +16,8 @@ import logging
 from collections.abc import Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.model.acl import READ, Acl, Identity, permits
+from coord.model.acl import Identity
+from coord.model.authorization import HistoryAccess, may_read
 from coord.model.errors import CompactedError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.znode import Stat
@@ -154,7 +155,7 @@ class Feed:
         touched = None
         if since.history == now.history and since.revision <= now.revision:
             touched = gather(self._node.reader, since.revision)
-        if touched is None:
+        if touched is None or _acl_replaced(self._node.reader, listener, since.revision):
             listener.put(_reset(now))
         else:
             message = _News(self._node.reader, touched, now).message(listener)
@@ -241,6 +242,21 @@ class Feed:
             listener.put(_reset(self._now()))
 
 
+def _acl_replaced(reader: TreeReader, listener: Listener, since: int) -> bool:
+    """Whether a directory that the listener may read has had another ACL after ``since``: the
+    names that it held then may have been protected."""
+    access, who = HistoryAccess(reader), listener.identities
+    stats = {path: [reader.stat(path)] for path in listener.directories}
+    for change in reader.touched_after(since, LOOK_MAX):
+        if change.path in stats:
+            stats[change.path].append(change.old)
+    return any(
+        len({(it.czxid, it.aversion) for it in map(_stat, seen) if it}) > 1
+        and access.may_read(path, who)
+        for path, seen in stats.items()
+    )
+
+
 def gather(reader: TreeReader, since: int) -> Touched | None:
     """What was touched after ``since``; None if that is too much or no longer known."""
     steps = gather_steps(reader, since, reader.revision)
@@ -291,6 +307,13 @@ def _touch(touched: Touched, path: str) -> None:
         touched.setdefault(parent, {})[path[len(parent) + (parent != ROOT) :]] = None
 
 
+class _View(NamedTuple):
+    """A directory, and its changed children whose Stat a listener may not read."""
+
+    path: str
+    protected: tuple[str, ...]
+
+
 class _News:
     """One tick's news, encoded once for all pages that may hear the same. ``touched`` None: of
     everything."""
@@ -299,54 +322,65 @@ class _News:
         self._reader = reader
         self._touched = touched
         self._now = now
-        self._encoded: dict[str, str] = {}
-        self._acls: dict[str, tuple[Acl, ...] | None] = {}
-        self._messages: dict[tuple[str, ...], bytes] = {}
+        self._encoded: dict[_View, str] = {}
+        self._messages: dict[tuple[_View, ...], bytes] = {}
+        self._views: dict[tuple[str, tuple[Identity, ...]], _View | None] = {}
+        self._revision = reader.revision
 
     def message(self, listener: Listener) -> bytes:
         """What this page is told of the directories that it follows; b"": nothing."""
-        paths = tuple(
-            path
+        if self._revision != self._reader.revision:
+            # Writes are applied between the steps of a tick, and may have changed ACLs.
+            self._revision = self._reader.revision
+            self._views.clear()
+        views = tuple(
+            view
             for path in listener.directories
-            if self._has(path) and self._may_hear(path, listener.identities)
+            if self._has(path) and (view := self._view(path, listener.identities))
         )
-        if not paths:
+        if not views:
             return b""
-        message = self._messages.get(paths)
+        message = self._messages.get(views)
         if message is None:
-            told = ",".join(f"{json.dumps(path)}:{self._of(path)}" for path in paths)
+            told = ",".join(f"{json.dumps(view.path)}:{self._of(view)}" for view in views)
             body = f'{{"revision":{self._now.revision},"dirs":{{{told}}}}}'
-            message = self._messages[paths] = _frame("changes", self._now, body)
+            message = self._messages[views] = _frame("changes", self._now, body)
         return message
 
     def _has(self, path: str) -> bool:
         return self._touched is None or path in self._touched
 
-    def _may_hear(self, path: str, identities: tuple[Identity, ...]) -> bool:
-        """READ on a directory lets its children be listed, also once it is gone. Of one that never
-        was there is nothing to hide."""
-        if path not in self._acls:
-            self._acls[path] = self._reader.last_acl(path)
-        acl = self._acls[path]
-        return acl is None or permits(acl, READ, identities)
+    def _names(self, path: str) -> tuple[str, ...]:
+        return () if self._touched is None else tuple(self._touched[path])
 
-    def _of(self, path: str) -> str:
-        encoded = self._encoded.get(path)
+    def _view(self, path: str, who: tuple[Identity, ...]) -> _View | None:
+        """None: the caller may not list the directory."""
+        if (path, who) not in self._views:
+            reader, names, view = self._reader, self._names(path), None
+            if HistoryAccess(reader).may_read(path, who):
+                with_stat = () if len(names) > ENTRIES_MAX else names
+                protected = (it for it in with_stat if not may_read(reader, join(path, it), who))
+                view = _View(path, tuple(protected))
+            self._views[path, who] = view
+        return self._views[path, who]
+
+    def _of(self, view: _View) -> str:
+        encoded = self._encoded.get(view)
         if encoded is None:
-            encoded = self._encoded[path] = json.dumps(self._describe(path), separators=(",", ":"))
+            encoded = self._encoded[view] = json.dumps(self._describe(view), separators=(",", ":"))
         return encoded
 
-    def _describe(self, path: str) -> dict[str, Any]:
+    def _describe(self, view: _View) -> dict[str, Any]:
         """The directory's stat (null: it is gone), children as [name, stat or null], names of
-        children where these are too many, and whether anything else may have changed."""
-        reader = self._reader
-        names = () if self._touched is None else tuple(self._touched[path])
+        children that are protected or too many, and whether anything else may have changed."""
+        reader, path = self._reader, view.path
+        names = self._names(path)
         is_many = len(names) > ENTRIES_MAX
-        told = () if is_many else names
+        told = () if is_many else [name for name in names if name not in view.protected]
         return {
             "stat": _stat(reader.stat(path)),
             "entries": [[name, _stat(reader.stat(join(path, name)))] for name in told],
-            "names": names if is_many else (),
+            "names": names if is_many else view.protected,
             "more": self._touched is None,
         }
 

@@ -4,10 +4,13 @@ may cost a pass over connections or sessions, but never one over the tree; lists
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from coord.model import authorization
+from coord.model.acl import identities_of_address
 from coord.model.paths import CONFIG
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server.words import machine, render
@@ -59,6 +62,18 @@ class Collector:
         self._version = version
         self._directory = directory
         self._settings = settings
+        self.viewer: authorization.Who = ()
+
+    def for_client(self, address: str) -> Collector:
+        """A collector that lists the paths visible from ``address``: words carry no credentials."""
+        collector = copy(self)
+        collector.viewer = authorization.session_viewer(
+            identities_of_address(address), address, self._node.settings.super_digest
+        )
+        return collector
+
+    def _visible(self, paths: list[str]) -> list[str]:
+        return authorization.visible_paths(self._node.reader, paths, self.viewer)
 
     # --- the node -------------------------------------------------------------------------------
 
@@ -205,7 +220,7 @@ class Collector:
         for session in sessions:
             paths = self._node.reader.owners(session)[:room]
             room -= len(paths)
-            yield session, tuple(paths)
+            yield session, tuple(self._visible(paths))
             if not room:
                 return
 
@@ -223,7 +238,9 @@ class Collector:
         )
         listed = tuple(islice(pairs, LISTED_MAX))
         more = len(listed) == LISTED_MAX
-        return WatchFacts(listed, max(0, self._watches() - LISTED_MAX) if more else 0)
+        visible = set(self._visible([it.path for it in listed]))
+        shown = tuple(it for it in listed if it.path in visible)
+        return WatchFacts(shown, max(0, (self._watches() if more else len(listed)) - len(shown)))
 
     def _watches(self) -> int:
         return sum(map(self._node.registry.count_of, self._node.gateway.connections))

@@ -22,8 +22,11 @@ class WordDesk:
         self._collector = collector
         self._allowed = frozenset(allowed)
 
-    def answer(self, word: bytes) -> bytes | None:
-        """The text to send before closing; None for what is no word of ours."""
+    def answer(self, word: bytes, address: str = "") -> bytes | None:
+        """The text to send before closing; None for what is no word of ours.
+
+        ``address``: the client's "host:port", which decides the paths that it is shown.
+        """
         name = word.decode("ascii", "replace")
         answer = ALWAYS.get(name) or WHILE_SERVING.get(name)
         if answer is None:
@@ -31,7 +34,7 @@ class WordDesk:
         if name not in self._allowed:
             text = f"{name} is not executed because it is not in the whitelist.\n"
         elif name in ALWAYS or self._collector.is_serving():
-            text = answer(self._collector)
+            text = answer(self._collector.for_client(address))
         else:
             text = NOT_SERVING
         return text.encode()

@@ -52,7 +52,14 @@ class _Expected:
     def of(self, path: str, mode: int) -> Heard:
         key = (path, mode)
         if key not in self._heard:
-            self._heard[key] = self._replay.heard_by(path, mode)
+            heard = self._heard[key] = self._replay.heard_by(path, mode)
+            # A resumed stream skips the events of a znode that has been protected since.
+            hidden_at = self._replay.hidden_at
+            heard.revisions = [
+                revision
+                for revision, events in heard.at.items()
+                if any(hidden_at.get(str(event[1]), 0) <= revision for event in events)
+            ]
         return self._heard[key]
 
 
@@ -316,10 +323,16 @@ def _listed(model: Model, subscription: Subscription) -> dict[str, tuple[bytes |
     path, values = subscription.path, subscription.values
     below = path if path == "/" else f"{path}/"
     deep = subscription.mode == RECURSIVE
+    closed = tuple(
+        f"{name}/"
+        for name, node in model.tree.nodes.items()
+        if name.startswith(below) and not permits(node.acl, MAY_READ, ())
+    )
     return {
         name: (node.data if values else None, node.stat())
         for name, node in model.tree.nodes.items()
         if permits(node.acl, MAY_READ, ())
         and (name == path or name.startswith(below))
+        and not name.startswith(closed)
         and (deep or "/" not in name[len(below) :])
     }

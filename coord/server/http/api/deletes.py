@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.errors import LimitError, NoNodeError, NotEmptyError, TransactionError
+from coord.model.acl import DELETE
+from coord.model.errors import LimitError, NoAuthError, NoNodeError, NotEmptyError, TransactionError
 from coord.model.limits import TXN_BYTES_MAX
+from coord.model.paths import parent_of
 from coord.model.types import ReadLevel
 from coord.server.http.api.waiting import Pace
 
@@ -33,7 +36,7 @@ async def delete_all(call: Call, path: str, guard: rq.Guard | None) -> tuple[int
         await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
         deleted = 0
         for _ in range(RACES_MAX):
-            found = await _below(call, path)
+            found = await _below(call, path, caller.conn.identities_here)
             try:
                 revision = 0
                 for batch in _batches(found):
@@ -66,13 +69,17 @@ def _is_race(error: TransactionError) -> bool:
     return bool({NoNodeError.code, NotEmptyError.code} & set(error.results))
 
 
-async def _below(call: Call, path: str) -> list[str]:
-    """The node and all below it, children before parents. Raises NoNodeError, LimitError."""
+async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
+    """The node and all below it, children before parents. Raises CoordError."""
     found: list[str] = []
     after, more, pace = "", True, Pace()
     while more:
         reader: TreeReader = call.node.reader
         page, more = reader.look(path, after, LISTED_AT_ONCE)
+        # Apply would refuse too, but its error names a znode that the caller may not list.
+        parents = {parent_of(below) for below, _ in page if below != path}
+        if not all(authorization.may(reader, parent, DELETE, who) for parent in parents):
+            raise NoAuthError(f"an ACL at or below {path} does not allow deleting its children")
         found += [below for below, _ in page]
         if not found:
             raise NoNodeError(f"node {path} does not exist")

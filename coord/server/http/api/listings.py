@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.acl import READ, permits
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import NAME_BYTES_MAX, PATH_BYTES_MAX
 from coord.model.paths import ROOT, join, parent_of
@@ -37,6 +36,8 @@ if TYPE_CHECKING:
 
 CHILDREN_MAX: Final = 1_000
 STATS_AT_ONCE: Final = 200
+PAST_STATS_AT_ONCE: Final = 16
+"""A former ACL is read from history together with a value of up to a megabyte."""
 WORD_MAX: Final = 256
 
 
@@ -69,13 +70,8 @@ async def children(call: Call) -> web.StreamResponse:
 
 def _readable_stat(call: Call, conn: Connection, path: str) -> bytes | None:
     """None: it is gone, or its ACL hides it."""
-    reader = call.node.reads.reader
-    stat = reader.stat(path)
-    if stat is not None and reader.is_restricted:
-        found = reader.acl(path)
-        if found is None or not permits(found[0], READ, conn.identities_here):
-            return None
-    return stat
+    reads = call.node.reads
+    return reads.reader.stat(path) if reads.may_read(conn, path) else None
 
 
 async def _children_then(
@@ -85,20 +81,23 @@ async def _children_then(
         past = await call.services.pasts.at(revision)
         _, stat = past.read(path, conn.identities_here)
         names, more = await past.children(path, *page)
-        entries = await _entries(names, lambda name: past.stat(join(path, name)))
+        who = conn.identities_here
+        entries = await _entries(
+            names, lambda name: past.readable_stat(join(path, name), who), PAST_STATS_AT_ONCE
+        )
     return _page(path, revision, stat, entries, more=more)
 
 
 async def _entries(
-    names: list[str], look: Callable[[str], bytes | None] | None
+    names: list[str], look: Callable[[str], bytes | None] | None, at_once: int = STATS_AT_ONCE
 ) -> list[dict[str, Any]]:
     if look is None:
         return [{"name": name} for name in names]
     entries: list[dict[str, Any]] = []
-    for start in range(0, len(names), STATS_AT_ONCE):
+    for start in range(0, len(names), at_once):
         if start:
             await asyncio.sleep(0)
-        batch = names[start : start + STATS_AT_ONCE]
+        batch = names[start : start + at_once]
         entries += [{"name": name, "stat": stat_or_none(look(name))} for name in batch]
     return entries
 

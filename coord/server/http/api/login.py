@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from coord.model.acl import SUPER
+from coord.model import authorization
 from coord.model.errors import BadArgumentsError
 from coord.node.identity import prove
 from coord.server.http.api.asked import member
@@ -69,7 +69,7 @@ async def sign_out(call: Call) -> web.StreamResponse:
 def _told(call: Call, login: Login | None) -> web.Response:
     told: dict[str, Any] = {
         "user": None if login is None else user_of(login.identities),
-        "super": login is not None and SUPER in login.identities,
+        "super": login is not None and authorization.is_superuser(login.identities),
         "csrf": None if login is None else login.csrf,
         "expires_ms": None if login is None else login.expires_ms,
         "possible": call.services.trust.is_confidential(call.request),

@@ -7,7 +7,8 @@ from collections import Counter
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from coord.model.acl import READ, Identity, permits
+from coord.model.acl import Identity
+from coord.model.authorization import HistoryAccess
 from coord.model.errors import BadArgumentsError, CoordError, LimitError, NoAuthError, NoNodeError
 from coord.model.paths import name_of, parent_of
 from coord.model.znode import Stat
@@ -121,19 +122,26 @@ class Past:
             pzxid=min(stat.pzxid, self.revision),
         ).pack()
 
+    def readable_stat(self, path: str, who: tuple[Identity, ...]) -> bytes | None:
+        """The packed Stat, or None where ``read`` would refuse. Raises CompactedError."""
+        try:
+            return self.read(path, who)[1]
+        except (NoAuthError, NoNodeError):
+            return None
+
     def read(self, path: str, who: tuple[Identity, ...]) -> tuple[bytes, bytes]:
         """(data, packed Stat), if its ACL then and today let ``who`` read it. Raises NoNodeError,
         NoAuthError, CompactedError."""
         reader = self._node.reader
-        today = reader.acl(path)
-        if today is not None and not permits(today[0], READ, who):
+        access = HistoryAccess(reader)
+        if not access.may_read(path, who):
             raise NoAuthError(f"the ACL of {path} does not allow this")
         then = self._then.get(path)
         if then is None:
             found = reader.get(path)
         else:
             before = reader.node_before(path, then.changed)
-            if before is not None and not permits(before[2], READ, who):
+            if before is not None and not access.may_read_former(path, before[2], who):
                 raise NoAuthError(f"the ACL of {path} did not allow this")
             found = before and before[:2]
         stat = self.stat(path)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from coord.model import authorization
 from coord.model.acl import identities_of_address
-from coord.node import callers
 from coord.server.http.api.trust import is_proxied
 
 if TYPE_CHECKING:
@@ -14,15 +14,17 @@ if TYPE_CHECKING:
 
 def require_operator(call: Call) -> None:
     """As for any other connection. Raises NoAuthError."""
-    callers.require_operator(call.asked.identities, _address(call), call.node.settings.super_digest)
+    authorization.require_operator(
+        call.asked.identities, _address(call), call.node.settings.super_digest
+    )
 
 
 def listed(call: Call, paths: list[str]) -> list[str]:
     """Those whose names the caller may know; the operator may know all."""
     asked = call.asked
     here = (*identities_of_address(asked.address), *asked.identities)
-    who = callers.judged_by(here, _address(call), call.node.settings.super_digest)
-    return callers.listed(call.node.reader, paths, who)
+    who = authorization.session_viewer(here, _address(call), call.node.settings.super_digest)
+    return authorization.visible_paths(call.node.reader, paths, who)
 
 
 def _address(call: Call) -> str:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError
 from coord.model.paths import check_path
@@ -50,7 +52,10 @@ class Walk:
         await caller.ask(rq.Exists(self.under, False, int(ReadLevel.STALE)))
         pace = Pace()
         while self.more and self.looked < LOOKED_MAX and len(found) < self._limit:
-            page, self.more = call.node.reader.look(self.under, self._after, LOOKED_AT_ONCE)
+            # Skipping unreadable directories keeps their names out of the cursor too.
+            reader = call.node.reader
+            enter = partial(authorization.may_read, reader, who=caller.conn.identities_here)
+            page, self.more = reader.look(self.under, self._after, LOOKED_AT_ONCE, enter)
             for path, stat in page:
                 self.looked, self._after = self.looked + 1, path
                 told = pick(path, stat)
