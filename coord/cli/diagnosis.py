@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from coord.cli.ask import Answer
 from coord.cli.output import listed
+from coord.model.errors import ConfigError
 
 BEHIND_MAX: Final = 10_000
 """Committed entries that a node may still have to apply and count as caught up, as for /readyz."""
@@ -137,13 +138,23 @@ def members_of(views: Sequence[NodeView]) -> tuple[MemberView, ...]:
     return max(known, key=lambda view: (view.applied, view.term)).members if known else ()
 
 
+def _spans_clusters(views: Sequence[NodeView]) -> bool:
+    return len({view.cluster for view in views if view.cluster}) > 1
+
+
+def require_one_cluster(views: Sequence[NodeView]) -> None:
+    """Raise ConfigError if the servers that answered belong to different clusters."""
+    if _spans_clusters(views):
+        found = diagnose(views)
+        raise ConfigError("\n  ".join([found.headline, *found.reasons, *found.advice]))
+
+
 def diagnose(views: Sequence[NodeView]) -> Diagnosis:
     """What the answers mean together."""
     up = [view for view in views if view.is_up]
     if not up:
         return _nobody(views)
-    clusters = {view.cluster for view in up if view.cluster}
-    if len(clusters) > 1:
+    if _spans_clusters(up):
         return _several_clusters(up)
     members = members_of(views)
     voters = [member.id for member in members if member.voter]
@@ -188,7 +199,10 @@ def _several_clusters(up: Sequence[NodeView]) -> Diagnosis:
         leader=0,
         headline="these addresses belong to different clusters",
         reasons=tuple(f"{view.address} is of cluster {view.cluster}" for view in up),
-        advice=("name the nodes of one cluster with --hosts or COORD_HOSTS",),
+        advice=(
+            "name the nodes of one cluster with --hosts or COORD_HOSTS",
+            "after a restore, stop the other cluster's servers and start them empty with --join",
+        ),
     )
 
 

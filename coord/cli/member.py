@@ -32,6 +32,7 @@ def member_group() -> None:
 
 def _views(target: Target) -> list[NodeView]:
     views = [NodeView.of(answer) for answer in context.run(status.gather(target, requests.STATUS))]
+    diagnosis.require_one_cluster(views)
     if not diagnosis.members_of(views):
         found = diagnosis.diagnose(views)
         raise NotReadyError(": ".join([found.headline, *found.reasons[:1]]))
@@ -187,8 +188,8 @@ def _change(
 def add_command(target: Target, member: int, dry_run: bool) -> None:
     """Add the node MEMBER as a learner; `promote` makes it a voter when it has caught up.
 
-    Start it first, with an empty directory and this cluster's peer addresses: `member
-    list` then shows it as waiting.
+    Start it first, with an empty directory, --join and this cluster's peer addresses:
+    `member list` then shows it as waiting.
     """
     seats = seats_of(_views(target))
     if any(seat.id == member for seat in seats):

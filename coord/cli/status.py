@@ -20,7 +20,11 @@ PATIENCE_S = 2.0
 
 
 async def gather(target: Target, op: int) -> list[ask.Answer]:
-    """Ask the nodes that were named, then those members that they name and nobody did."""
+    """Ask the named servers and the other members that they list.
+
+    Raises ConfigError if they belong to different clusters, except for STATUS, whose answers are
+    needed to diagnose that.
+    """
     patience = min(target.timeout_s, PATIENCE_S)
     named = ask.addresses_of(target.hosts)
     answers = await ask.answers_of(named, requests.STATUS, patience)
@@ -31,9 +35,14 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
         for member in diagnosis.members_of(views)
         if member.id not in known_ids and member.client and member.client not in named
     ]
+    answers += await ask.answers_of(others, requests.STATUS, patience)
     if op == requests.STATUS:
-        return answers + await ask.answers_of(others, op, patience)
-    return await ask.answers_of([*named, *others], op, patience)
+        return answers
+    diagnosis.require_one_cluster([NodeView.of(answer) for answer in answers])
+    # A server that did not report its cluster is not asked again: it may belong to another.
+    up = [answer.address for answer in answers if answer.body]
+    asked = {answer.address: answer for answer in await ask.answers_of(up, op, patience)}
+    return [asked.get(answer.address, answer) for answer in answers]
 
 
 @click.command("status")
@@ -156,7 +165,8 @@ def compare_digests(views: Sequence[DigestView]) -> tuple[list[int], list[int]]:
 def digest_command(target: Target) -> None:
     """Compare the replicas' contents by their digests. Exits with 1 if two disagree.
 
-    Digests are compared at the indexes that more than one node still knows.
+    Digests are compared at the indexes that more than one node still knows. Exits with 78 if the
+    servers belong to different clusters.
     """
     answers = context.run(gather(target, requests.DIGEST))
     views = [view for view in map(DigestView.of, answers) if view is not None]
@@ -208,7 +218,10 @@ def _digest_verdict(agreed: Sequence[int], differing: Sequence[int]) -> None:
 @context.data_options
 def snapshot_command(target: Target) -> None:
     """Take a snapshot of the first node named by --hosts, now, and verify it."""
-    address = ask.addresses_of(target.hosts)[0]
+    address, *others = ask.addresses_of(target.hosts)
+    if others:
+        answers = context.run(gather(target, requests.STATUS))
+        diagnosis.require_one_cluster([NodeView.of(answer) for answer in answers])
     asked = ask.ask(address, requests.SNAPSHOT, auth=target.auth)
     index, length, *_ = context.run(context.limited(target, asked))
     if target.as_json:

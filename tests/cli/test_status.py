@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+from click.testing import CliRunner
+
 from coord.cli.ask import Answer
 from coord.cli.diagnosis import NodeView
 from coord.cli.member import seats_of
+from coord.cli.root import root
 from coord.cli.status import DigestView, compare_digests, plain
+from coord.model import requests
 from coord.model.fault_tolerance import Seat
 
 
@@ -67,3 +72,23 @@ def test_json_holds_whatever_a_node_says() -> None:
         "1": "ff",
         "list": ["00", {"deep": None}],
     }
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["status", "digest", "snapshot", "member list", "member add 3", "member promote 2",
+     "member remove 2 --force", "member transfer 2"],
+)  # fmt: skip
+def test_commands_refuse_hosts_of_different_clusters(command, monkeypatch):
+    """They name each host's cluster and send nothing but status requests."""
+
+    async def answer(address, op, *_args, **_kwargs):
+        assert op == requests.STATUS
+        node = int(address[1])
+        return ({"node": node, "cluster": f"c{node}", "members": [{"id": 1}, {"id": 2}]},)
+
+    monkeypatch.setattr("coord.cli.ask.ask", answer)
+    done = CliRunner().invoke(root, [*command.split(), "--hosts", "h1:1,h2:1"])
+    assert done.exit_code == (69 if command == "status" else 78), done.output
+    assert "h1:1 is of cluster c1" in done.output
+    assert "h2:1 is of cluster c2" in done.output
