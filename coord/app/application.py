@@ -27,10 +27,12 @@ from coord.app.leaders_file import remember_leaders
 from coord.app.parts import Parts
 from coord.app.scrub import Scrubber
 from coord.app.supervision import Notifier, parent_has_ended
+from coord.app.takeover import Takeover
 from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
 from coord.node.bootstrap import Bootstrapper, Found, Join, Wait, hello_after
 from coord.server.listener import ClientListener
+from coord.store import former_cluster
 from coord.store.lmdb_kv import damage_of
 
 if TYPE_CHECKING:
@@ -146,6 +148,7 @@ class Application:
         self._deadline = threading.Timer(STOP_WITHIN_S, self._on_stop_overdue)
         self._deadline.daemon = True
         self._closed_connections = 0
+        self._tracking_joins: asyncio.Task[None] | None = None
 
     async def live(
         self, client: socket.socket, peer: socket.socket, http: socket.socket | None = None
@@ -175,8 +178,14 @@ class Application:
         if moved:
             log.warning("configured with other peer addresses than the cluster knows", extra=moved)
         transport = wiring.make_transport(config, hello, self._parts, self._fatal)
-        await _listening(transport.listen(peer), config.node.peer, "peer")
-        decision = await self._found_or_join(store, transport) if store.is_empty() else None
+        decision = None
+        if store.is_empty():
+            decision = await self._found_or_join(store, transport, peer)
+        else:
+            # A joining server trusts the membership in a hello only with its applied index.
+            transport.position = lambda: store.machine.applied_index
+            await _listening(transport.listen(peer), config.node.peer, "peer")
+            await self._take_over(transport)
         if self._stop_asked.is_set():
             transport.close()
             store.close(clean=True)
@@ -212,8 +221,18 @@ class Application:
         if self._parent_fd is not None:
             loop.add_reader(self._parent_fd, self._on_parent)
 
+    async def _take_over(self, transport: PeerTransport) -> None:
+        """If the directory was restored, wait until it may replace its former cluster."""
+        former = former_cluster.read(self._config.node.dir)
+        if former is None:
+            return
+        takeover = Takeover(self._config, former, transport)
+        await takeover.wait(self._stop_asked, self._on_waiting)
+        if not self._stop_asked.is_set():
+            self._tracking_joins = asyncio.create_task(takeover.track_joins())
+
     async def _found_or_join(
-        self, store: MemberStore, transport: PeerTransport
+        self, store: MemberStore, transport: PeerTransport, peer: socket.socket
     ) -> Found | Join | None:
         """Give the empty directory its cluster; None if told to stop before there was one."""
         decisions: list[Found | Join] = []
@@ -228,11 +247,23 @@ class Application:
             self._settled.set()
 
         bootstrapper = Bootstrapper(
-            transport.own, wiring.initial_members(self._config), on_decided, self._on_waiting
+            transport.own,
+            wiring.initial_members(self._config),
+            on_decided,
+            self._on_waiting,
+            join_only=self._config.cluster.join,
+            discovering=True,
+            introduce=transport.introduce,
         )
-        transport.start(bootstrapper)
+        # Before any link exists, so that no peer sees a hello that agrees to a bootstrap.
         bootstrapper.start()
+        await _listening(transport.listen(peer), self._config.node.peer, "peer")
+        transport.start(bootstrapper)
+        discovery = asyncio.get_running_loop().call_later(
+            wiring.discovery_s(self._config), bootstrapper.end_discovery
+        )
         await self._settled.wait()
+        discovery.cancel()
         if not decisions:
             return None
         verb = "founded" if isinstance(decisions[0], Found) else "joining"

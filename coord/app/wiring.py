@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import coord
 from coord.app.parts import LoopScheduler, Parts
+from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError
 from coord.model.limits import TICK_MS
@@ -19,7 +20,7 @@ from coord.node.node import Node
 from coord.node.peer_hello import PROCESS_BYTES, Hello
 from coord.node.roster import Roster
 from coord.node.settings import NodeSettings
-from coord.node.transport import PeerTransport
+from coord.node.transport import DIAL_DELAY_MS_MAX, DIAL_TIMEOUT_S, PeerTransport
 from coord.raft.config import RaftConfig
 from coord.raft.types import NodeId
 from coord.store import origin
@@ -36,6 +37,8 @@ FEATURE_LEVEL: Final = 1
 """Newest feature level that this version can be raised to."""
 SNAPSHOT_TURNS: Final = 5
 """As many members take their snapshots one after the other."""
+_LOOPBACK_REDIAL_MS: Final = 100
+_DISCOVERY_MARGIN_S: Final = 0.3
 
 
 def initial_members(config: Config) -> tuple[InitialMember, ...]:
@@ -141,7 +144,17 @@ def make_transport(
         {NodeId(node): address for node, address in config.peers.dial.items()},
     )
     roster.set_members(hello.membership, 0)
-    return PeerTransport(hello, roster, jitter=parts.jitter, on_fatal=on_fatal)
+    redial_ms = _LOOPBACK_REDIAL_MS if is_loopback(hello.peer) else DIAL_DELAY_MS_MAX
+    return PeerTransport(
+        hello, roster, jitter=parts.jitter, on_fatal=on_fatal, redial_ms_max=redial_ms
+    )
+
+
+def discovery_s(config: Config) -> float:
+    """Time within which a running server connects to a peer that has just started."""
+    if is_loopback(config.node.advertise_peer):
+        return _LOOPBACK_REDIAL_MS / 1_000 + _DISCOVERY_MARGIN_S
+    return DIAL_TIMEOUT_S + DIAL_DELAY_MS_MAX / 1_000 + _DISCOVERY_MARGIN_S
 
 
 def raft_config(config: Config, store: MemberStore) -> RaftConfig:

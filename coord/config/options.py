@@ -109,6 +109,14 @@ _ALL: Final = (
         _show_members,
     ),
     Option(
+        "cluster.join",
+        parsers.switch,
+        False,
+        "Never bootstrap a cluster: a server with an empty data directory waits to join an existing"
+        " one. Has no effect on a server that has data.",
+        _show_switch,
+    ),
+    Option(
         "peers.dial",
         parsers.dial_table,
         {},

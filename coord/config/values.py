@@ -30,6 +30,7 @@ class ClusterSection:
     """``initial`` is sorted by id."""
 
     initial: tuple[InitialMember, ...]
+    join: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,10 @@ founder that crashed before it had written anything recognises, when it comes ba
 incarnation, the cluster that the others founded with it. An empty directory that the cluster does
 not know (a wiped disk, a node to add) joins: it waits until the leader makes it a learner.
 
+The initial members may all be empty while the cluster lives on in servers added later, or in a
+restored one. Those servers dial them, so an empty server listens for a while (discovery) before it
+agrees to a bootstrap, and never agrees once it has heard of a cluster or if it is join-only.
+
 ``decide`` is pure; ``Bootstrapper`` collects the hellos.
 """
 
@@ -64,6 +68,8 @@ class Join:
 
 Decision = Wait | Found | Join
 
+_JOIN_ONLY: Final = Wait("cluster.join is set: waiting for a server of an existing cluster")
+
 
 def digest_of(initial: Sequence[InitialMember]) -> bytes:
     """Fingerprint of the configured members: founders with different ones must not found."""
@@ -77,13 +83,49 @@ def cluster_id_of(founders: Membership) -> bytes:
 
 
 def decide(
+    own: Hello,
+    initial: Sequence[InitialMember],
+    hellos: Mapping[NodeId, Hello],
+    *,
+    discovering: bool = False,
+    veto: Wait | None = None,
+) -> Decision:
+    """What an empty node does, given the hellos of the peers whose links are up.
+
+    ``discovering``: not every peer has had time to connect. ``veto``: why it must not bootstrap.
+    """
+    assert own.empty, "only an empty node may be given a cluster"
+    configured = {member.id for member in initial}
+    seen = {peer: hello for peer, hello in hellos.items() if hello.cluster_id}
+    if known := {peer: hello for peer, hello in seen.items() if peer in configured}:
+        return _follow(own, known)
+    if discovering:
+        return Wait("looking for an existing cluster")
+    if inviting := {peer: hello for peer, hello in seen.items() if _invites(hello, own)}:
+        return _follow(own, inviting)
+    if seen:
+        return _vetoed_by(seen[min(seen)])
+    return veto or _bootstrap(own, initial, hellos)
+
+
+def _invites(hello: Hello, own: Hello) -> bool:
+    """Only a restored server dials a non-member. A server that still lists this id may be a
+    survivor of a cluster that has lost its majority, which could never admit this server."""
+    return not hello.empty and hello.membership.find(own.node_id) is None
+
+
+def _vetoed_by(hello: Hello) -> Wait:
+    return Wait(
+        f"not bootstrapping: node {hello.node_id} of cluster {hello.cluster_id.hex()} has contacted"
+        " this server. Start the restored server, or name a running member in cluster.initial."
+        f" To bootstrap a new cluster, stop node {hello.node_id} and restart this server",
+        alarm=True,
+    )
+
+
+def _bootstrap(
     own: Hello, initial: Sequence[InitialMember], hellos: Mapping[NodeId, Hello]
 ) -> Decision:
-    """What an empty node does, given the hellos of the peers whose links are up."""
-    assert own.empty, "only an empty node may be given a cluster"
-    seen = {peer: hello for peer, hello in hellos.items() if hello.cluster_id}
-    if seen:
-        return _follow(own, seen)
     others = [member.id for member in initial if member.id != own.node_id]
     if len(others) == len(initial):
         return Wait(f"node {own.node_id} is not an initial member: it waits for one to answer")
@@ -91,6 +133,8 @@ def decide(
     if missing:
         return Wait(f"waiting for node {_listed(missing)}: founding needs all initial members")
     differing = [peer for peer in others if hellos[peer].initial != own.initial]
+    if unready := [peer for peer in differing if not hellos[peer].initial]:
+        return Wait(f"waiting for node {_listed(unready)}: still looking for an existing cluster")
     if differing:
         reason = f"node {_listed(differing)} is configured with other initial members"
         return Wait(f"{reason}: make cluster.initial the same everywhere", alarm=True)
@@ -135,7 +179,8 @@ class Bootstrapper:
     """Hears the hellos on behalf of an empty node until it has its cluster (a PeerHandler).
 
     ``on_decided`` is called once, with Found or Join, from within the call that completed the
-    picture; ``on_waiting`` whenever the reason to wait changes.
+    picture; ``on_waiting`` whenever the reason to wait changes; ``introduce`` with the hello that
+    peers are to see meanwhile. If ``discovering``, the caller must call ``end_discovery`` later.
     """
 
     def __init__(
@@ -144,7 +189,15 @@ class Bootstrapper:
         initial: Sequence[InitialMember],
         on_decided: Callable[[Found | Join], None],
         on_waiting: Callable[[Wait], None],
+        *,
+        join_only: bool = False,
+        discovering: bool = False,
+        introduce: Callable[[Hello], None] = lambda _hello: None,
     ) -> None:
+        self._veto = _JOIN_ONLY if join_only else None
+        self._discovering = discovering
+        self._introduce = introduce
+        self._shown = own
         self._own = own
         self._initial = tuple(initial)
         self._on_decided = on_decided
@@ -157,9 +210,17 @@ class Bootstrapper:
         """Decide at once if nobody else is needed (a cluster of one)."""
         self._consider()
 
+    def end_discovery(self) -> None:
+        """Every running server that knows this address has had time to connect."""
+        self._discovering = False
+        self._consider()
+
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """A peer has introduced itself, or has something new to say."""
-        self._hellos[peer] = Hello(**hello)
+        heard = self._hellos[peer] = Hello(**hello)
+        if heard.cluster_id and self._veto is None:
+            # Outlasts the link: stopping a survivor must not trigger a bootstrap.
+            self._veto = _vetoed_by(heard)
         self._consider()
 
     def on_link_lost(self, peer: NodeId) -> None:
@@ -173,14 +234,25 @@ class Bootstrapper:
     def _consider(self) -> None:
         if self._decided:
             return
-        decision = decide(self._own, self._initial, self._hellos)
+        decision = decide(
+            self._own, self._initial, self._hellos, discovering=self._discovering, veto=self._veto
+        )
         if isinstance(decision, Wait):
             if decision != self._waiting:
                 self._waiting = decision
                 self._on_waiting(decision)
+            self._show_consent()
             return
         self._decided = True
         self._on_decided(decision)
+
+    def _show_consent(self) -> None:
+        """Without this the other initial members would bootstrap, counting this server in."""
+        objects = self._discovering or self._veto is not None
+        hello = replace(self._own, initial=b"") if objects else self._own
+        if hello != self._shown:
+            self._shown = hello
+            self._introduce(hello)
 
 
 def hello_after(own: Hello, decision: Found | Join) -> Hello:

@@ -49,7 +49,8 @@ class Hello:
     membership: Membership = field(default_factory=Membership)
     """Newest membership this node knows; its founders' as long as nothing was changed."""
     initial: bytes = b""
-    """Digest of the configured initial members (``bootstrap.digest_of``)."""
+    """Digest of the configured initial members (``bootstrap.digest_of``). Empty while the server
+    does not agree to a bootstrap: peers of every release bootstrap only if all digests match."""
     feature_level: int = 0
     version: str = ""
     peer: str = ""

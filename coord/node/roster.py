@@ -13,6 +13,7 @@ the member has shown it, and the one that it is configured with.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from enum import Enum
@@ -62,10 +63,18 @@ class Roster:
         self.shown: dict[NodeId, str] = {}
         """Where those who have introduced themselves say that they are dialled."""
         self.membership = Membership()
+        self.invited: dict[NodeId, str] = {}
+        """Former peers of a restored server: dialled although they are not members."""
+
+    def invite(self, peers: Mapping[NodeId, str]) -> None:
+        """Dial these servers too, each until it becomes a member."""
+        members = {member.id for member in _everybody(self.membership)}
+        self.invited = {peer: address for peer, address in peers.items() if peer not in members}
 
     def set_members(self, membership: Membership, index: int) -> None:
         """The log (at ``index``) has this membership now."""
         self.membership = membership
+        self.invite(self.invited)
         if self._vouched is not None and self._vouched[0] <= index:
             self._vouched = None
 
@@ -84,6 +93,7 @@ class Roster:
         if self._vouched is not None:
             for member in _everybody(self._vouched[1]):
                 found.setdefault(member.id, member.peer)
+        found = {**self.invited, **found}
         found.pop(self._own, None)
         return {peer: self._overrides.get(peer, address) for peer, address in found.items()}
 
@@ -123,8 +133,11 @@ class Roster:
         return _refused(self._why_not_member(hello.node_id))
 
     def _judge_unfounded(self, own: Hello, hello: Hello) -> Verdict:
-        """One of the two belongs to no cluster yet."""
-        if own.cluster_id or hello.node_id in self._configured or hello.node_id in self.targets():
+        """One of the two belongs to no cluster yet. A server that has one is heard even if it is
+        not configured here: its hello prevents a second bootstrap."""
+        if own.cluster_id or hello.cluster_id:
+            return _CANDIDATE
+        if hello.node_id in self._configured or hello.node_id in self.targets():
             return _CANDIDATE
         return _refused(
             f"node {hello.node_id} is not among the initial members that node {own.node_id} "
@@ -151,6 +164,15 @@ class Roster:
 def _everybody(membership: Membership) -> tuple[Member, ...]:
     """The incoming configuration last: a replaced member's new address is the one that counts."""
     return (*membership.outgoing, *membership.members)
+
+
+def cluster_in_refusal(reason: str) -> str:
+    """The cluster id of a peer that refused this server for belonging to another; else empty.
+
+    A refusal carries only text, so this wording of ``_misfit`` is part of the peer protocol.
+    """
+    found = re.fullmatch(r"node \d+ belongs to cluster [0-9a-f]+, node \d+ to ([0-9a-f]+)", reason)
+    return found[1] if found else ""
 
 
 def _misfit(own: Hello, hello: Hello) -> str:

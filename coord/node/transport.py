@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -77,6 +77,8 @@ class _Dialler:
         self.hurry = asyncio.Event()
         """Set when the peer has just shown that it is there."""
         self.last_error = ""
+        self.is_down = False
+        """The last attempt made no connection."""
 
 
 class PeerTransport:
@@ -84,7 +86,8 @@ class PeerTransport:
 
     ``own``: how this node introduces itself; ``position``: its last applied index; ``jitter(n)``:
     random integer in [0, n); ``before_input``: called ahead of any handling of received bytes;
-    ``on_fatal``: called with an exception that must end the process.
+    ``on_fatal``: called with an exception that must end the process; ``redial_ms_max``: longest
+    pause between dials of a peer that is down or invited, and so may start empty at any moment.
     """
 
     def __init__(
@@ -95,6 +98,7 @@ class PeerTransport:
         jitter: Callable[[int], int],
         on_fatal: Callable[[BaseException], None],
         before_input: Callable[[], None] = lambda: None,
+        redial_ms_max: int = DIAL_DELAY_MS_MAX,
         server_ssl: ssl.SSLContext | None = None,
         client_ssl: ssl.SSLContext | None = None,
     ) -> None:
@@ -103,6 +107,7 @@ class PeerTransport:
         self._own = own
         self._roster = roster
         self._jitter = jitter
+        self._redial_ms_max = redial_ms_max
         self._on_fatal = on_fatal
         self._server_ssl = server_ssl
         self._client_ssl = client_ssl
@@ -184,6 +189,16 @@ class PeerTransport:
         self._review_links()
         self._announce()
 
+    def invite(self, peers: Mapping[NodeId, str]) -> None:
+        """Set the servers that are dialled although they are not members."""
+        self._roster.invite(peers)
+        self._dial_targets()
+
+    @property
+    def invited(self) -> dict[NodeId, str]:
+        """The invited servers that have not become members yet."""
+        return dict(self._roster.invited)
+
     @property
     def own(self) -> Hello:
         """How this node introduces itself at the moment."""
@@ -236,6 +251,8 @@ class PeerTransport:
             else:
                 turn += 1
             delay_ms = dial_delay_ms(attempt, self._jitter)
+            if dialler.is_down or peer in self._roster.invited:
+                delay_ms = min(delay_ms, self._redial_ms_max)
             attempt += 1
             dialler.hurry.clear()
             try:
@@ -264,7 +281,9 @@ class PeerTransport:
                 )
         except (OSError, ValueError, KeyError) as error:
             dialler.last_error = str(error) or type(error).__name__
+            dialler.is_down = True
             return False
+        dialler.is_down = False
         await link.closed
         return link.hello is not None
 

@@ -2,7 +2,7 @@
 directory of a member that is left holds.
 
 It shares nothing with the old one but the tree: cluster id and history id are new, all sessions
-have ended, history is gone, and revisions go on far above every one that a client may have seen.
+have ended, history is gone, and revisions continue above all earlier ones (``restore_revision``).
 
 The state becomes the new directory's first snapshot, behind which its log begins: the first start
 does what every start does that finds no tree. The log is made last, in one step, and no node starts
@@ -35,6 +35,7 @@ from coord.raft.types import (
     SnapshotMeta,
     Term,
 )
+from coord.store import former_cluster
 from coord.store.applied import ApplyLimits
 from coord.store.digest import digest_of
 from coord.store.directory_home import SNAPSHOT_SUFFIX, SNAPSHOTS, TREE_PREFIX, DirectoryShelf
@@ -53,6 +54,7 @@ from coord.store.log_records import MEMBERSHIP as LOG_MEMBERSHIP
 from coord.store.member_store import INCARNATION_BYTES, LOG
 from coord.store.raft_log import RaftLog, format_records
 from coord.store.redo_environment import open_log_reader
+from coord.store.restore_revision import start_revision
 from coord.store.retention import last_fold
 from coord.store.schema import CLUSTER, SAMPLES, STATE, open_tables, seal
 from coord.store.snapshot_file import SnapshotFile
@@ -61,9 +63,10 @@ from coord.store.state_machine import StateMachine
 from coord.store.verify_files import verify_log_in_child
 from coord.store.verify_snapshot import verify_in_child
 from coord.store.write_behind import WriteBehind
+from coord.store.znode_record import STAMPED
 
-REVISIONS_SKIPPED: Final = 1 << 32
-"""More than the old cluster can have gone on after the backup."""
+SESSION_WAIT_MS_MIN: Final = 10_000
+"""The client's default session timeout: sessions may have opened after the source's last entry."""
 _CLUSTER_ID_BYTES: Final = 16
 _HISTORY_ID_BYTES: Final = 6
 """JSON holds it."""
@@ -81,6 +84,18 @@ class Restored:
     found_term: int
     found_index: int
     revision: int
+    session_wait_ms: int = 0
+    """How long the first start waits before it serves."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """The source after its last entry."""
+
+    cluster_id: bytes
+    term: int
+    index: int
+    session_timeout_ms_max: int
 
 
 def restore(
@@ -89,31 +104,47 @@ def restore(
     random_bytes: Callable[[int], bytes],
     wall_ms: int,
     node_id: int | None = None,
+    *,
+    revision_floor: int | None = None,
+    session_wait_ms: int | None = None,
+    isolated: bool = False,
 ) -> Restored:
     """Make ``directory`` that of the only member of a new cluster. ``source``: a backup, or the
     directory of a member that is down; it is not changed. ``node_id``: the member's; unless given,
-    the source's own, or the first of the backup's members.
+    the source's own, or the first of the backup's members. ``isolated``: the new cluster is a copy
+    and does not replace the source's.
 
     Raises ForeignDataError if there is anything in ``directory``, CorruptionError if the source is
-    damaged, DirectoryInUseError, StorageError.
+    damaged, ConfigError if no safe revision is known, DirectoryInUseError, StorageError.
     """
     _require_empty(directory)
     with DirectoryLock(directory), _read(source) as (base, log):
         scratch = directory / f"{TREE_PREFIX}0"
         _lay_out(scratch, base)
         try:
-            found_term, found_index = _replay(scratch, log)
+            found = _replay(scratch, log)
+            start = start_revision(found.index, _last_write_ms(scratch), wall_ms, revision_floor)
             members = _members(base, log)
+            peers = _peers(source, members)
             known = log.identity.node_id if log else members.members[0].id
             member = _founder(members, NodeId(node_id or known), random_bytes)
             cluster_id = random_bytes(_CLUSTER_ID_BYTES)
             history_id = 2 + int.from_bytes(random_bytes(_HISTORY_ID_BYTES), "big")
-            _begin_anew(scratch, cluster_id, history_id)
+            _begin_anew(scratch, cluster_id, history_id, start)
             meta = _end_sessions(directory, scratch, Membership((member,)), wall_ms)
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
+        if session_wait_ms is None:
+            session_wait_ms = max(SESSION_WAIT_MS_MIN, found.session_timeout_ms_max)
+        if not isolated:
+            voters = tuple(voter.id for voter in members.voters)
+            former = former_cluster.FormerCluster(
+                found.cluster_id.hex(), peers, voters, session_wait_ms
+            )
+            former_cluster.write(directory, former)
         _make_log(directory, member, cluster_id, meta)
-    return Restored(member, cluster_id, found_term, found_index, meta.index)
+    wait_ms = 0 if isolated else session_wait_ms
+    return Restored(member, cluster_id, found.term, found.index, meta.index, wait_ms)
 
 
 # --- the new directory ------------------------------------------------------------------------
@@ -204,6 +235,13 @@ def _members(base: SnapshotFile | None, log: RaftLog | None) -> Membership:
     return base.facts.membership
 
 
+def _peers(source: Path, members: Membership) -> dict[NodeId, str]:
+    """The source's members, and servers that had not rejoined it since an earlier restore."""
+    earlier = former_cluster.read(source) if source.is_dir() else None
+    listed = {member.id: member.peer for member in (*members.outgoing, *members.members)}
+    return {**(earlier.peers if earlier else {}), **listed}
+
+
 # --- the tree ---------------------------------------------------------------------------------
 
 
@@ -230,15 +268,19 @@ def _machine(scratch: Path) -> Iterator[tuple[WriteBehind, StateMachine]]:
         env.close()
 
 
-def _replay(scratch: Path, log: RaftLog | None) -> tuple[int, int]:
+def _replay(scratch: Path, log: RaftLog | None) -> _Source:
     """Apply all that the log holds: of its last entries nobody knows any more which of them were
-    acknowledged. Then go on with empty ones until sessions are folded and history is dropped.
-    Returns term and index of the last entry."""
+    acknowledged. Then go on with empty ones until sessions are folded and history is dropped."""
     with _machine(scratch) as (_, machine):
         while log is not None and machine.applied_index < log.last_index():
             first = Index(machine.applied_index + 1)
             machine.apply(log.slices(first, log.last_index(), _REPLAY_BYTES))
-        found = machine.applied_term, machine.applied_index
+        found = _Source(
+            (log.cluster_id if log else None) or machine.cluster_id,
+            machine.applied_term,
+            machine.applied_index,
+            max((session.timeout_ms for session in machine.sessions), default=0),
+        )
         term, first = Term(machine.applied_term), Index(machine.applied_index + 1)
         count = last_fold(machine.applied_index) + SESSION_FOLD_ENTRIES - machine.applied_index
         machine.apply([LogSlice(first, term, EntryKind.NOOP, [b""] * count)])
@@ -246,8 +288,23 @@ def _replay(scratch: Path, log: RaftLog | None) -> tuple[int, int]:
     return found
 
 
-def _begin_anew(scratch: Path, cluster_id: bytes, history_id: int) -> None:
-    """Another cluster's tree, at a revision that the old one cannot have reached."""
+def _last_write_ms(scratch: Path) -> int:
+    """The newest mtime of any znode."""
+    env = open_environment(scratch, sync=False)
+    try:
+        tables = open_tables(env)
+        with env.read() as txn:
+            newest = 0
+            for _, record in txn.scan(tables.nodes, b""):
+                _crc, _czxid, _mzxid, _ctime, mtime, *_ = STAMPED.unpack_from(record)
+                newest = max(newest, mtime)
+            return newest
+    finally:
+        env.close()
+
+
+def _begin_anew(scratch: Path, cluster_id: bytes, history_id: int, index: int) -> None:
+    """Give the tree the new cluster's identity and move it to revision ``index``."""
     env = open_environment(scratch, sync=False)
     tables = open_tables(env)
     packed: bytes = msgpack.packb((cluster_id, history_id))
@@ -259,7 +316,7 @@ def _begin_anew(scratch: Path, cluster_id: bytes, history_id: int) -> None:
             txn.put(CLUSTER, seal(CLUSTER, packed), db=tables.facts)
             txn.discard(SAMPLES, db=tables.meta)
             digest, size = digest_of(env, txn)
-            index = (state.applied // REVISIONS_SKIPPED + 2) * REVISIONS_SKIPPED
+            assert index >= state.applied, "revisions only grow"
             state = state._replace(
                 applied=index, digest=digest, size=size, first_block=block_of(index + 1)
             )

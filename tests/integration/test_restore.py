@@ -35,7 +35,7 @@ async def _holds_the_same(client: Client) -> None:
 
 def _restore(source: Path, directory: Path) -> int:
     """By the command; the revision after which the new cluster goes on."""
-    command = ["restore", str(source), "--dir", str(directory), "--json"]
+    command = ["restore", str(source), "--dir", str(directory), "--session-wait", "0", "--json"]
     done = subprocess.run(
         [sys.executable, "-m", "coord", *command], check=True, capture_output=True, text=True
     )

@@ -223,3 +223,50 @@ def test_the_hello_after_founding_shows_the_cluster_and_is_not_empty() -> None:
 
     joined = hello_after(hello(1), Join(b"c" * 16))
     assert (joined.cluster_id, joined.empty) == (b"c" * 16, True)
+
+
+def _member_of(cluster, node, *members):
+    listed = Membership(tuple(Member(NodeId(n), Incarnation(n)) for n in members))
+    return hello(node, node, cluster_id=cluster, empty=False, membership=listed)
+
+
+RESTORED = _member_of(b"new", 4, 4)
+SURVIVOR = _member_of(b"old", 5, 1, 2, 3, 4, 5)
+
+
+def _discovering(*heard, join_only=False):
+    decided, shown = [], []
+    made = Bootstrapper(
+        hello(1), INITIAL, decided.append, lambda _: None,
+        join_only=join_only, discovering=True, introduce=shown.append,
+    )  # fmt: skip
+    made.start()
+    for peer in heard:
+        made.on_link_up(peer.node_id, peer.as_dict())
+    return made, decided, shown
+
+
+def test_the_restored_server_is_joined_in_every_order():
+    """Neither the other empty initial members nor a survivor decide first."""
+    for order in itertools.permutations([hello(2), hello(3), RESTORED, SURVIVOR]):
+        made, decided, _ = _discovering(*order)
+        made.end_discovery()
+        assert decided == [Join(b"new")]
+
+
+@pytest.mark.parametrize(("heard", "join_only"), [([SURVIVOR], False), ([], True)])
+def test_one_objection_stops_every_initial_member(heard, join_only):
+    """A survivor counts even after it has stopped."""
+    made, decided, shown = _discovering(hello(2), hello(3), *heard, join_only=join_only)
+    made.on_link_lost(SURVIVOR.node_id)
+    made.end_discovery()
+    assert decided == []
+    assert isinstance(decide(hello(2), INITIAL, others(shown[-1], hello(3))), Wait)
+    made.on_link_up(RESTORED.node_id, RESTORED.as_dict())
+    assert decided == [Join(b"new")]
+
+
+def test_a_configured_peer_outranks_a_restored_copy():
+    """Testing a backup must not capture a wiped server of the running cluster."""
+    _, decided, _ = _discovering(RESTORED, _member_of(b"old", 2, 1, 2, 3))
+    assert decided == [Join(b"old")]

@@ -11,6 +11,7 @@ from coord.model import commands
 from coord.model.acl import OPEN
 from coord.model.errors import (
     CompactedError,
+    ConfigError,
     CorruptionError,
     DirectoryInUseError,
     ForeignDataError,
@@ -18,11 +19,12 @@ from coord.model.errors import (
 from coord.model.requests import Create
 from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind, Index, LogSlice, MemberRole, Term
+from coord.store import former_cluster
 from coord.store.lmdb_kv import DATA_FILE
 from coord.store.lock import DirectoryLock
 from coord.store.member_store import LOG, MemberStore
 from coord.store.raft_log import LogWrite
-from coord.store.restore import REVISIONS_SKIPPED, Restored, restore
+from coord.store.restore import Restored, restore
 from tests.store.store_fixtures import (
     CLUSTER,
     DirectoryMachine,
@@ -33,7 +35,7 @@ from tests.store.store_fixtures import (
     write,
 )
 
-WALL_MS = 5_000
+WALL_MS = 1_800_000_000_001
 
 
 @pytest.fixture
@@ -132,7 +134,7 @@ def test_it_is_another_cluster(machine: DirectoryMachine, tmp_path: Path) -> Non
     assert store.cluster_id == state.cluster_id == made.cluster_id != CLUSTER
     assert state.history_id > 1
     assert len(state.sessions) == 0
-    assert made.revision == state.applied_index > made.found_index + REVISIONS_SKIPPED
+    assert made.revision == state.applied_index > made.found_index + 2**32
     assert state.applied_index < 1 << 53, "JSON holds it"
     with pytest.raises(CompactedError):
         list(store.reader().changes_after(made.found_index))
@@ -192,3 +194,20 @@ def test_a_damaged_source_is_refused(machine: DirectoryMachine, tmp_path: Path) 
     with pytest.raises(CorruptionError, match=DATA_FILE):
         restore(machine.directory, tmp_path / "d", os.urandom, WALL_MS)
     assert not [path for path in tmp_path.glob("[acd]/*") if path.name != "lock"]
+
+
+def test_each_restore_of_one_backup_is_a_newer_cluster(machine, tmp_path):
+    """A clock behind the backup's newest write is refused and leaves the directory usable."""
+    backup = max((machine.directory / "snapshots").iterdir())
+    first = restore(backup, tmp_path / "a", os.urandom, WALL_MS)
+    with pytest.raises(ConfigError, match="behind the source's newest write"):
+        restore(backup, tmp_path / "b", os.urandom, 500)
+    second = restore(backup, tmp_path / "b", os.urandom, WALL_MS + 1)
+    third = restore(backup, tmp_path / "c", os.urandom, 500, revision_floor=2**52, isolated=True)
+    assert first.revision < second.revision < 2**52 < third.revision
+    assert len({CLUSTER, first.cluster_id, second.cluster_id, third.cluster_id}) == 4
+
+    former = former_cluster.read(tmp_path / "a")
+    assert (former.cluster, former.peers[1]) == (CLUSTER.hex(), "a:1")
+    assert former.session_wait_ms == 10_000
+    assert former_cluster.read(tmp_path / "c") is None

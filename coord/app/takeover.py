@@ -1,0 +1,126 @@
+"""How a restored server takes over from the cluster that it was restored from.
+
+It dials its former peers, so that an empty one joins it instead of bootstrapping. On its first
+start it serves only once no other cluster has been able to grant locks at their addresses for a
+session timeout: until then a client may still be using such a lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.app import wiring
+from coord.model.errors import StorageError
+from coord.node.bootstrap import Wait
+from coord.node.roster import cluster_in_refusal
+from coord.raft.types import NodeId
+from coord.store import former_cluster
+
+if TYPE_CHECKING:
+    from coord.config import Config
+    from coord.node.transport import PeerTransport
+    from coord.store.former_cluster import FormerCluster
+
+_POLL_S: Final = 0.05
+_RECORD_INTERVAL_S: Final = 1.0
+
+log = logging.getLogger(__name__)
+
+
+def has_quorum(former: FormerCluster, clusters: Mapping[NodeId, str]) -> bool:
+    """Whether most former voters still run. ``clusters``: the foreign cluster id of each peer."""
+    running = sum(clusters.get(voter) == former.cluster for voter in former.voters)
+    return 2 * running > len(former.voters)
+
+
+def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
+    """Why serving now could give a lock two holders; empty if no reason is known."""
+    if has_quorum(former, clusters):
+        return (
+            f"not serving: a majority of the former cluster {former.cluster} is still running."
+            " Keep using that cluster, or stop all its servers"
+        )
+    # The size of any other cluster is unknown, so one of its servers counts as a majority.
+    others = ", ".join(
+        f"node {peer} belongs to cluster {cluster}"
+        for peer, cluster in sorted(clusters.items())
+        if cluster != former.cluster
+    )
+    return others and (
+        f"not serving: former peers run another cluster ({others}). Stop them, move their data"
+        " directories away and start them with --join"
+    )
+
+
+class Takeover:
+    """Acts on a directory's ``FormerCluster``. It is the PeerHandler until the node starts."""
+
+    def __init__(self, config: Config, former: FormerCluster, transport: PeerTransport) -> None:
+        self._config = config
+        self._former = former
+        self._transport = transport
+        configured = {NodeId(member.id): member.peer for member in config.cluster.initial}
+        addresses = {config.node.advertise_peer, *configured.values()}
+        self._is_elsewhere = addresses.isdisjoint(former.peers.values())
+        transport.invite(former.peers if former.replaced else {**configured, **former.peers})
+
+    async def wait(self, stop: asyncio.Event, on_waiting: Callable[[Wait], None]) -> None:
+        """Return when the server may serve, or ``stop`` is set. Raises StorageError."""
+        former, now = self._former, asyncio.get_running_loop().time
+        if former.replaced:
+            return
+        self._transport.start(self)
+        quiet_s = max(former.session_wait_ms / 1_000, wiring.discovery_s(self._config))
+        quiet = Wait(f"restored: waiting {quiet_s:g} s for the former cluster's sessions to expire")
+        deadline_s, reported = now() + quiet_s, None
+        while not stop.is_set():
+            clusters = self._foreign_clusters()
+            if self._is_elsewhere and has_quorum(former, clusters):
+                log.warning("the source cluster is running at other addresses: serving as a copy")
+                self._transport.invite({})
+                break
+            problem = conflict(former, clusters)
+            if problem:
+                deadline_s = now() + quiet_s
+            elif now() >= deadline_s:
+                break
+            state = Wait(problem, alarm=True) if problem else quiet
+            if state != reported:
+                on_waiting(reported := state)
+            await asyncio.sleep(_POLL_S)
+        if not stop.is_set():
+            await self._record()
+
+    async def track_joins(self) -> None:
+        """Drop peers from the file as they join, so that one removed later is not dialled again."""
+        while self._former.peers:
+            await asyncio.sleep(_RECORD_INTERVAL_S)
+            if self._transport.invited != self._former.peers:
+                try:
+                    await self._record()
+                except StorageError as error:
+                    log.warning("cannot update the list of former peers: %s", error)
+
+    async def _record(self) -> None:
+        self._former = replace(self._former, peers=self._transport.invited, replaced=True)
+        await asyncio.to_thread(former_cluster.write, self._config.node.dir, self._former)
+
+    def _foreign_clusters(self) -> dict[NodeId, str]:
+        return {
+            peer: cluster
+            for peer, error in self._transport.last_errors().items()
+            if (cluster := cluster_in_refusal(error))
+        }
+
+    def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
+        """Ignored: the transport reports live links again when the node starts."""
+
+    def on_link_lost(self, peer: NodeId) -> None:
+        """Ignored, like ``on_link_up``."""
+
+    def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
+        """Ignored: the cluster has no other member yet."""

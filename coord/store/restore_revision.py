@@ -1,0 +1,59 @@
+"""Chooses the revision at which a restored cluster starts. Pure.
+
+Revisions are fencing tokens, so the new cluster must start above every revision issued so far. A
+backup does not record what happened after it was taken, including earlier restores of the same
+file. The wall clock does order them: it is converted to revisions at a rate that no cluster
+reaches, so every running cluster stays behind it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from coord.model.errors import ConfigError
+from coord.model.limits import SESSION_FOLD_ENTRIES
+
+REVISIONS_PER_MS: Final = 1_024
+START_REVISION_MAX: Final = (1 << 53) - (1 << 47)
+"""Leaves 44 years at 100,000 writes a second below 2^53, the limit of exact JSON integers. The
+clock reaches it in 2244."""
+
+
+def clock_revision(wall_ms: int) -> int:
+    """The revision that corresponds to a time in milliseconds since 1970."""
+    return wall_ms * REVISIONS_PER_MS
+
+
+def start_revision(
+    source_revision: int, source_wall_ms: int, wall_ms: int, floor: int | None = None
+) -> int:
+    """A revision at or above the clock's and ``floor``, on a session checkpoint boundary.
+
+    ``source_wall_ms``: time of the source's newest write. Raises ConfigError if ``floor`` is out
+    of range, or if it is missing and the clock is demonstrably unusable.
+    """
+    by_clock = clock_revision(wall_ms)
+    if floor is None:
+        _check_clock(source_revision, source_wall_ms, wall_ms)
+    elif not source_revision < floor <= START_REVISION_MAX:
+        raise ConfigError(
+            f"--revision-floor {floor} is out of range: it must be above the source's last"
+            f" revision, {source_revision}, and at most {START_REVISION_MAX}"
+        )
+    start = max(floor or 0, by_clock if by_clock <= START_REVISION_MAX else 0)
+    return -(-start // SESSION_FOLD_ENTRIES) * SESSION_FOLD_ENTRIES
+
+
+def _check_clock(source_revision: int, source_wall_ms: int, wall_ms: int) -> None:
+    if clock_revision(wall_ms) > START_REVISION_MAX:
+        problem = "is too far in the future"
+    elif wall_ms < source_wall_ms:
+        problem = f"is {(source_wall_ms - wall_ms) / 1_000:,.1f} s behind the source's newest write"
+    elif clock_revision(wall_ms) <= source_revision:
+        problem = f"gives a revision below the source's last one, {source_revision}"
+    else:
+        return
+    raise ConfigError(
+        f"cannot choose safe fencing tokens: this host's clock {problem}. Correct the clock, or"
+        " pass --revision-floor with a number above every token issued so far"
+    )

@@ -1,0 +1,24 @@
+"""When a restored server may start to serve."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.app.takeover import conflict
+from coord.store.former_cluster import FormerCluster
+
+
+@pytest.mark.parametrize(
+    ("clusters", "blocks"),
+    [
+        ({}, False),
+        ({3: "old", 5: "old"}, False),
+        ({3: "old", 5: "old", 6: "old"}, False),
+        ({1: "old", 3: "old", 5: "old"}, True),
+        ({1: "other"}, True),
+    ],
+)
+def test_only_a_cluster_that_may_grant_locks_blocks(clusters, blocks):
+    """A minority of the former voters cannot, even with learner 6."""
+    former = FormerCluster("old", {}, (1, 2, 3, 4, 5), 0)
+    assert bool(conflict(former, clusters)) is blocks
