@@ -54,7 +54,8 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
     _delete_ephemerals(before)
 
     with Server(tmp_path / "data") as server:
-        CURRENT.output("-m", "coord", "restore", source, "--dir", server.directory)
+        # Isolated, because the peer addresses in the recorded data are not this test's to dial.
+        CURRENT.output("-m", "coord", "restore", source, "--dir", server.directory, "--isolated")
         server.serve(CURRENT)
         after = await contents.read_znodes(server)
         assert_compatible(before, after)
