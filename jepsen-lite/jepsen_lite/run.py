@@ -20,8 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from jepsen_lite import judge
-from jepsen_lite.clients import opening
+from jepsen_lite import checkers, client_factory, history_file
 from jepsen_lite.clients.store import StoreError
 from jepsen_lite.clusters import starting
 from jepsen_lite.clusters.cluster import Ability, Cluster, ClusterError
@@ -122,7 +121,7 @@ class Run:
             with Writer(path, History(kind.name, kind.model, meta)) as writer:
                 self.recorder = Recorder(writer)
                 counts = self.recorder.counts
-                open_store = partial(opening.open_store, self.settings, cluster, writer)
+                open_store = partial(client_factory.open_store, self.settings, cluster, writer)
                 cluster.open_store = open_store
                 traffic = Traffic(
                     workload,
@@ -145,7 +144,7 @@ class Run:
                 )
                 await self._drive(cluster, traffic, writer)
         self._enter("checking")
-        judgements = await asyncio.to_thread(judge.judge, path)
+        judgements = await asyncio.to_thread(_check, path)
         return self._result([self._own(max(kind.ok_min, self.settings.ok)), *judgements])
 
     @contextlib.asynccontextmanager
@@ -321,6 +320,11 @@ class Run:
         text = json.dumps(result.to_json(), indent=2)
         (self.directory / RESULT).write_text(text + "\n", encoding="utf-8")
         return result
+
+
+def _check(path: Path) -> list[Judgement]:
+    history = history_file.read(path)
+    return checkers.judge(history, checkers.names_for(history))
 
 
 def _unused(path: Path) -> Path:

@@ -4,6 +4,7 @@ against the committed log: its session and number, its outcome, what the service
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,7 +22,6 @@ from coord_client.operations import Kind, Operation, Waiter
 from coord_client.session import Session
 from coord_client.settings import SessionSettings
 from jepsen_lite.history import UNKNOWN_REVISION, Call, Json, Outcome, to_text
-from jepsen_lite.recorder import now_ns
 
 if TYPE_CHECKING:
     from jepsen_lite.history_file import Writer
@@ -169,7 +169,7 @@ class RecordedSession(Session):
             super().submit(operation, first=first, bounded=bounded)
             return
         args, level = arguments(operation.request)
-        call = Call(self.session_id, 0, kind, args, now_ns(), level=level)
+        call = Call(self.session_id, 0, kind, args, time.monotonic_ns(), level=level)
         waiting = _Waiting(self, operation, call)
         super().submit(operation, first=first, bounded=bounded)  # refused: nobody has asked
         operation.waiter = waiting
@@ -216,7 +216,7 @@ class RecordedSession(Session):
             return  # it has been written
         del self._waiting[waiting]
         call = waiting.call
-        call.outcome, call.complete_ns = outcome, now_ns()
+        call.outcome, call.complete_ns = outcome, time.monotonic_ns()
         self._writer.call(call)
 
     def _note(self) -> None:

@@ -1,4 +1,4 @@
-"""From settings to a connected client."""
+"""Creates the client that a run's settings and cluster call for."""
 
 from __future__ import annotations
 
