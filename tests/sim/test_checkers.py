@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.sim.checkers import exactly_once, wgl
-from tests.sim.checkers.wgl import ANY_VERSION, FOREVER, Call, State, Verdict
+from tests.sim.checkers import exactly_once, registers
+from tests.sim.checkers.registers import ANY_VERSION, FOREVER, Call, State
 from tests.sim.codes import RESULT_UNKNOWN
 from tests.sim.handmade import Handmade
 from tests.sim.history import Fate, History, Op, Outcome, Repeat
@@ -106,24 +106,24 @@ def _read(start: int, end: int, version: int, value: bytes) -> Call:
 @pytest.mark.parametrize(
     ("calls", "verdict"),
     [
-        ([_write(0, 1, b"1", 1), _read(2, 3, 1, b"1")], Verdict.LINEARIZABLE),
-        ([_write(0, 5, b"1", 1), _read(1, 2, 0, b"0")], Verdict.LINEARIZABLE),
-        ([_write(0, 1, b"1", 1), _read(2, 3, 0, b"0")], Verdict.ILLEGAL),
-        ([_write(0, FOREVER, b"1", None), _read(2, 3, 1, b"1")], Verdict.LINEARIZABLE),
-        ([_write(0, FOREVER, b"1", None), _read(2, 3, 0, b"0")], Verdict.LINEARIZABLE),
+        ([_write(0, 1, b"1", 1), _read(2, 3, 1, b"1")], True),
+        ([_write(0, 5, b"1", 1), _read(1, 2, 0, b"0")], True),
+        ([_write(0, 1, b"1", 1), _read(2, 3, 0, b"0")], False),
+        ([_write(0, FOREVER, b"1", None), _read(2, 3, 1, b"1")], True),
+        ([_write(0, FOREVER, b"1", None), _read(2, 3, 0, b"0")], True),
         (
             [_write(0, FOREVER, b"1", None), _read(2, 3, 1, b"1"), _read(4, 5, 0, b"0")],
-            Verdict.ILLEGAL,
+            False,
         ),
-        ([_write(0, 1, b"1", 1, 0), _write(2, 3, b"2", 2, 0)], Verdict.ILLEGAL),
-        ([_write(0, 1, b"1", 1, 0), _write(2, 3, b"2", -1, 0)], Verdict.LINEARIZABLE),
-        ([_write(0, 1, b"1", 1), _write(0, 1, b"2", 1)], Verdict.ILLEGAL),
-        ([_read(0, 1, 1, b"1"), _write(2, 3, b"1", 1)], Verdict.ILLEGAL),
+        ([_write(0, 1, b"1", 1, 0), _write(2, 3, b"2", 2, 0)], False),
+        ([_write(0, 1, b"1", 1, 0), _write(2, 3, b"2", -1, 0)], True),
+        ([_write(0, 1, b"1", 1), _write(0, 1, b"2", 1)], False),
+        ([_read(0, 1, 1, b"1"), _write(2, 3, b"1", 1)], False),
     ],
 )
-def test_the_search_judges_small_histories(calls: list[Call], verdict: Verdict) -> None:
+def test_the_search_judges_small_histories(calls: list[Call], verdict: bool) -> None:
     """Known verdicts on histories that fit on one line."""
-    assert wgl.check_register(calls, START) is verdict
+    assert registers.is_linearizable(calls, START) is verdict
 
 
 def _brute_force(calls: list[Call]) -> bool:
@@ -143,7 +143,7 @@ def _is_legal(order: tuple[Call, ...]) -> bool:
     for at, call in enumerate(order):
         if any(later.complete_us < call.invoke_us for later in order[at + 1 :]):
             return False
-        state = wgl.step(state, call) if state is not None else None
+        state = registers.step(state, call) if state is not None else None
     return state is not None
 
 
@@ -169,10 +169,10 @@ def test_the_search_agrees_with_brute_force() -> None:
     verdicts = set()
     for _ in range(3_000):
         calls = _random_calls(stream)
-        wanted = Verdict.LINEARIZABLE if _brute_force(calls) else Verdict.ILLEGAL
+        wanted = _brute_force(calls)
         verdicts.add(wanted)
 
-        assert wgl.check_register(calls, START) is wanted, calls
+        assert registers.is_linearizable(calls, START) is wanted, calls
     assert len(verdicts) == 2
 
 
@@ -181,7 +181,7 @@ def test_the_search_gives_up_in_time() -> None:
     calls = [_write(0, FOREVER, b"%d" % at, None) for at in range(20)]
     calls.append(_read(1, 2, 99, b"99"))
 
-    assert wgl.check_register(calls, START, steps_max=1_000) is Verdict.UNKNOWN
+    assert registers.is_linearizable(calls, START, steps_max=1_000) is None
 
 
 # --- writes sent again ----------------------------------------------------------------------------

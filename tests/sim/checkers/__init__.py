@@ -4,7 +4,7 @@
   then a sweep over real time). Passing it proves linearizability.
 - ``exactly_once``: counters and sequential nodes add up.
 - ``sessions``: nobody expired early, nobody told so falsely, ephemerals live as their sessions.
-- ``registers``: a search (``wgl``) for a legal order that does not believe the claimed one.
+- ``registers``: jepsen-lite's search for a legal order that does not believe the claimed one.
 - ``counts``: a node that counts its tree counts right.
 
 A sentence begins with ``checker/rule: ``, both names stable: what is broken on purpose counts as

@@ -3,17 +3,73 @@
 from __future__ import annotations
 
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 
-from tests.sim.checkers.wgl import FOREVER, Call, State, Verdict, check_register
+from jepsen_lite import history as recorded
+from jepsen_lite.checkers.linearizability import Search
+from jepsen_lite.history import FOREVER
+from jepsen_lite.models import IMPOSSIBLE, Model, Step
 from tests.sim.history import History, Op, Outcome
 
 PREFIX: Final = "/register-"
 """Paths of registers begin with it; they hold b"0" at first."""
 CALLS_MAX: Final = 400
 """Longer histories of one node are not searched."""
+STEPS_MAX: Final = 200_000
+ANY_VERSION: Final = -1
 VERSION_AT: Final = 32
 """Where a packed Stat holds the version."""
+
+
+class State(NamedTuple):
+    """The register: its version counts writes."""
+
+    version: int
+    value: bytes
+
+
+class Call(NamedTuple):
+    """One operation on the register.
+
+    ``write``: the value written, None for a read. ``expected``: version demanded by a write.
+    ``seen``: the state a read returned; for a write that answered, the version it made, or −1
+    if it was refused because of its version. ``complete_us``: FOREVER if nobody knows whether
+    it happened.
+    """
+
+    invoke_us: int
+    complete_us: int
+    write: bytes | None
+    expected: int = ANY_VERSION
+    seen: State | None = None
+    made: int | None = None
+
+
+def step(state: State, call: Call) -> State | None:
+    """The state after ``call``, None if its answer is impossible in ``state``."""
+    if call.write is None:
+        return state if call.seen == state else None
+    accepted = call.expected in (ANY_VERSION, state.version)
+    if call.complete_us != FOREVER:
+        if accepted != (call.made != -1):
+            return None
+        if accepted and call.made != state.version + 1:
+            return None
+    return State(state.version + 1, call.write) if accepted else state
+
+
+def is_linearizable(calls: list[Call], initial: State, steps_max: int = STEPS_MAX) -> bool | None:
+    """None if the search reaches its step limit."""
+    model = Model(
+        "znode", initial, lambda state, s: step(state, s.value) or IMPOSSIBLE, frozenset()
+    )
+    steps = []
+    for call in calls:
+        known = call.complete_us != FOREVER
+        outcome = recorded.Outcome.OK if known else recorded.Outcome.INFO
+        op = recorded.Op(0, "call", None, None, call.invoke_us, call.complete_us, outcome)
+        steps.append((op, Step(op.f, call, None, known)))
+    return Search(model, steps, steps_max).outcome
 
 
 def check(history: History) -> list[str]:
@@ -27,7 +83,7 @@ def check(history: History) -> list[str]:
             end = calls[-1].invoke_us
             calls = [c if c.complete_us < end else _unsure(c) for c in calls]
             calls = [c for c in calls if c.write is not None or c.complete_us != FOREVER]
-        if check_register(calls, State(0, b"0")) is Verdict.ILLEGAL:
+        if is_linearizable(calls, State(0, b"0")) is False:
             problems.append(
                 f"registers/illegal: {path}: no legal order of its {len(calls)} operations"
             )
