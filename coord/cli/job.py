@@ -220,6 +220,10 @@ class Command:
             self._resuming = None
 
 
+def _block_signals() -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, guardian.CATCHABLE)
+
+
 def _start_helpers(channel: socket.socket) -> subprocess.Popen[bytes]:
     channel.set_inheritable(True)
     # The same UTF-8 mode makes the guardian encode arguments as they were decoded here.
@@ -228,7 +232,7 @@ def _start_helpers(channel: socket.socket) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [*python, "-c", _GUARDIAN, str(channel.fileno()), str(Path(__file__).parents[2])],
         close_fds=False,
-        preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, guardian.CATCHABLE),  # noqa: PLW1509
+        preexec_fn=_block_signals,  # noqa: PLW1509
     )
 
 

@@ -1,5 +1,7 @@
 """Runs a command as ``coord lock`` does, with a lock that is never lost and needs no server."""
 
+from __future__ import annotations
+
 import asyncio
 import os
 import sys

@@ -1,5 +1,7 @@
 """When a job is signalled, and which exit code results."""
 
+from __future__ import annotations
+
 import asyncio
 import signal
 

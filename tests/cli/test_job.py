@@ -1,5 +1,7 @@
 """No process of a job outlives its supervision, and the job runs as it would unsupervised."""
 
+from __future__ import annotations
+
 import contextlib
 import os
 import select

@@ -1,5 +1,7 @@
 """A supervised job under an interactive shell on a pseudo-terminal."""
 
+from __future__ import annotations
+
 import os
 import pty
 import select
