@@ -12,6 +12,7 @@ import click
 
 from coord.cli import exits
 from coord.model.errors import CoordError
+from coord.model.text import printable
 
 
 class Entry(NamedTuple):
@@ -128,6 +129,10 @@ class Root(click.Group):
 
             report.error(error)
             ctx.exit(exits.of_error(error))
+        except click.UsageError as error:
+            if not isinstance(error, click.exceptions.NoArgsIsHelpError):
+                error.message = printable(error.message)
+            raise
         except KeyboardInterrupt:
             ctx.exit(exits.INTERRUPTED)
         except ModuleNotFoundError as error:

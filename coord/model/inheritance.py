@@ -7,11 +7,11 @@ and the tree hold ordinary ACLs only.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Acl, Identity, permits
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Acl, Identity
+from coord.model.authorization import TreeView, allows
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import ACL_ID_BYTES_MAX
 from coord.model.paths import check_path, parent_of
@@ -25,7 +25,7 @@ CALLER: Final = "caller"
 
 def with_inherited_acl(
     request: Any,
-    acl_at: Callable[[str], tuple[tuple[Acl, ...], bytes] | None],
+    tree: TreeView,
     identities: tuple[Identity, ...],
 ) -> Any:
     """Resolve ``inherit`` in a create that stands alone or ends a transaction.
@@ -34,7 +34,7 @@ def with_inherited_acl(
     """
     if type(request) is rq.Multi and request.operations:
         last = request.operations[-1]
-        resolved = with_inherited_acl(last, acl_at, identities)
+        resolved = with_inherited_acl(last, tree, identities)
         return request if resolved is last else rq.Multi((*request.operations[:-1], resolved))
     if type(request) is not rq.Create or isinstance(request.acl, str) or len(request.acl) != 1:
         return request
@@ -46,24 +46,25 @@ def with_inherited_acl(
         check_path(request.path, sequential=True)
     except BadArgumentsError:
         return request
-    parent = acl_at(parent_of(request.path + "0"))  # A sequential path may end with a slash.
-    if parent is None or not permits(parent[0], CREATE, identities):
+    path = parent_of(request.path + "0")  # A sequential path may end with a slash.
+    parent = tree.acl(path)
+    if parent is None or not allows(path, parent[0], CREATE, identities):
         # Apply refuses this, unless the parent changes first. Then only the caller gets access.
         return request._replace(acl=_for_users(ALL, identities) or (Acl(0, "world", "anyone"),))
-    return request._replace(acl=_inherited(parent[0], rule, identities))
+    return request._replace(acl=_inherited(path, parent[0], rule, identities))
 
 
 def _inherited(
-    parent: tuple[Acl, ...], rule: Acl, identities: tuple[Identity, ...]
+    path: str, parent: tuple[Acl, ...], rule: Acl, identities: tuple[Identity, ...]
 ) -> tuple[Acl, ...]:
     widened = {entry for entry in parent if entry.perms & CREATE}
     if rule.id == CALLER:
         needed = [bit for bit in (READ, WRITE, DELETE) if rule.perms & bit]
-        if all(permits(parent, bit, identities) for bit in needed):
+        if all(allows(path, parent, bit, identities) for bit in needed):
             return parent
         if own := _for_users(rule.perms, identities):
             return (*parent, *own)
-        widened = {entry for entry in widened if permits((entry,), CREATE, identities)}
+        widened = {entry for entry in widened if allows(path, (entry,), CREATE, identities)}
     return tuple(
         entry._replace(perms=entry.perms | rule.perms) if entry in widened else entry
         for entry in parent

@@ -27,6 +27,7 @@ from coord.model.errors import (
     NoAuthError,
     NodeExistsError,
     NoNodeError,
+    RequestError,
     TransactionError,
 )
 from coord.model.paths import join, name_of, parent_of
@@ -179,7 +180,7 @@ class RecipeSteps:
         try:
             return await send(await self._inherited(parent_of(path), rule))
         except (InvalidAclError, TransactionError) as error:
-            if _SCHEME_UNKNOWN not in str(error) and "names nobody" not in str(error):
+            if _SCHEME_UNKNOWN not in str(error):
                 raise
         # A server that predates the scheme. The other participants cannot be named without their
         # hashes, so grant everyone the least that keeps the recipe working.
@@ -208,7 +209,7 @@ async def release(
     if grant is not None:
         parts.insert(0, (grant, rq.Delete(grant.path, -1)))
     if len(parts) > 1:
-        with contextlib.suppress(TransactionError):
+        with contextlib.suppress(RequestError):
             await commit(tuple(operation for part in parts for operation in part))
             return
     for part in parts:

@@ -21,6 +21,7 @@ from coord.model.errors import (
     SequenceGapError,
     TooLargeError,
 )
+from coord.model.inheritance import with_inherited_acl
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
     CONNECTION_REQUESTS_MAX,
@@ -436,6 +437,8 @@ class Gateway:
             command = commands.close_session(conn.session, conn.generation, seq, acked)
         else:
             if kind not in _BARE_WRITES:
+                if not conn.is_zookeeper:
+                    request = with_inherited_acl(request, self._reads.reader, conn.identities_here)
                 request = with_acls_resolved(request, conn)
             command = commands.encode_write(
                 request, conn.session, conn.generation, seq, acked, conn.identities

@@ -47,7 +47,7 @@ ANY_VERSION: Final = -1
 CLIENT_NAME_BYTES_MAX: Final = 256
 SCHEME_BYTES_MAX: Final = 64
 CREDENTIAL_BYTES_MAX: Final = 4_096
-SCHEMES: Final = frozenset({"world", "auth", "digest", "ip", "x509"})
+SCHEMES: Final = frozenset({"world", "auth", "digest", "ip", "x509", "inherit"})
 """``auth`` stands for whatever the connection has proven; the gateway expands it."""
 SEQUENCE_SUFFIX_BYTES_MAX: Final = 11
 """Ten digits and, after the counter has wrapped, a sign."""

@@ -9,7 +9,8 @@ from typing import TypeVar
 
 from coord.model.errors import ConnectionLostError, CoordError, OperationTimeoutError
 from coord.model.events import ChangeKind
-from coord.model.requests import Guard
+from coord.model.recipe_steps import release
+from coord.model.requests import Guard, Operation
 from coord.model.znode import Stat
 from coord_client.client import Client
 from coord_client.connection import TIMER_MAX_S
@@ -127,20 +128,14 @@ class Hold:
             await give_back(self._client, work, f"release of {self.path}", timeout_s)
 
     async def _release(self) -> None:
-        """Both nodes in one transaction; one by one if one of them is gone."""
-        txn = self._client.returning().add(self.guard())
-        txn.delete(self.path).delete(self._contender)
-        try:
-            await txn.commit(math.inf)
-        except CoordError:
-            for guarded in (True, False):
-                part = self._client.returning()
-                if guarded:
-                    part.add(self.guard()).delete(self.path)
-                else:
-                    part.delete(self._contender)
-                with contextlib.suppress(CoordError):
-                    await part.commit(math.inf)
+        with contextlib.suppress(CoordError):
+            await release(self._commit, self.guard(), [self._contender])
+
+    async def _commit(self, operations: tuple[Operation, ...]) -> None:
+        txn = self._client.returning()
+        for operation in operations:
+            txn.add(operation)
+        await txn.commit(math.inf)
 
     # --- how it ends -----------------------------------------------------------------------------
 
