@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from copy import deepcopy
 from dataclasses import replace
 from typing import Any
 
@@ -13,7 +14,7 @@ import pytest
 from jepsen_lite.checkers import order
 from jepsen_lite.checkers.order import plain
 from jepsen_lite.history import NEVER, UNKNOWN_REVISION, Call, History, LogRun, Outcome
-from jepsen_lite.tree_model import (
+from jepsen_lite.replay.codes import (
     ATTACH_SESSION,
     CLOSE_SESSION,
     COMPARE,
@@ -26,8 +27,8 @@ from jepsen_lite.tree_model import (
     REAP_NODE,
     SET,
     SET_ACL,
-    TreeModel,
 )
+from jepsen_lite.replay.log import Model
 
 ACL = [[31, "world", "anyone"]]
 NAMES = {CREATE: "create", DELETE: "delete", SET: "set", SET_ACL: "set_acl", MULTI: "multi"}
@@ -38,7 +39,7 @@ class Service:
     """An honest service with two clients, and what they record. Each request takes a tick."""
 
     def __init__(self) -> None:
-        self.model = TreeModel()
+        self.model = Model()
         self.payloads: list[bytes] = []
         self.calls: list[Call] = []
         self.now = 0
@@ -63,7 +64,7 @@ class Service:
         seq = self.seqs[session] = self.seqs[session] + 1
         answer = self.enter(kind, session, seq, *args, generation=1)
         call = self._call(session, NAMES[kind], args, answer.code, answer.body)
-        call.seq, call.revision = seq, answer.entry
+        call.seq, call.revision = seq, answer.index
         if kind == MULTI:
             call.args = [[order.PARTS[part], *plain(rest)] for part, *rest in args[0]]
             call.body = [[code, *plain(rest)] for code, *rest in answer.body]
@@ -73,7 +74,7 @@ class Service:
 
     def read(self, session: int, kind: str, path: str) -> Call:
         """A read that is answered."""
-        code, body = self.model.read(kind, path)
+        code, body = self.model.tree.read(kind, path)
         call = self._call(session, kind, (path,), code, body)
         call.revision = self.model.index
         return call
@@ -277,3 +278,27 @@ def test_what_cannot_be_replayed_is_unknown(spoil: Callable[[History], None]) ->
     spoil(history)
 
     assert _rules(history) == {"unknown"}
+
+
+def test_failed_transaction_restores_child_lists():
+    """Also when it deleted and recreated the parent."""
+    service = Service()
+    for path in ("/a", "/a/b"):
+        service.write(service.one, CREATE, path, b"", ACL, 0, 0)
+    before = deepcopy(service.model.tree.nodes)
+    deletes = [(DELETE, path, -1) for path in ("/a/b", "/a")]
+    creates = [
+        (CREATE, path, b"", ACL, mode, 0) for path, mode in (("/a", 0), ("/a/", 2), ("/", 2))
+    ]
+
+    assert service.write(service.one, MULTI, (*deletes, *creates, (DELETE, "/none", -1))).code
+    assert service.model.tree.nodes == before
+
+
+@pytest.mark.parametrize("change", [{"kind": "stat"}, {"revision": UNKNOWN_REVISION}])
+def test_call_that_cannot_be_compared_is_unknown(change):
+    """It is not skipped."""
+    history = _served().history()
+    history.calls[1] = replace(history.calls[1], **change)
+
+    assert order.check(history).verdict.value == "unknown"

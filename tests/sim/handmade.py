@@ -7,7 +7,7 @@ from typing import Any
 
 import msgpack
 
-from tests.sim.codes import CREATE, DELETE, EXPIRE_SESSION, MULTI, OPEN_SESSION, SET
+from jepsen_lite.replay.codes import CREATE, DELETE, EXPIRE_SESSION, MULTI, OPEN_SESSION, SET
 from tests.sim.history import Committed, History, Op, Outcome
 from tests.sim.model import Model
 

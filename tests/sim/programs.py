@@ -9,8 +9,8 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, READ_ONLY, WRITE, Acl
 from coord.model.znode import CreateMode, Stat
 from coord.node.identity import digest_of
+from jepsen_lite.replay.codes import CREATE, SET
 from tests.sim.checkers import registers
-from tests.sim.codes import CREATE, SET
 from tests.sim.history import Op, Outcome
 
 ANY: Final = -1

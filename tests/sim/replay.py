@@ -7,10 +7,11 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.sim.codes import CHILDREN, DATA
+from jepsen_lite.replay.codes import CHILDREN, DATA
+from jepsen_lite.replay.log import Answer
+from jepsen_lite.replay.znode import ModelChange, parent_path
 from tests.sim.history import Committed, History
-from tests.sim.model import Answer, Model
-from tests.sim.model_node import ModelChange, parent_path
+from tests.sim.model import Model
 
 RECURSIVE: Final = 2
 SHOWN: Final = 6

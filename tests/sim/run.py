@@ -9,9 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from coord.sim import US_PER_S, Trace
-from tests.sim.checkers import judge
-from tests.sim.cluster import Cluster
-from tests.sim.codes import (
+from jepsen_lite.replay.codes import (
     GUARD,
     NO_AUTH,
     QUOTA_EXCEEDED,
@@ -20,11 +18,13 @@ from tests.sim.codes import (
     SESSION_MOVED,
     TRANSACTION,
 )
+from jepsen_lite.replay.reserved import CONFIG
+from tests.sim.checkers import judge
+from tests.sim.cluster import Cluster
 from tests.sim.drawing import draw
 from tests.sim.healing import Stuck
 from tests.sim.history import Asked, History, Outcome
 from tests.sim.model import Model
-from tests.sim.model_reserved import CONFIG
 from tests.sim.plan import Plan
 from tests.sim.tuned import in_force
 

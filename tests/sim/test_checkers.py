@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from jepsen_lite.replay.codes import RESULT_UNKNOWN
 from tests.sim.checkers import exactly_once, registers
 from tests.sim.checkers.registers import ANY_VERSION, FOREVER, Call, State
-from tests.sim.codes import RESULT_UNKNOWN
 from tests.sim.handmade import Handmade
 from tests.sim.history import Fate, History, Op, Outcome, Repeat
 

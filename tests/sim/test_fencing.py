@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
+from jepsen_lite.replay.codes import CREATE, DELETE, GUARD, SET
 from tests.sim.checkers import fencing
-from tests.sim.codes import CREATE, DELETE, GUARD, SET
 from tests.sim.handmade import WORLD, Handmade
 from tests.sim.history import Holding, Sighting
 

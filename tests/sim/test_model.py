@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.codes import (
+from jepsen_lite.replay.codes import (
     CHECK,
     COMPARE,
     CREATE,

@@ -7,12 +7,12 @@ from typing import Final
 
 import pytest
 
+from jepsen_lite.replay.codes import CREATE, DELETE, MULTI, OK, QUOTA_EXCEEDED, SET, TRANSACTION
+from jepsen_lite.replay.reserved import CONFIG, QUOTA, published
 from tests.sim.checkers import counts
-from tests.sim.codes import CREATE, DELETE, MULTI, OK, QUOTA_EXCEEDED, SET, TRANSACTION
 from tests.sim.handmade import WORLD, Handmade
 from tests.sim.history import Counted
 from tests.sim.model import Model
-from tests.sim.model_reserved import CONFIG, QUOTA, published
 
 STATS: Final = f"{QUOTA}/p/zookeeper_stats"
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from jepsen_lite.replay.codes import CHILDREN, CREATED, DATA, DELETED, NO_NODE, NO_WATCHER
 from tests.sim.checkers import watches
-from tests.sim.codes import CHILDREN, CREATED, DATA, DELETED, NO_NODE, NO_WATCHER
 from tests.sim.handmade import Handmade
 from tests.sim.history import Asked, Fired, Replied, Transcript
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from jepsen_lite.replay.codes import CREATE, SET
 from tests.sim.checkers import watches
-from tests.sim.codes import CREATE, SET
 from tests.sim.handmade import WORLD, Handmade
 from tests.sim.history import Asked, Ended, Pushed, Replied, Subscription, Transcript
 from tests.sim.replay import RECURSIVE, replay_of

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from jepsen_lite.replay.codes import SET
 from tests.sim.checkers import witness
-from tests.sim.codes import SET
 from tests.sim.handmade import Handmade, entry
 from tests.sim.history import Op, Outcome, SessionLife
 

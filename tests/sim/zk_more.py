@@ -6,8 +6,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from jepsen_lite.replay.codes import NOT_READ_ONLY
 from tests.differential.wire import NO_PASSWORD
-from tests.sim.codes import NOT_READ_ONLY
 from tests.sim.history import UNKNOWN_REVISION, Asked, Op, Outcome
 from tests.sim.zk_client import ZkClient
 from tests.sim.zk_watches import KINDS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.sim.codes import CHILDREN, CREATED, DATA, DELETED, NO_NODE
+from jepsen_lite.replay.codes import CHILDREN, CREATED, DATA, DELETED, NO_NODE
 from tests.sim.history import Asked, Fired
 
 ONE_SHOT = ("data", "exist", "child")

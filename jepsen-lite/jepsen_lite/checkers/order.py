@@ -11,10 +11,13 @@ order has been exhibited. Rules are named ``log``, ``agreement``, ``lost``, ``ph
 
 from __future__ import annotations
 
+import struct
 from typing import Any, Final
 
 from jepsen_lite.history import UNKNOWN_REVISION, Call, History, LogRun, Outcome, to_text
-from jepsen_lite.tree_model import CLOSE_SESSION, MULTI, Answer, TreeModel
+from jepsen_lite.replay.codes import CLOSE_SESSION, MULTI
+from jepsen_lite.replay.log import Answer, Model
+from jepsen_lite.replay.znode import PackedStat
 from jepsen_lite.verdict import Judgement
 
 LINEARIZABLE: Final = 0
@@ -58,7 +61,7 @@ def check(history: History) -> Judgement:
         )
     try:
         _Replay(judgement, history.calls).run(log)
-    except (LookupError, TypeError, ValueError) as error:
+    except (LookupError, TypeError, ValueError, struct.error) as error:
         judgement.cannot_say(f"the log cannot be replayed ({error})")
         return judgement
     _check_real_time(judgement, history.calls)
@@ -112,7 +115,7 @@ class _Replay:
 
     def __init__(self, judgement: Judgement, calls: list[Call]) -> None:
         self._judgement = judgement
-        self._model = TreeModel()
+        self._model = Model(check_acls=False)  # Calls do not record their credentials.
         self._sessions = {call.session for call in calls}
         self._asked: dict[tuple[int, int], Call] = {}
         self._reads: dict[int, list[Call]] = {}
@@ -154,7 +157,7 @@ class _Replay:
 
     def _compare_reads(self, index: int) -> None:
         for call in self._reads.pop(index, ()):
-            code, body = self._model.read(call.kind, call.args[0])
+            code, body = self._model.tree.read(call.kind, call.args[0])
             if code != call.code:
                 self._found("read", call, f"returned code {call.code}, expected {code}")
             elif code == 0 and call.body[: len(body)] != (meant := plain(body)):
@@ -168,12 +171,12 @@ class _Replay:
             self._unasked(answer, self._failed.get(key))
             return
         if not _is_request(call, answer):
-            self._found("garbled", call, f"differs from its log entry, {answer.entry}")
+            self._found("garbled", call, f"differs from its log entry, {answer.index}")
         if call.outcome is not Outcome.OK:
             return
-        if call.revision not in {answer.entry, UNKNOWN_REVISION}:
+        if call.revision not in {answer.index, UNKNOWN_REVISION}:
             self._found(
-                "revision", call, f"returned revision {call.revision}, expected {answer.entry}"
+                "revision", call, f"returned revision {call.revision}, expected {answer.index}"
             )
         if call.code != answer.code:
             self._found("answer", call, f"returned code {call.code}, expected {answer.code}")
@@ -184,15 +187,17 @@ class _Replay:
         """The service itself may close a session whose client left."""
         if failed is not None and _is_request(failed, answer):
             self._found(
-                "phantom", failed, f"was reported as failed but is log entry {answer.entry}"
+                "phantom", failed, f"was reported as failed but is log entry {answer.index}"
             )
         elif answer.session in self._sessions and answer.kind != CLOSE_SESSION:
-            sentence = f"log entry {answer.entry} is a write that session {answer.session}"
+            sentence = f"log entry {answer.index} is a write that session {answer.session}"
             self._judgement.add("unasked", f"{sentence} never sent")
 
 
 def plain(value: Any) -> Any:
     """A value of the model as the history holds it: lists, and text for bytes."""
+    if isinstance(value, PackedStat):
+        return value.fields()
     if isinstance(value, bytes):
         return to_text(value)
     if isinstance(value, list | tuple):

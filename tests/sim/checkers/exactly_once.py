@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tests.sim.codes import RESULT_UNKNOWN
+from jepsen_lite.replay.codes import RESULT_UNKNOWN
 from tests.sim.history import FINAL_READER, History, Op, Outcome
 from tests.sim.replay import replay_of
 

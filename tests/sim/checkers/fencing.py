@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tests.sim.codes import CREATED, DELETED, GUARD
+from jepsen_lite.replay.codes import CREATED, DELETED, GUARD
 from tests.sim.history import History, Holding, Outcome
 from tests.sim.replay import Replay, owner_of, replay_of
 

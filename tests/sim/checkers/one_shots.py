@@ -14,9 +14,9 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from tests.sim.codes import CHILDREN, CREATED, DATA, DELETED
+from jepsen_lite.replay.codes import CHILDREN, CREATED, DATA, DELETED
+from jepsen_lite.replay.reserved import ALWAYS
 from tests.sim.history import Asked, Fired, Replied, Transcript
-from tests.sim.model_reserved import ALWAYS
 from tests.sim.replay import Heard, Replay
 from tests.sim.zk_watches import KINDS, STANDING, table_of
 

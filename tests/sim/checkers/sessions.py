@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from tests.sim.codes import CLOSE_SESSION, EXPIRE_SESSION
+from jepsen_lite.replay.codes import CLOSE_SESSION, EXPIRE_SESSION
+from jepsen_lite.replay.log import Answer
 from tests.sim.history import UNKNOWN_REVISION, Committed, History, Op, Outcome
-from tests.sim.model import Answer, Model
+from tests.sim.model import Model
 from tests.sim.replay import Replay, owner_of, replay_of
 
 SESSION_ENDS: Final = (CLOSE_SESSION, EXPIRE_SESSION)

@@ -15,11 +15,11 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, Final
 
+from jepsen_lite.replay.codes import MAY_READ
+from jepsen_lite.replay.znode import permits
 from tests.sim.checkers.one_shots import Timeline, Watches
-from tests.sim.codes import MAY_READ
 from tests.sim.history import Asked, Ended, History, Pushed, Replied, Subscription, Transcript
 from tests.sim.model import Model
-from tests.sim.model_node import permits
 from tests.sim.replay import RECURSIVE, Heard, Replay, replay_of
 
 OPENS: Final = ("watch", "list_watch")

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from tests.sim.codes import CLOSE_SESSION
+from jepsen_lite.replay.codes import CLOSE_SESSION
+from jepsen_lite.replay.log import Answer
 from tests.sim.history import UNKNOWN_REVISION, Committed, History, Op, Outcome
-from tests.sim.model import Answer, Model
-from tests.sim.model_reads import answer_to
+from tests.sim.model import Model, answer_to
 
 LINEARIZABLE: Final = 0
 KINDS: Final = {1: "create", 2: "delete", 5: "set", 7: "set_acl", 14: "multi", 302: "close"}

@@ -1,4 +1,4 @@
-"""The tree of the reference model: what each operation does to its nodes."""
+"""The znode tree of the reference model: writes, transactions and reads."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from tests.sim.codes import (
+from jepsen_lite.replay.codes import (
     BAD_VERSION,
     CHECK,
     COMPARE,
@@ -39,15 +39,7 @@ from tests.sim.codes import (
     SET_ACL,
     TRANSACTION,
 )
-from tests.sim.model_node import (
-    Identities,
-    ModelChange,
-    ModelNode,
-    parent_path,
-    permits,
-    reserved,
-)
-from tests.sim.model_reserved import (
+from jepsen_lite.replay.reserved import (
     CONFIG,
     QUOTA,
     READABLE,
@@ -55,6 +47,15 @@ from tests.sim.model_reserved import (
     charge,
     is_refused,
     published,
+)
+from jepsen_lite.replay.znode import (
+    Identities,
+    ModelChange,
+    ModelNode,
+    name_of,
+    parent_path,
+    permits,
+    reserved,
 )
 
 
@@ -67,12 +68,13 @@ class _RefusedError(Exception):
 class Tree:
     """State after the entries applied so far, but for the sessions' own."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, check_acls: bool = True) -> None:
+        self._permits = permits if check_acls else lambda _acl, _wanted, _who: True
         self.nodes: dict[str, ModelNode] = {
-            "/": reserved(1),
-            SYSTEM: reserved(2),
-            CONFIG: reserved(0, READABLE),
-            QUOTA: reserved(0),
+            "/": reserved("zookeeper"),
+            SYSTEM: reserved("config", "quota"),
+            CONFIG: reserved(acl=READABLE),
+            QUOTA: reserved(),
         }
         self.owned: dict[int, dict[str, None]] = {}
         """Open session → paths of its ephemerals, in the order of their creation."""
@@ -173,7 +175,7 @@ class Tree:
         node = self.nodes.get(path)
         if node is None:
             raise _RefusedError(NO_NODE)
-        if not permits(node.acl, wanted, self._who):
+        if not self._permits(node.acl, wanted, self._who):
             raise _RefusedError(NO_AUTH)
         if version not in (-1, node.version):
             raise _RefusedError(BAD_VERSION)
@@ -196,7 +198,7 @@ class Tree:
         node = ModelNode(data, acl, index, index, now, now, owner=owner, pzxid=index)
         self.nodes[path] = node
         parent.created += 1
-        parent.children += 1
+        parent.names.add(name_of(path))
         parent.pzxid = index
         if owner:
             self.owned[session][path] = None
@@ -217,7 +219,7 @@ class Tree:
         node = self.nodes.pop(path)
         self._changed(DELETED, path, node, node.stat(), node.data)
         parent = self.nodes[parent_path(path)]
-        parent.children -= 1
+        parent.names.remove(name_of(path))
         parent.pzxid = self._index
         self.owned.get(node.owner, {}).pop(path, None)
         charge(self, path, -1, -len(node.data))
@@ -249,7 +251,7 @@ class Tree:
         prev_data: bytes | None,
     ) -> None:
         stat, data = (None, None) if kind == DELETED else (node.stat(), node.data)
-        hidden = not permits(node.acl, MAY_READ, ())
+        hidden = not self._permits(node.acl, MAY_READ, ())
         if hidden:
             self.hidden_at[path] = self._index
         self.changes.append(ModelChange(kind, path, stat, data, prev_stat, prev_data, hidden))
@@ -260,7 +262,7 @@ class Tree:
             raise _RefusedError(BAD_VERSION)
         node.acl = acl
         node.aversion += 1
-        if not permits(acl, MAY_READ, ()):
+        if not self._permits(acl, MAY_READ, ()):
             self.hidden_at[path] = self._index
         return (node.stat(),)
 
@@ -272,11 +274,11 @@ class Tree:
         self, _session: int, path: str, what: str, relation: str, operand: Any
     ) -> tuple[Any, ...]:
         node = self.nodes.get(path)
-        if what == "exists" and (node is None or permits(node.acl, MAY_READ, self._who)):
+        if what == "exists" and (node is None or self._permits(node.acl, MAY_READ, self._who)):
             value: Any = node is not None
         elif node is None:
             raise _RefusedError(COMPARE_FAILED)
-        elif not permits(node.acl, MAY_READ, self._who):
+        elif not self._permits(node.acl, MAY_READ, self._who):
             raise _RefusedError(NO_AUTH)
         else:
             value = {
@@ -321,19 +323,14 @@ class Tree:
             return OK, (path,)
         if node is None:
             return NO_NODE, ()
-        if not permits(node.acl, MAY_READ, who):
+        if not self._permits(node.acl, MAY_READ, who):
             return NO_AUTH, ()
         if kind == "get":
             return OK, (node.data, node.stat())
         if kind == "exists":
             return OK, (node.stat(),)
         assert kind == "children", kind
-        prefix = "/" if path == "/" else f"{path}/"
-        names = sorted(
-            p[len(prefix) :]
-            for p in self.nodes
-            if p != "/" and p.startswith(prefix) and "/" not in p[len(prefix) :]
-        )
+        names = sorted(node.names)
         if not page:
             return OK, (names, node.stat())
         after, limit = page
@@ -372,4 +369,11 @@ class _Undo:
                 self._tree.nodes.pop(path, None)
             else:
                 self._tree.nodes[path] = node
+        # A saved znode shares its set of names with the live one, to keep saving O(1).
+        for path, node in self._nodes.items():
+            parent = self._tree.nodes.get(parent_path(path))
+            if parent is not None and node is None:
+                parent.names.discard(name_of(path))
+            elif parent is not None and path != "/":
+                parent.names.add(name_of(path))
         self._tree.owned = self._owned

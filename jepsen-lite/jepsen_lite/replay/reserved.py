@@ -1,15 +1,12 @@
-"""What the service keeps below /zookeeper, by the rules of the reference model: quotas on subtrees,
-and the membership as ZooKeeper's clients read it. Plain, and nothing of coord in it.
-"""
+"""The znodes under /zookeeper: subtree quotas and the published membership."""
 
 from __future__ import annotations
 
 import re
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
-if TYPE_CHECKING:
-    from tests.sim.model_tree import Tree
+from jepsen_lite.replay.znode import ModelNode
 
 SYSTEM: Final = "/zookeeper"
 CONFIG: Final = "/zookeeper/config"
@@ -22,6 +19,15 @@ _LIMITS: Final = "zookeeper_limits"
 _STATS: Final = "zookeeper_stats"
 _UNITS: Final = (("count", "countHardLimit"), ("bytes", "byteHardLimit"))
 _NUMBER: Final = re.compile(rb"(\w+)=(-?\d+)")
+
+
+class Tree(Protocol):
+    """The part of the model's tree that quota accounting uses."""
+
+    nodes: dict[str, ModelNode]
+
+    def amend(self, path: str, data: bytes) -> None:
+        """Replace a znode's data without a new version or an event."""
 
 
 # --- quotas -------------------------------------------------------------------------------------

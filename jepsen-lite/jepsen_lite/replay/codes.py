@@ -1,6 +1,4 @@
-"""Numbers of the documents, written down once more: what entries and replies say, without a look at
-the product's.
-"""
+"""Opcodes, error codes and flags, defined independently of coord's own constants."""
 
 from __future__ import annotations
 
@@ -10,7 +8,6 @@ CREATE, DELETE, SET, SET_ACL, CHECK, MULTI = 1, 2, 5, 7, 13, 14
 COMPARE, GUARD = 200, 201
 OPEN_SESSION, ATTACH_SESSION, CLOSE_SESSION, EXPIRE_SESSION = 300, 301, 302, 303
 REAP_NODE, RAISE_FEATURE_LEVEL, END_ALL_SESSIONS = 304, 305, 306
-MARK = 399  # of the version after this one (tests/sim/upgrade.py)
 
 CREATED, DELETED, DATA, CHILDREN = 1, 2, 3, 4
 """Kinds of change and of event."""

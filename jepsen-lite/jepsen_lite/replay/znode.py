@@ -1,17 +1,25 @@
-"""One node of the reference model's tree, what happens to it, and who may do what to it."""
+"""A znode of the reference model, its change records and ACL evaluation."""
 
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 _STAT: Final = struct.Struct(">qqqqiiiqiiq")
 
 
+class PackedStat(bytes):
+    """A Stat in its wire encoding. The type distinguishes it from znode data in a reply."""
+
+    def fields(self) -> list[int]:
+        """Its eleven numbers."""
+        return list(_STAT.unpack(self))
+
+
 @dataclass(slots=True)
 class ModelNode:
-    """One node. ``created``: children ever created under it; ``children``: how many it has."""
+    """One node. ``created``: children ever created under it; ``names``: its current children."""
 
     data: bytes
     acl: Any
@@ -24,11 +32,16 @@ class ModelNode:
     aversion: int = 0
     owner: int = 0
     pzxid: int = 0
-    children: int = 0
+    names: set[str] = field(default_factory=set)
 
-    def stat(self) -> bytes:
+    @property
+    def children(self) -> int:
+        """The number of children."""
+        return len(self.names)
+
+    def stat(self) -> PackedStat:
         """ZooKeeper's 68 bytes. cversion is what clients see: 2 × created − children."""
-        return _STAT.pack(
+        packed = _STAT.pack(
             self.czxid,
             self.mzxid,
             self.ctime,
@@ -41,6 +54,7 @@ class ModelNode:
             self.children,
             self.pzxid,
         )
+        return PackedStat(packed)
 
 
 class ModelChange(NamedTuple):
@@ -79,6 +93,11 @@ def parent_path(path: str) -> str:
     return head or "/"
 
 
-def reserved(children: int, acl: Any = None) -> ModelNode:
-    """A node that always exists, with so many that do, too: nobody has created them."""
-    return ModelNode(b"", acl, 0, 0, 0, 0, children=children)
+def name_of(path: str) -> str:
+    """The last component of a path."""
+    return path.rpartition("/")[2]
+
+
+def reserved(*names: str, acl: Any = None) -> ModelNode:
+    """A built-in znode with these built-in children."""
+    return ModelNode(b"", acl, 0, 0, 0, 0, names=set(names))
