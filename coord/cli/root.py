@@ -130,9 +130,10 @@ class Root(click.Group):
             report.error(error)
             ctx.exit(exits.of_error(error))
         except click.UsageError as error:
-            if not isinstance(error, click.exceptions.NoArgsIsHelpError):
-                error.message = printable(error.message)
-            raise
+            message = error.format_message()
+            if isinstance(error, click.exceptions.NoArgsIsHelpError) or message.isprintable():
+                raise
+            raise click.UsageError(printable(message), error.ctx) from error
         except KeyboardInterrupt:
             ctx.exit(exits.INTERRUPTED)
         except ModuleNotFoundError as error:

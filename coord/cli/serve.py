@@ -13,6 +13,7 @@ import click
 
 from coord import config as configuration
 from coord.model.errors import ConfigError, StorageError
+from coord.model.text import printable
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -129,7 +130,7 @@ def serve_command(*, check: bool, **values: Any) -> None:
 
         code = run(config, environment=os.environ)
     except (ConfigError, StorageError) as error:
-        click.echo(f"coord serve: {error}", err=True)
+        click.echo(printable(f"coord serve: {error}", keep="\n"), err=True)
         code = exit_code_of(error)
     sys.stdout.flush()
     sys.exit(code)

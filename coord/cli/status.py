@@ -122,9 +122,9 @@ def _verdict(found: Diagnosis) -> None:
     colour = output.GOOD if found.healthy else output.DOUBTFUL if found.serving else output.BAD
     click.echo(output.styled(found.headline, colour))
     for reason in found.reasons:
-        click.echo(f"  {reason}")
+        output.echo(f"  {reason}")
     for advice in found.advice:
-        click.echo(f"  → {advice}")
+        output.echo(f"  → {advice}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,4 +227,4 @@ def snapshot_command(target: Target) -> None:
     if target.as_json:
         output.json_line({"address": address, "index": index, "bytes": length})
     else:
-        click.echo(f"{address}: snapshot at index {index}, {length} bytes, verified")
+        output.echo(f"{address}: snapshot at index {index}, {length} bytes, verified")

@@ -108,6 +108,7 @@ async def coord():
         "why-session {session}",
         "acl get {path}",
         "ls /app",
+        "ls /app {path}",
         "ls -l /app",
         "tree -v /app",
         "tree -v {path}",
