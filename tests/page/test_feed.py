@@ -12,6 +12,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.znode import Stat
 from coord.server.http import feed as feeds
+from coord.server.http.event_ids import event_history
 from coord.server.http.feed import Feed, Listener, Token, gather
 from tests.node.single import Peer, Single, create
 from tests.server.http.conftest import House
@@ -168,7 +169,7 @@ async def test_a_page_that_comes_back_hears_what_it_missed(
     feed: Feed, single: Single, client: Peer
 ) -> None:
     """Everything after its token, at once."""
-    seen = Token(single.store.machine.history_id, single.node.reader.revision)
+    seen = Token(event_history(single.node), single.node.reader.revision)
     client.call(rq.Set("/a/x", b"missed", -1))
     page = Page(feed, "/a", since=seen)
     told = page.hear()
@@ -177,9 +178,10 @@ async def test_a_page_that_comes_back_hears_what_it_missed(
     feed.close()
 
 
-@pytest.mark.parametrize("since", [Token(99, 1), Token(1, 10**12)])
-async def test_a_token_of_another_life_starts_the_page_over(feed: Feed, since: Token) -> None:
-    """Of another history (the cluster was restored), or of a future that is none."""
+@pytest.mark.parametrize(("history", "revision"), [(99, 1), (1, 1), (None, 10**12)])
+async def test_a_token_of_another_life_starts_the_page_over(feed, single, history, revision):
+    """From before a restore, from any other bootstrap, or ahead of this cluster."""
+    since = Token(history or event_history(single.node), revision)
     page = Page(feed, "/a", since=since)
     assert [kind for kind, _ in page.hear()] == ["open", "reset"]
     feed.close()

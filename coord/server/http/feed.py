@@ -22,6 +22,7 @@ from coord.model.errors import CompactedError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.znode import Stat
 from coord.raft import Role
+from coord.server.http.event_ids import event_history
 from coord.server.http.health import readiness
 
 if TYPE_CHECKING:
@@ -149,7 +150,7 @@ class Feed:
         return len(self._listeners)
 
     def _now(self) -> Token:
-        return Token(self._node.store.machine.history_id, self._node.reader.revision)
+        return Token(event_history(self._node), self._node.reader.revision)
 
     def _catch_up(self, listener: Listener, since: Token, now: Token) -> None:
         touched = None
