@@ -184,7 +184,7 @@ class Connector:
         )
         found, self._conflict = survey.describe(), ""
         if action is Action.LEAVE:
-            session.abandon(f"cluster {own} was restored or recreated: found cluster {found}")
+            session.abandon(f"cluster {own} was restored or recreated: the hosts report {found}")
             self._after_input()
             return await self._survey(is_retry=False)
         if action is Action.REFUSE:
@@ -196,7 +196,7 @@ class Connector:
             return dict.fromkeys(hosts, "the hosts belong to different clusters")
         if action is Action.SUSPECT:
             session.drop_holds()
-            self._warn(f"giving up locks: cluster {own} is unavailable; found cluster {found}")
+            self._warn(f"giving up locks: cluster {own} is unavailable; the hosts report {found}")
         elif len(survey.clusters(with_quorum=False)) > 1:
             self._warn(f"the hosts belong to different clusters: {found}; using {session.cluster}")
         usable = {host for host, each in survey.answers if each.cluster == session.cluster}

@@ -210,3 +210,31 @@ def test_a_cluster_in_an_election_counts_as_working(reached, has_quorum):
     reply = Reply(1, 0, 0, ({"cluster": "c", "leader": 0, "members": members},))
 
     assert Identity.of(reply) == ("c", has_quorum)
+
+
+@fast_in_virtual_time
+async def test_a_waiter_acquires_in_a_cluster_that_lacks_the_lock_path():
+    """The backup is older than the lock, or the cluster is empty."""
+    net = Network()
+    async with client_of(net.old) as holder, net.client() as waiter:
+        await Lock(holder, "/lock").acquire()
+        waiting = asyncio.create_task(Lock(waiter, "/lock").acquire(10))
+        await asyncio.sleep(1)
+        net.move()
+
+        assert (await waiting).is_held
+
+
+@fast_in_virtual_time
+async def test_a_former_holder_deletes_nothing_in_the_new_cluster():
+    """There, another client has the same contender name and even the same token."""
+    net = Network()
+    async with net.client() as former, client_of(net.new) as current:
+        lost, held = await Lock(former, "/lock").acquire(), await Lock(current, "/lock").acquire()
+        assert lost.token == held.token
+        names = await current.children("/lock")
+        net.move()
+        await asyncio.sleep(10)
+
+        assert held.is_held
+        assert await former.children("/lock") == names

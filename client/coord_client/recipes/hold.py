@@ -132,6 +132,8 @@ class Hold:
             await release(self._commit, self.guard(), [self._contender])
 
     async def _commit(self, operations: tuple[Operation, ...]) -> None:
+        if self._client.session_id != self._session_id:
+            return  # Our znodes went with the session; a restored cluster reuses their names.
         txn = self._client.returning()
         for operation in operations:
             txn.add(operation)

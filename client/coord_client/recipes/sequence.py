@@ -13,6 +13,7 @@ from coord.model.acl import Acl
 from coord.model.errors import (
     CoordError,
     NoAuthError,
+    NoNodeError,
     SessionExpiredError,
 )
 from coord.model.events import ChangeKind
@@ -166,6 +167,8 @@ class Place:
         return hold
 
     async def _try_grant(self) -> Stat | None:
+        if self._client.session_id != self._session_id:
+            raise PlaceLostError  # After a restore, our contender's name may be another client's.
         grant = self._steps.grant(self._name, self._data)
         self._granting = self._client.spawn(grant, "coord-take-grant")
         try:
@@ -200,6 +203,7 @@ async def acquire(
 ) -> Hold:
     """Stand in line until granted. Cancelled, it leaves nothing behind."""
     await claim(client, parent, kind, acl)
+    claimed_in = client.session_id
     while True:
         place = Place(client, parent, kind, data, acl)
         try:
@@ -208,6 +212,13 @@ async def acquire(
             return await place.grant()
         except PlaceLostError:
             place.leave_soon()
+        except NoNodeError:
+            place.leave_soon()
+            if client.session_id == claimed_in:
+                raise
+            # A restored or recreated cluster may lack the recipe path.
+            await claim(client, parent, kind, acl)
+            claimed_in = client.session_id
         except BaseException:
             place.leave_soon()
             raise
