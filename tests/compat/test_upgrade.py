@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from coord_client import Lock, connect
+from coord_client import Lock, connect, errors
 from tests.compat import contents
 from tests.compat.compare import assert_compatible
 from tests.compat.releases import CURRENT, HERE
@@ -92,7 +92,8 @@ async def test_rolling_upgrade(released_source, tmp_path):
 async def _make_leader(server):
     async with asyncio.timeout(60), server.superuser() as client:
         while (await client.admin.status())["leader"] != server.id:
-            await client.admin.transfer(server.id)
+            with contextlib.suppress(errors.MembershipError):  # The transfer is already under way.
+                await client.admin.transfer(server.id)
             await client.sync()
 
 
