@@ -19,6 +19,7 @@ from coord.model.errors import (
     UnimplementedError,
 )
 from coord.model.paths import ROOT
+from coord.model.znode import CreateMode
 from coord.protocol.zookeeper_multi import decode_multi, decode_multi_read
 from coord.protocol.zookeeper_operations import (
     CREATE2,
@@ -53,12 +54,28 @@ Item = tuple[int, rq.Request | CoordError]
 
 
 def _create(body: Body) -> rq.Create:
-    """Create, create2 and createContainer: the flags decide."""
+    """Create and create2. ZooKeeper ignores their container flag and keeps the znode."""
     record = CreateRecord(body, has_ttl=False)
+    mode = _mode_without_ttl(record)
+    return record.request(CreateMode.PERSISTENT if mode is CreateMode.CONTAINER else mode)
+
+
+def _create_container(body: Body) -> rq.Create:
+    """ZooKeeper creates a container whatever the flags say, and never an ephemeral znode.
+
+    The tree has no sequential container. A persistent znode stands in, which loses no data.
+    """
+    record = CreateRecord(body, has_ttl=False)
+    if _mode_without_ttl(record).is_sequential:
+        return record.request(CreateMode.PERSISTENT_SEQUENTIAL)
+    return record.request(CreateMode.CONTAINER)
+
+
+def _mode_without_ttl(record: CreateRecord) -> CreateMode:
     mode = create_mode(record.flags)
     if mode.has_ttl:
-        require_ttl(mode, record.ttl_ms)
-    return record.request(mode)
+        raise BadArgumentsError(f"mode {mode.name} requires the createTTL operation")
+    return mode
 
 
 def _create_ttl(body: Body) -> rq.Create:
@@ -173,7 +190,7 @@ OPERATIONS: Final[dict[int, tuple[int, _Decode]]] = {
     rq.RECONFIG: (token_of(Shape.DATA), _reconfig),
     rq.CHECK_WATCHES: (token_of(Shape.NOTHING), _check_watches),
     rq.REMOVE_WATCHES: (token_of(Shape.NOTHING), _remove_watches),
-    CREATE_CONTAINER: (token_of(Shape.PATH_STAT), _create),
+    CREATE_CONTAINER: (token_of(Shape.PATH_STAT), _create_container),
     CREATE_TTL: (token_of(Shape.PATH_STAT), _create_ttl),
     rq.AUTH: (token_of(Shape.AUTH), _auth),
     SET_WATCHES_OLD: (token_of(Shape.NOTHING), _set_watches_old),

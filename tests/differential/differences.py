@@ -156,13 +156,6 @@ DIFFERENCES: Final = (
         coord=[0, -8],
     ),
     Difference(
-        "createContainer with the flags of something else",
-        "coord: the flags decide what is made; in ZooKeeper, outside a multi, the operation does",
-        provocations.container_with_flags,
-        zookeeper_38=False,
-        coord=True,
-    ),
-    Difference(
         "an auth that cannot be read",
         "coord: is answered (−5) before the connection is closed",
         provocations.garbled_auth,

@@ -182,14 +182,6 @@ def null_path_in_multi(address: Address) -> Any:
     return [reply.err, reply.body and reply.body[0][1]]
 
 
-def container_with_flags(address: Address) -> Any:
-    """Whether createContainer with the flags of an ephemeral makes one."""
-    create = Step(0, "createContainer", _node("~/a", flags=1))
-    reply = _played(address, create).outcomes[0].reply
-    assert reply is not None
-    return reply.body[1].owner != 0
-
-
 def garbled_auth(address: Address) -> Any:
     """The answer's error, None if there is none; then the connection is closed in any case."""
     with Wire(address) as wire:

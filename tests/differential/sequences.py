@@ -165,7 +165,6 @@ class _Drawing:
         return self._new_node() | {"flags": flags}
 
     def create_container(self, session: int) -> Args:
-        # Of other flags that exist, ZooKeeper makes a container as well (``differences.py``).
         return self._new_node() | {"flags": 4 if self.often(90) else self._one([5, 9])}
 
     def create_ttl(self, session: int) -> Args:

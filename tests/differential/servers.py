@@ -23,6 +23,8 @@ JAR: Final = Path("/usr/share/java/zookeeper.jar")
 SUPER_USER: Final = "super"
 SUPER_PASSWORD: Final = "differential"
 READY_WITHIN_S: Final = 30.0
+NO_REAPING_MS: Final = 3_600_000
+"""Long enough that no znode is reaped while a sequence runs."""
 
 _LOGGING: Final = """\
 log4j.rootLogger=WARN, C
@@ -63,8 +65,9 @@ class Server(Protocol):
 class ZooKeeper:
     """One standalone ZooKeeper."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, reap_interval_ms: int = NO_REAPING_MS) -> None:
         self.name = "zookeeper"
+        self._reap_interval_ms = reap_interval_ms
         self.address = (HOST, free_port())
         self._directory = directory
         self._process: subprocess.Popen[bytes] | None = None
@@ -104,7 +107,7 @@ class ZooKeeper:
         return [
             "java", "-Xms64m", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
             "-Dzookeeper.forceSync=no", "-Dzookeeper.snapCount=1000000",
-            "-Dznode.container.checkIntervalMs=3600000",
+            f"-Dznode.container.checkIntervalMs={self._reap_interval_ms}",
             f"-Dzookeeper.DigestAuthenticationProvider.superDigest={super_digest()}",
             "-cp", f"{self._directory}:{JAR}",
             "org.apache.zookeeper.server.quorum.QuorumPeerMain",
@@ -122,8 +125,9 @@ class ZooKeeper:
 class Coord:
     """One ``coord serve`` whose cluster is itself."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, reap_interval_ms: int = NO_REAPING_MS) -> None:
         self.name = "coord"
+        self._reap_interval_ms = reap_interval_ms
         self._directory = directory
         self._node = ServedNode(1, directory / "node")
         host, _, port = self._node.client.rpartition(":")
@@ -134,7 +138,7 @@ class Coord:
         self._node.start(
             f"1={self._node.peer}/{self._node.client}",
             "--set",
-            "tree.reap_interval_ms=60000",  # nothing is reaped while a sequence runs
+            f"tree.reap_interval_ms={self._reap_interval_ms}",
             environment={"COORD_ZOOKEEPER_SUPER_DIGEST": super_digest()},
         )
         self._node.wait_ready()

@@ -159,11 +159,15 @@ def test_paths_beyond_what_is_remembered(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("flags", range(5))
-@pytest.mark.parametrize("operation", [1, 15, 19])
-def test_flags_decide_what_is_created(operation: int, flags: int) -> None:
-    """One client, aiozk, asks for a container with create2."""
-    found = decoded(operation, jute.create_record("/a", b"", flags))
-    assert found == rq.Create("/a", b"", OPEN, flags, 0)
+@pytest.mark.parametrize(
+    ("operation", "modes"), [(1, [0, 1, 2, 3, 0]), (15, [0, 1, 2, 3, 0]), (19, [4, 4, 2, 2, 4])]
+)
+def test_mode_of_each_opcode_and_flag(operation: int, modes: list[int], flags: int) -> None:
+    """Outside a multi only createContainer makes a container. Inside one the flags decide."""
+    record = jute.create_record("/a", b"", flags)
+    assert decoded(operation, record) == rq.Create("/a", b"", OPEN, modes[flags], 0)
+    in_multi = decoded(14, jute.multi_record((operation, record)))
+    assert in_multi == rq.Multi((rq.Create("/a", b"", OPEN, flags, 0),))
 
 
 def test_old_forms() -> None:

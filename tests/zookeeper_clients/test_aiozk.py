@@ -81,7 +81,7 @@ async def test_a_node_is_created_read_changed_listed_and_deleted(zk: Any) -> Non
 
 
 async def test_every_create_mode(zk: Any) -> None:
-    """Plain, sequential, ephemeral and container nodes, all of them made by ``create2``."""
+    """Every flag that aiozk sends with ``create2`` is accepted."""
     assert zk.features.create_with_stat
     assert zk.features.containers
     assert await zk.create("/s", sequential=True) == "/s0000000000"
