@@ -57,9 +57,9 @@ export function segments(label, entries, chosen, choose, disabled = []) {
     ),
   );
   function press(key) {
+    if (choose(key) === false) return; // The caller refused the switch.
     for (const [at, button] of buttons.entries())
       setAttributes(button, { "aria-pressed": String(entries[at][0] === key) });
-    choose(key);
   }
   return h("div.segments", { role: "group", "aria-label": label }, buttons);
 }

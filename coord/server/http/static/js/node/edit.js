@@ -10,6 +10,7 @@ import { escaped, join } from "/page/js/paths.js";
 import { segments } from "/page/js/controls.js";
 import { isConflict, writeSeen } from "/page/js/node/seen.js";
 import { base64Of, bytesOf, look, textOf } from "/page/js/values/detect.js";
+import { LineEndings } from "/page/js/values/line_endings.js";
 import { hexOf } from "/page/js/values/msgpack.js";
 
 const EDITABLE_MAX = 256 * 1024;
@@ -28,6 +29,9 @@ class ValueField {
     const { likely } = look(bytes);
     this.form = textOf(bytes) !== null && likely !== "hex" && likely !== "msgpack" ? "text" : "hex";
     this.area = h("textarea", { rows: 12, spellcheck: "false", autocomplete: "off" });
+    this.problem = h("p.problem", { role: "alert", hidden: true });
+    this.markHint = h("span.hint", {}, "The value starts with a byte order mark. Use Hex to remove it.");
+    this.followEdits();
     this.write(bytes);
     this.choice = segments(
       "Enter the value as",
@@ -43,26 +47,60 @@ class ValueField {
       {},
       h("div.section-head", {}, h("label", { for: "value-area" }, "Value"), h("span.grow"), this.choice),
       this.area,
+      this.markHint,
+      this.problem,
     );
     this.area.id = "value-area";
   }
 
-  write(bytes) {
-    this.area.value =
-      this.form === "text"
-        ? textOf(bytes)
-        : (hexOf(bytes).match(/.{1,32}/g) ?? []).map((line) => line.replace(/../g, "$& ").trim()).join("\n");
+  followEdits() {
+    let selectionStart = Infinity;
+    this.area.addEventListener("beforeinput", () => {
+      selectionStart = this.area.selectionStart;
+    });
+    this.area.addEventListener("input", ({ inputType }) => {
+      this.problem.hidden = true;
+      if (this.form !== "text") return;
+      const { value, selectionEnd } = this.area;
+      if (inputType?.startsWith("history")) this.endings.revert(value);
+      else this.endings.edit(value, selectionStart, selectionEnd);
+    });
   }
 
+  write(bytes) {
+    if (this.form === "text") {
+      const text = textOf(bytes);
+      // A byte order mark is invisible, so in the textarea it would be moved or deleted unnoticed.
+      this.mark = text.startsWith("\ufeff") ? "\ufeff" : "";
+      this.endings = new LineEndings(text.slice(this.mark.length));
+      this.area.value = this.endings.shown;
+    } else {
+      const lines = hexOf(bytes).match(/.{1,32}/g) ?? [];
+      this.area.value = lines.map((line) => line.replace(/../g, "$& ").trim()).join("\n");
+    }
+    this.markHint.hidden = this.form !== "text" || !this.mark;
+  }
+
+  /** Switches between text and hex. Returns false, and changes nothing, if bytes would be lost. */
   turn(form) {
-    const bytes = this.read();
-    this.form = form;
-    if (form === "text" && textOf(bytes) === null) this.area.value = "";
-    else this.write(bytes);
+    if (form === this.form) return true;
+    try {
+      const bytes = this.read();
+      if (form === "text" && textOf(bytes) === null)
+        throw new Error("This value is not valid UTF-8. Edit it as hex, or clear it to enter text.");
+      this.form = form;
+      this.write(bytes);
+      return true;
+    } catch (error) {
+      this.problem.textContent = error.message;
+      this.problem.hidden = false;
+      return false;
+    }
   }
 
   read() {
-    if (this.form === "text") return new TextEncoder().encode(this.area.value);
+    if (this.form === "text")
+      return new TextEncoder().encode(this.mark + this.endings.restore(this.area.value));
     const digits = this.area.value.replace(/\s+/g, "");
     if (!/^([0-9a-f]{2})*$/i.test(digits))
       throw new Error("Bytes in hexadecimal are pairs of the digits 0 to f.");

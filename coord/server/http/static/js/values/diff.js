@@ -11,14 +11,18 @@ const CONTEXT = 3;
 export function difference(left, right) {
   const a = left.split("\n");
   const b = right.split("\n");
+  return folded(numbered(alignment(a, b), a, b));
+}
+
+/** The steps that turn the lines `a` into the lines `b`: "same", "added" or "removed". */
+export function alignment(a, b) {
   let start = 0;
   while (start < a.length && start < b.length && a[start] === b[start]) start++;
   let end = 0;
   while (end < a.length - start && end < b.length - start && a[a.length - 1 - end] === b[b.length - 1 - end])
     end++;
   const middle = edits(a.slice(start, a.length - end), b.slice(start, b.length - end));
-  const kinds = [...Array(start).fill("same"), ...middle, ...Array(end).fill("same")];
-  return folded(numbered(kinds, a, b));
+  return [...Array(start).fill("same"), ...middle, ...Array(end).fill("same")];
 }
 
 function numbered(kinds, a, b) {
