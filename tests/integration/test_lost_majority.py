@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from kazoo.client import KazooClient
 
 from coord.cli.root import root
+from coord_client import connect
 from tests.integration.processes import READY_WITHIN_S, ServedNode
 from tests.integration.test_cluster import changed, to, voters_are
 
@@ -74,9 +75,11 @@ class Candidates:
     def __init__(self, file):
         self.file = file
         self.processes = []
+        self.hosts = ""
 
     def start(self, hosts):
         """Start three copies."""
+        self.hosts = hosts
         with self.file.open("ab") as out:
             for name in "abc":
                 command = [sys.executable, EXAMPLE, hosts, name, str(SESSION_TIMEOUT_S)]
@@ -99,8 +102,13 @@ class Candidates:
         return token
 
     async def lead_after(self, revision):
-        """Wait for a leader elected after ``revision``."""
+        """Wait for a leader elected after ``revision``, with both other copies queued behind it."""
         await _until(lambda: self.newest_token() > revision, self.file.read_text)
+        async with asyncio.timeout(READY_WITHIN_S), connect(self.hosts) as client:
+            while len(await client.children("/examples/leader")) < 3:
+                self.newest_token()
+                await asyncio.sleep(0.05)
+        assert self.newest_token() > revision
 
 
 @pytest.fixture
