@@ -10,7 +10,7 @@ change for an existing log entry without a new feature level.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 
 from coord.model import requests as rq
@@ -124,11 +124,11 @@ def may_read(tree: TreeView, path: str, who: Who) -> bool:
     return may(tree, path, READ, who)
 
 
-def visible_paths(tree: TreeView, paths: list[str], who: Who) -> list[str]:
+def visible_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
     """The paths that the caller could find by listing, starting from the root or from an ancestor
     whose READ permission is not public. At most DELETED_LOOKUPS_MAX deleted ancestors count."""
     if is_superuser(who):
-        return paths
+        return list(paths)
     listable: dict[str, bool] = {}
     deleted = 0
     for path in paths:

@@ -437,7 +437,7 @@ async def test_a_recursive_delete_names_no_protected_znode(scene):
     """It starts at a readable znode and is refused further down."""
     scene.write(private(f"/top/vault/z-{NAME}"), private(f"/top/vault/z-{NAME}/child"))
 
-    assert await fetch(scene, "DELETE", "/v1/nodes/top", {}, {"recursive": "true"}) == 403
+    assert await fetch(scene, "DELETE", "/v1/nodes/top", {}, {"recursive": "true"}) == 412
     assert scene.found() == {}
 
 

@@ -150,6 +150,7 @@ def test_the_quota_check_sees_earlier_writes_of_the_session(owner, outsider):
     assert [owner.reply(xid).code for xid in xids] == [0, DENIED, -101]
 
 
+@pytest.mark.uncompiled
 def test_apply_accepts_an_unchecked_quota(owner, outsider, monkeypatch):
     """An entry proposed by a server without the check keeps its result."""
     monkeypatch.setattr("coord.node.gateway.affects_quota", lambda _: False)

@@ -79,7 +79,9 @@ async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
         # Apply would refuse too, but its error names a znode that the caller may not list.
         parents = {parent_of(below) for below, _ in page if below != path}
         if not all(authorization.may(reader, parent, DELETE, who) for parent in parents):
-            raise NoAuthError(f"an ACL at or below {path} does not allow deleting its children")
+            error = TransactionError(f"an ACL at or below {path} does not allow deleting children")
+            error.results = (NoAuthError.code,)
+            raise error
         found += [below for below, _ in page]
         if not found:
             raise NoNodeError(f"node {path} does not exist")

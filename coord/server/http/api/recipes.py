@@ -7,8 +7,9 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import READ, Acl, permits
+from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.recipe_steps import RecipeSteps, checked_member_name
@@ -89,12 +90,8 @@ class _Look:
     def _read(self, path: str) -> tuple[bytes, Stat] | None:
         reader = self._node.reader
         found = reader.get(path)
-        if found is None:
+        if found is None or not authorization.may_read(reader, path, self._who):
             return None
-        if reader.is_restricted:
-            acl = reader.acl(path)
-            if acl is None or not permits(acl[0], READ, self._who):
-                return None
         return found[0], Stat.unpack(found[1])
 
     def told(self, path: str, kind: str) -> dict[str, Any]:

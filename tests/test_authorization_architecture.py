@@ -1,0 +1,47 @@
+"""Only coord.model.authorization makes access decisions."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1] / "coord"
+DECIDING = {"model/acl.py", "model/authorization.py"}
+RESERVED = {
+    "permits": set(),
+    "permits_packed": set(),
+    "redacted": set(),
+    # These grant the identity; they do not test for it.
+    "SUPER": {"identity.py", "published_members.py"},
+    # These build, parse or print ACLs.
+    "perms": {
+        "identity.py",
+        "forms.py",
+        "acl.py",
+        "acl_syntax.py",
+        "inheritance.py",
+        "recipe_steps.py",
+    },
+}
+"""Names needed to evaluate an ACL, and the other files that may use them."""
+
+
+def _used(path):
+    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.alias):
+            yield node.name
+        elif isinstance(node, ast.Attribute):
+            yield node.attr
+
+
+def test_nothing_else_evaluates_acls():
+    """No other module matches an ACL, reads its permission bits or looks for the superuser."""
+    offenders = {
+        f"{path.relative_to(ROOT)}: {name}"
+        for path in ROOT.rglob("*.py")
+        if path.relative_to(ROOT).as_posix() not in DECIDING
+        for name in _used(path)
+        if name in RESERVED and path.name not in RESERVED[name]
+    }
+
+    assert not offenders, "call coord.model.authorization instead"
