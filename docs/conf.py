@@ -6,7 +6,6 @@ project = "coord"
 author = "the coord maintainers"
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 root_doc = "index"
-exclude_patterns = ["campaigns/*.jsonl"]
 html_theme = "furo"
 html_title = "coord"
 html_copy_source = False

@@ -1,6 +1,6 @@
 """How an empty node comes to belong to a cluster.
 
-The rule (design, section 4): a cluster is founded only when *all* its initial members can be
+The rule: a cluster is founded only when *all* its initial members can be
 reached and all are empty; one that has seen the cluster vetoes a second founding.
 
 Every founder decides by itself, from the hellos of the others, and all come to the same result

@@ -1,10 +1,10 @@
 """The front half of a node: client connections, the order of their sessions, replies and events.
 
 Batches go down (commands to the leader), batches come up (what was applied); a request costs no
-task, future or callback of its own. Order (design promise 3): a session's writes are proposed in
-the order sent; a read runs when every earlier write of its session has been applied here, and
-holds back the later ones until served; events of a revision leave before any reply that reflects
-it.
+task, future or callback of its own. Order (guarantee 3 in docs/guide/guarantees.md): a session's
+writes are proposed in the order sent; a read runs when every earlier write of its session has been
+applied here, and holds back the later ones until served; events of a revision leave before any
+reply that reflects it.
 """
 
 from __future__ import annotations

@@ -333,7 +333,7 @@ class PeerTransport:
         """Let an incoming link in unless its identity is live on another one.
 
         The same process may reconnect. Another process is let in only if the first no longer
-        answers: two live ones mean a copied data directory (design, section 4).
+        answers: two live ones mean a copied data directory.
         """
         old = self._incoming.get(hello.node_id)
         if old is None or old.hello is None or not old.is_open:

@@ -1,4 +1,4 @@
-"""Reads of the committed tree, on the loop thread, from one long-lived read transaction."""
+"""Serves reads of the applied tree on the event loop thread."""
 
 from __future__ import annotations
 

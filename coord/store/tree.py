@@ -1,7 +1,7 @@
-"""Create, delete, set and set_acl on the tree, inside one write transaction.
+"""Applies create, delete, set and set_acl to the tree within a write transaction.
 
-Checks come in ZooKeeper's order (which error wins when several apply): each operation says it.
-All time comes from the entry's stamps; nothing here reads a clock.
+Checks run in ZooKeeper's order, given with each operation, so that the same error is returned when
+several apply. Times come from the entry, never from a clock.
 """
 
 from __future__ import annotations

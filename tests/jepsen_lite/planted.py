@@ -2,7 +2,7 @@
 
 Each bug is planted in servers, or in the tool's own client; runs begin until one ends *invalid*, at
 most three. Then the same command without the bug, which must pass. What came of it is appended to
-``docs/campaigns/jepsen-planted.jsonl``, a row for each bug. Ends with 1 if one was missed or a
+``jepsen-runs/planted.jsonl``, a row for each bug. Ends with 1 if one was missed or a
 sound run did not pass.
 """
 
@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from tests.broken.catalogue import BY_NAME
 
-LEDGER: Final = Path(__file__).parents[2] / "docs/campaigns/jepsen-planted.jsonl"
+LEDGER: Final = Path(__file__).parents[2] / "jepsen-runs/planted.jsonl"
 RUNS_MAX: Final = 3
 
 
@@ -164,6 +164,7 @@ def main() -> int:
     parser.add_argument("--first-port", type=int, default=23_000, metavar="PORT")
     parser.add_argument("--ledger", type=Path, default=LEDGER)
     options = parser.parse_args()
+    options.ledger.parent.mkdir(parents=True, exist_ok=True)
     is_good = True
     for drill in chosen(options.names):
         row = search(drill, options)
