@@ -7,7 +7,6 @@ submitted during one turn of the loop leave in one socket write.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import time
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from typing import Final, Protocol
 from coord.model.errors import ProtocolError
 from coord_client.clusters import Action, ClusterChoice
 from coord_client.hosts import Host, Rotation
+from coord_client.log import log
 from coord_client.operations import NEVER_MS
 from coord_client.session import ConnectionState, Session
 from coord_client.survey import survey_hosts
@@ -33,7 +33,6 @@ __all__ = [
     "random_spread",
 ]
 
-_log: Final = logging.getLogger("coord_client")
 
 TIMER_MAX_S: Final = 0.5
 """Longest single wait on a loop's timer for a moment of the boot clock: the timer stands still
@@ -165,7 +164,7 @@ class Connector:
         self._after_input()
         why = await asyncio.shield(link.is_gone)
         if self._is_proven:
-            _log.info("connection to %s ended: %s", host, why)
+            log.info("connection to %s ended: %s", host, why)
         else:
             self._failed(host, why)
 
@@ -212,10 +211,10 @@ class Connector:
         """Log a finding once, not at every retry."""
         if text != self._warned:
             self._warned = text
-            _log.warning("%s", text)
+            log.warning("%s", text)
 
     def _failed(self, host: Host, why: str) -> None:
-        _log.debug("no session through %s: %s", host, why)
+        log.debug("no session through %s: %s", host, why)
         self.failures[host] = why
         self._rotation.failed()
 
@@ -267,16 +266,16 @@ class Connector:
         session = self._session
         if session.attaches != self._attaches:
             self._attaches = session.attaches
-            _log.info("session %d attached through %s", session.session_id, self.host)
+            log.info("session %d attached through %s", session.session_id, self.host)
             self._choice.attached()
             self._observer.on_attached()
         if session.epoch != self._epoch:
             self._epoch = session.epoch
-            _log.warning("%s; watches will list again", session.epoch_reason)
+            log.warning("%s; watches will list again", session.epoch_reason)
         if session.state is not self._state:
             self._state = session.state
             if session.state is ConnectionState.EXPIRED:
-                _log.warning("the session has expired; another one will be opened")
+                log.warning("the session has expired; another one will be opened")
             self._observer.on_state_change(session.state)
         if session.drop_reason is not None and self._link is not None:
             self._link.abort(session.drop_reason)
