@@ -26,7 +26,7 @@ from tests.sim.tally import Tally
 BLOCK: Final = 500
 FIRST_SEED: Final = 1_000_000
 """Below it are the seeds that the tests run."""
-DECISIVE: Final = ("coord", "client", "tests/sim")
+DECISIVE: Final = ("coord", "client", "jepsen-lite", "tests/sim")
 """What a run is a function of, besides its seed."""
 FAILURES_MAX: Final = 1_000
 """A block goes on past failures: the ledger shall name them all."""
