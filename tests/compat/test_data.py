@@ -55,7 +55,9 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
 
     with Server(tmp_path / "data") as server:
         # Isolated, because the peer addresses in the recorded data are not this test's to dial.
-        CURRENT.output("-m", "coord", "restore", source, "--dir", server.directory, "--isolated")
+        # The floor lets this host's clock be behind the clock that recorded the data.
+        options = ("--dir", server.directory, "--isolated", "--revision-floor", 2**32)
+        CURRENT.output("-m", "coord", "restore", source, *options)
         server.serve(CURRENT)
         after = await contents.read_znodes(server)
         assert_compatible(before, after)
