@@ -1,12 +1,11 @@
-"""Begins a new cluster, of one member, with the state of another: from a backup, or from what the
-directory of a member that is left holds.
+"""Creates a single-member cluster from a backup or a surviving server's data directory.
 
-It shares nothing with the old one but the tree: cluster id and history id are new, all sessions
-have ended, history is gone, and revisions continue above all earlier ones (``restore_revision``).
+Only the tree is carried over. The cluster id and history id are new, all sessions end, history is
+dropped, and revisions continue above all earlier ones (``restore_revision``).
 
-The state becomes the new directory's first snapshot, behind which its log begins: the first start
-does what every start does that finds no tree. The log is made last, in one step, and no node starts
-on a directory that has snapshots and no log.
+The state becomes the new directory's first snapshot, from which the first start builds the tree.
+The log is created last, atomically. An interrupted restore is safe because a server refuses a
+directory with snapshots but no log.
 """
 
 from __future__ import annotations
