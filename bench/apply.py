@@ -20,9 +20,9 @@ from coord.model import commands, requests
 from coord.model.acl import OPEN
 from coord.model.limits import MIB
 from coord.raft.types import EntryKind, Index, LogSlice, Term
-from coord.store.lmdb_kv import create_environment, open_environment
-from coord.store.state_machine import StateMachine
-from coord.store.write_behind import WriteBehind
+from coord.store.apply.state_machine import StateMachine
+from coord.store.engine.lmdb_kv import create_environment, open_environment
+from coord.store.tables.write_behind import WriteBehind
 
 SESSIONS: Final = 16
 STAMP: Final = commands.STAMP.pack(1, 1)

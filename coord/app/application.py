@@ -32,16 +32,16 @@ from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
 from coord.node.bootstrap import Bootstrapper, Found, Join, Wait, hello_after
 from coord.server.listener import ClientListener
-from coord.store import former_cluster
-from coord.store.lmdb_kv import damage_of
+from coord.store.datadir import former_cluster
+from coord.store.engine.lmdb_kv import damage_of
 
 if TYPE_CHECKING:
     from coord.config import Config
     from coord.node.node import Node
     from coord.node.transport import PeerTransport
-    from coord.store.log_writer import MeasuredLogWriter
-    from coord.store.member_store import MemberStore
-    from coord.store.suspicion import Suspicion
+    from coord.store.datadir.corruption_marker import Suspicion
+    from coord.store.datadir.open import MemberStore
+    from coord.store.log.log_writer import MeasuredLogWriter
 
 STOP_WITHIN_S: Final = 4.7
 """The promise is 5 s; a disk slower than that leaves an unclean but sound directory."""

@@ -2,7 +2,7 @@
 
 LMDB faults or aborts on a damaged file, and a mapping whose disk cannot be read faults too. The
 handler writes the signal and the Python stacks into the directory's ``suspect`` file, where the
-next start finds it (``coord.store.suspicion``).
+next start finds it (``coord.store.datadir.corruption_marker``).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from coord.model.errors import StorageError
-from coord.store.suspicion import Suspicion
+from coord.store.datadir.corruption_marker import Suspicion
 
 
 @contextmanager

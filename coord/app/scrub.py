@@ -1,7 +1,7 @@
 """Reads everything on disk again, now and then, in child processes: damage to what nobody asks for
 would else be found on the day it is needed, when other copies may be gone.
 
-Log and tree are checked while the node uses them (``coord.store.verify_files --live``); damage
+Log and tree are checked while the node uses them (``coord.store.datadir.verify_files --live``); damage
 there ends the node. A damaged snapshot is dropped, and another one taken; one that a follower could
 not use is checked at once.
 
@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import MIB
-from coord.store.check_process import command_of, judge
-from coord.store.directory_home import SNAPSHOTS, TREE_PREFIX, snapshot_path
-from coord.store.lmdb_kv import DATA_FILE
-from coord.store.member_store import LOG
+from coord.store.datadir.check_process import command_of, judge
+from coord.store.datadir.files import SNAPSHOTS, TREE_PREFIX, snapshot_path
+from coord.store.datadir.open import LOG
+from coord.store.engine.lmdb_kv import DATA_FILE
 
 if TYPE_CHECKING:
     from coord.raft.types import SnapshotMeta
-    from coord.store.member_store import MemberStore
+    from coord.store.datadir.open import MemberStore
 
 _GROWTH_MIN: Final = 256 * MIB
 """By how much a file may grow during its check, also if that is more than a quarter of it."""
@@ -108,7 +108,7 @@ class Scrubber:
             log.info("the tree was replaced while it was checked")
 
     async def _check_environment(self, kind: str, place: Path) -> None:
-        module = "coord.store.verify_files"
+        module = "coord.store.datadir.verify_files"
         await _check(place / DATA_FILE, module, kind, str(place), "--live")
 
     async def _check_snapshots(self) -> None:
@@ -119,7 +119,7 @@ class Scrubber:
         """Check a snapshot, and drop it if it is damaged. Raises StorageError, OSError."""
         path = snapshot_path(self._directory / SNAPSHOTS, meta)
         try:
-            await _check(path, "coord.store.verify_snapshot", str(path))
+            await _check(path, "coord.store.datadir.verify_snapshot", str(path))
         except CorruptionError as error:
             if meta in self._store.snapshots.kept():
                 log.error("a snapshot is damaged and was dropped: %s", error)

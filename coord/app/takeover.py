@@ -18,12 +18,12 @@ from coord.model.errors import StorageError
 from coord.node.bootstrap import Wait
 from coord.node.roster import cluster_in_refusal
 from coord.raft.types import NodeId
-from coord.store import former_cluster
+from coord.store.datadir import former_cluster
 
 if TYPE_CHECKING:
     from coord.config import Config
     from coord.node.transport import PeerTransport
-    from coord.store.former_cluster import FormerCluster
+    from coord.store.datadir.former_cluster import FormerCluster
 
 _POLL_S: Final = 0.05
 _RECORD_INTERVAL_S: Final = 1.0

@@ -23,15 +23,15 @@ from coord.node.settings import NodeSettings
 from coord.node.transport import DIAL_DELAY_MS_MAX, DIAL_TIMEOUT_S, PeerTransport
 from coord.raft.config import RaftConfig
 from coord.raft.types import NodeId
-from coord.store import origin
-from coord.store.direct_log_writer import writer_of
-from coord.store.log_writer import MeasuredLogWriter
-from coord.store.member_store import StoreOptions, open_member_store
-from coord.store.snapshot_store import SnapshotPolicy
+from coord.store.datadir import origin
+from coord.store.datadir.open import StoreOptions, open_member_store
+from coord.store.log.direct_log_writer import writer_of
+from coord.store.log.log_writer import MeasuredLogWriter
+from coord.store.recovery.snapshot_store import SnapshotPolicy
 
 if TYPE_CHECKING:
     from coord.config import Config
-    from coord.store.member_store import MemberStore
+    from coord.store.datadir.open import MemberStore
 
 FEATURE_LEVEL: Final = 1
 """Newest feature level that this version can be raised to."""

@@ -15,7 +15,7 @@ from coord.model.errors import ForeignDataError, NotReadyError
 from coord.model.text import printable
 
 if TYPE_CHECKING:
-    from coord.store.quarantine import Diagnosis
+    from coord.store.datadir.quarantine import Diagnosis
 
 
 @click.command("repair")
@@ -52,8 +52,8 @@ def repair_command(
     could not do without this directory · 74 damaged (--check), or the disk failed · 75 the node is
     running
     """
-    from coord.store.lock import DirectoryLock
-    from coord.store.quarantine import DirectoryDoctor, holds_data
+    from coord.store.datadir.lock import DirectoryLock
+    from coord.store.datadir.quarantine import DirectoryDoctor, holds_data
 
     if not holds_data(directory):
         raise click.UsageError(f"{directory} holds no data of a node")
@@ -75,8 +75,8 @@ def repair_command(
 
 
 def _accept(directory: Path) -> None:
-    from coord.store.lock import DirectoryLock
-    from coord.store.origin import claim
+    from coord.store.datadir.lock import DirectoryLock
+    from coord.store.datadir.origin import claim
 
     with DirectoryLock(directory):
         claim(directory)

@@ -12,7 +12,7 @@ import click
 from coord.cli import output
 
 if TYPE_CHECKING:
-    from coord.store.restore import Restored
+    from coord.store.datadir.restore import Restored
 
 
 _EXIT_CODES: Final = """\
@@ -74,8 +74,8 @@ def restore_command(
     Start the other servers with empty directories and `coord serve --join`, then add them with
     `coord member add`.
     """
-    from coord.store.restore import restore
-    from coord.store.restore_revision import clock_revision
+    from coord.store.datadir.restore import restore
+    from coord.store.datadir.restore_revision import clock_revision
 
     if isolated and session_wait_s is not None:
         raise click.UsageError("--session-wait cannot be combined with --isolated")

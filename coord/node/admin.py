@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from coord.node.gateway import Gateway
     from coord.node.housekeeping import Housekeeping
     from coord.node.replacement import MembershipKeeper
-    from coord.store.member_store import Store
-    from coord.store.reader import TreeReader
+    from coord.store.datadir.open import Store
+    from coord.store.query.reader import TreeReader
 
 LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 CALLS_MAX: Final = 1_000

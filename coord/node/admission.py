@@ -16,7 +16,7 @@ from coord.model.limits import (
     RESULT_BYTES_KEPT_MAX,
     WRITES_IN_FLIGHT_MAX,
 )
-from coord.store.quotas import has_counted
+from coord.store.apply.quotas import has_counted
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from coord.node.gateway import Gateway
     from coord.node.ports import Clock
     from coord.node.reads import ReadRounds
-    from coord.store.applied import Applied
-    from coord.store.member_store import Store
+    from coord.store.apply.applied import Applied
+    from coord.store.datadir.open import Store
 
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000

@@ -26,8 +26,8 @@ from coord.model.limits import MIB, NODE_BYTES_IN_FLIGHT_MAX, NODE_WRITES_IN_FLI
 from coord.node.peer_outbox import PeerOutbox
 from coord.raft import NO_NODE, Index, Role
 from coord.raft.messages import InstallSnapshot
-from coord.store.raft_log import LogWrite
-from coord.store.state_machine import cut_batch
+from coord.store.apply.state_machine import cut_batch
+from coord.store.log.raft_log import LogWrite
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Generator
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from coord.node.ports import Clock, Scheduler, Transport
     from coord.raft import LogSlice, NodeId, RaftNode, Ready, SnapshotMeta, Term
     from coord.raft.messages import Message
-    from coord.store.applied import AppliedBatch
-    from coord.store.log_writer import LogWriter
-    from coord.store.member_store import Store
+    from coord.store.apply.applied import AppliedBatch
+    from coord.store.datadir.open import Store
+    from coord.store.log.log_writer import LogWriter
 
 APPLY_BUDGET_MS: Final = 5
 """An apply that takes longer is cut here and continued after ticks, heartbeats and peers."""

@@ -14,7 +14,7 @@ from coord.model import commands
 if TYPE_CHECKING:
     from coord.node.driver import Driver
     from coord.raft.types import NodeId
-    from coord.store.member_store import Store
+    from coord.store.datadir.open import Store
 
 
 class FeatureKeeper:

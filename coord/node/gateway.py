@@ -49,8 +49,8 @@ if TYPE_CHECKING:
     from coord.node.streams import Streams
     from coord.node.traffic import NodeTraffic
     from coord.node.turns import Turns
-    from coord.store.applied import Applied, AppliedBatch
-    from coord.store.member_store import Store
+    from coord.store.apply.applied import Applied, AppliedBatch
+    from coord.store.datadir.open import Store
 
 WRITES: Final = frozenset({rq.Set, rq.Create, rq.Delete, rq.SetAcl, rq.Multi, rq.Close})
 READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl})

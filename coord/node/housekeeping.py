@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model import commands
 from coord.model.errors import CorruptionError
-from coord.store.raft_log import LogWrite
+from coord.store.log.raft_log import LogWrite
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from coord.node.driver import Driver
     from coord.raft.types import Index, SnapshotMeta
-    from coord.store.log_writer import LogWriter
-    from coord.store.member_store import Store
-    from coord.store.reader import TreeReader
+    from coord.store.datadir.open import Store
+    from coord.store.log.log_writer import LogWriter
+    from coord.store.query.reader import TreeReader
 
 REAP_BATCH: Final = 500
 """Nodes reaped at a time."""

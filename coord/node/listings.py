@@ -7,11 +7,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import MIB
-from coord.store.reader import check_count
+from coord.store.query.reader import check_count
 
 if TYPE_CHECKING:
     from coord.model.znode import Stat
-    from coord.store.reader import TreeReader
+    from coord.store.query.reader import TreeReader
 
 LISTED_AT_ONCE: Final = 2_000
 """Names read before others have a turn: about 10 ms."""

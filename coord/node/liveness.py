@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from coord.node.ports import Clock
     from coord.node.reads import ReadRounds
     from coord.node.space_book import SpaceBook
-    from coord.store.applied import Applied
-    from coord.store.member_store import Store
+    from coord.store.apply.applied import Applied
+    from coord.store.datadir.open import Store
 
 
 class _Ping(NamedTuple):

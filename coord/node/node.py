@@ -44,7 +44,7 @@ from coord.node.watch_requests import WatchRequests
 from coord.raft import NO_NODE, Incarnation, Index, MemberRole, RaftNode, RaftRefusal
 from coord.session.expiry import CHECK_INTERVAL_MS
 from coord.session.heartbeats import BATCH_INTERVAL_MS
-from coord.store.reader import TreeReader
+from coord.store.query.reader import TreeReader
 from coord.watch.notify import BOOKMARK_MS
 from coord.watch.registry import WatchRegistry
 
@@ -54,9 +54,9 @@ if TYPE_CHECKING:
     from coord.node.ports import Clock, Scheduler, Transport
     from coord.node.settings import NodeSettings
     from coord.raft.types import NodeId, SnapshotMeta, Term
-    from coord.store.applied import AppliedBatch
-    from coord.store.log_writer import LogWriter
-    from coord.store.member_store import Store
+    from coord.store.apply.applied import AppliedBatch
+    from coord.store.datadir.open import Store
+    from coord.store.log.log_writer import LogWriter
 
 UPKEEP_MS: Final = 100
 HANDSHAKE_CHECK_MS: Final = 200

@@ -13,7 +13,7 @@ from coord.model.paths import parent_of
 
 if TYPE_CHECKING:
     from coord.model.events import Change
-    from coord.store.reader import TreeReader
+    from coord.store.query.reader import TreeReader
 
 REPLAY_CHANGES: Final = 256
 """Changes of history read at a time: about 5 ms, ..."""

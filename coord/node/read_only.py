@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from coord.model.requests import Connect
     from coord.node.connection import Connection
-    from coord.store.member_store import Store
+    from coord.store.datadir.open import Store
 
 LOCAL_SESSION: Final = 1 << 62
 """Set in the ids of sessions that this node made up: no entry's index is so large, so that they

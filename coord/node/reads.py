@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from coord.node.connection import Connection
     from coord.node.driver import Driver
     from coord.node.ports import Clock
-    from coord.store.reader import TreeReader
+    from coord.store.query.reader import TreeReader
     from coord.watch.registry import WatchRegistry
 
 

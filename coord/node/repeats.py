@@ -23,7 +23,7 @@ from coord.node.quota_writes import single_denial
 
 if TYPE_CHECKING:
     from coord.node.connection import Connection
-    from coord.store.member_store import Store
+    from coord.store.datadir.open import Store
 
 
 def answer_to(

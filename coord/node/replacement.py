@@ -18,7 +18,7 @@ from coord.model.errors import BadArgumentsError, MembershipError
 from coord.model.networks import is_everywhere
 from coord.raft import RaftRefusal
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
-from coord.store.published_members import can_dial
+from coord.store.apply.published_members import can_dial
 
 if TYPE_CHECKING:
     from coord.node.driver import Driver

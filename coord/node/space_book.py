@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from coord.raft import RaftNode
     from coord.raft.types import NodeId
-    from coord.store.member_store import Store
+    from coord.store.datadir.open import Store
 
 
 class SpaceBook:

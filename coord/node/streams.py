@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from coord.node.gateway import Gateway
     from coord.node.outboxes import Outboxes
     from coord.node.ports import Scheduler
-    from coord.store.applied import AppliedBatch
-    from coord.store.member_store import Store
-    from coord.store.reader import TreeReader
+    from coord.store.apply.applied import AppliedBatch
+    from coord.store.datadir.open import Store
+    from coord.store.query.reader import TreeReader
     from coord.watch.registry import WatchRegistry
 
 LIST_ENTRIES_MAX: Final = 10_000

@@ -18,7 +18,7 @@ from coord.sim.process import Process
 from coord.sim.streams import spread
 
 if TYPE_CHECKING:
-    from coord.store.raft_log import LogWrite
+    from coord.store.log.raft_log import LogWrite
 
 
 OnDone = Callable[[BaseException | None], None]

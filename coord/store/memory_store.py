@@ -12,19 +12,19 @@ from collections.abc import Callable, Collection
 from coord.model.errors import CorruptionError, StorageError
 from coord.raft.invariants import require
 from coord.raft.types import Incarnation, SnapshotMeta
-from coord.store.kv import Environment, ReadTxn
-from coord.store.log_records import Identity
-from coord.store.memory_kv import Image, MemoryEnvironment, pack_image, unpack_image
-from coord.store.raft_log import RaftLog, format_records
-from coord.store.snapshot_file import checksum_of, open_sealed, seal_snapshot
-from coord.store.snapshot_store import SnapshotStore
-from coord.store.space import SpaceGuard
-from coord.store.state_machine import StateMachine
+from coord.store.apply.state_machine import StateMachine
+from coord.store.engine.kv import Environment, ReadTxn
+from coord.store.engine.memory_kv import Image, MemoryEnvironment, pack_image, unpack_image
+from coord.store.engine.worker import InlineWorker
+from coord.store.log.log_records import Identity
+from coord.store.log.raft_log import RaftLog, format_records
+from coord.store.recovery.snapshot_file import checksum_of, open_sealed, seal_snapshot
+from coord.store.recovery.snapshot_store import SnapshotStore
+from coord.store.recovery.space import SpaceGuard
+from coord.store.recovery.tree_recovery import TreeKeeper
+from coord.store.recovery.trust import FileIdentity
 from coord.store.store import MemberStore, StoreOptions
-from coord.store.tree_facts import TreeFacts, check_facts, read_facts
-from coord.store.tree_keeper import TreeKeeper
-from coord.store.trust import FileIdentity
-from coord.store.worker import InlineWorker
+from coord.store.tables.tree_metadata import TreeFacts, check_facts, read_facts
 
 
 class _TreeFile:

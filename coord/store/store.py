@@ -1,6 +1,6 @@
 """``MemberStore``: one interface to a server's log, state machine, snapshots and space monitor.
 
-``coord.store.member_store`` opens it on a data directory, ``coord.store.memory_store`` on a
+``coord.store.datadir.open`` opens it on a data directory, ``coord.store.memory_store`` on a
 simulated disk.
 """
 
@@ -13,16 +13,16 @@ from typing import Final
 from coord.model.limits import MAP_BYTES, REDO_HALF_BYTES, SPACE_RESERVE_BYTES
 from coord.raft import bootstrap_entries
 from coord.raft.types import Incarnation, Index, Membership, NodeId
-from coord.store.applied import ApplyLimits
-from coord.store.log_writer import LogWriter
-from coord.store.raft_log import RaftLog
-from coord.store.reader import TreeReader
-from coord.store.snapshot_store import SnapshotPolicy, SnapshotStore
-from coord.store.space import SpaceGuard
-from coord.store.state_machine import StateMachine
-from coord.store.tree_keeper import TreeKeeper
-from coord.store.worker import Worker
-from coord.store.write_behind import WriteBehind
+from coord.store.apply.applied import ApplyLimits
+from coord.store.apply.state_machine import StateMachine
+from coord.store.engine.worker import Worker
+from coord.store.log.log_writer import LogWriter
+from coord.store.log.raft_log import RaftLog
+from coord.store.query.reader import TreeReader
+from coord.store.recovery.snapshot_store import SnapshotPolicy, SnapshotStore
+from coord.store.recovery.space import SpaceGuard
+from coord.store.recovery.tree_recovery import TreeKeeper
+from coord.store.tables.write_behind import WriteBehind
 
 _WORKER_WAIT_S: Final = 1.0
 """How long a clean stop waits for a snapshot being copied, before leaving it behind."""

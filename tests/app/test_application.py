@@ -28,7 +28,7 @@ from coord.model.errors import (
     StorageError,
 )
 from coord.raft import MemberRole, Membership
-from coord.store.suspicion import Suspicion
+from coord.store.datadir.corruption_marker import Suspicion
 from tests.node.single import Single
 
 

@@ -11,8 +11,8 @@ import pytest
 from coord.app.scrub import Scrubber
 from coord.model.errors import StorageError
 from coord.raft.types import SnapshotMeta
-from coord.store import check_process
-from coord.store.directory_home import SNAPSHOTS, snapshot_path
+from coord.store.datadir import check_process
+from coord.store.datadir.files import SNAPSHOTS, snapshot_path
 from coord.store.store import MemberStore
 from tests.store.store_fixtures import DirectoryMachine, founded, grow, take
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.app.takeover import conflict
-from coord.store.former_cluster import FormerCluster
+from coord.store.datadir.former_cluster import FormerCluster
 
 
 @pytest.mark.parametrize(

@@ -50,9 +50,9 @@ _CORE: Final = tuple(
 )
 
 _DRIVER = "coord.node.driver"
-_LOG = "coord.store.raft_log"
+_LOG = "coord.store.log.raft_log"
 _IN_ANY_ORDER: Final = Edit(
-    "coord.store.state_machine",
+    "coord.store.apply.state_machine",
     'assert piece.first == run.index + 1, "entries',
     'assert piece.first >= 1, "entries',
 )
@@ -157,7 +157,7 @@ DRIVER: Final = (
         "failed-fold-forgotten",
         (35,),
         "what a fold could not write is written by the next one",
-        "coord.store.write_behind",
+        "coord.store.tables.write_behind",
         "            self._has_failed = True\n",
         "            self._has_failed = True\n"
         "            for table in self._tables.values():\n                table.dirty.clear()\n"
@@ -233,7 +233,7 @@ LOG: Final = (
         "damage-ends-the-log",
         (37,),
         "a damaged commit is not the end of the log",
-        "coord.store.redo_environment",
+        "coord.store.log.redo_environment",
         'raise CorruptionError(f"{self._path}: commit {number + 1}: damaged or missing")',
         "break",
     ),
@@ -241,7 +241,7 @@ LOG: Final = (
         "full-for-ever",
         (39,),
         "a disk that was full takes writes again once there is room",
-        "coord.store.space",
+        "coord.store.recovery.space",
         '        else:\n            self.reason = ""',
         '        else:\n            self.reason += ""',
         "full",

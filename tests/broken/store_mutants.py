@@ -6,13 +6,13 @@ from typing import Final
 
 from tests.broken.mutant import Edit, Mutant, one
 
-_WRITES = "coord.store.writes"
-_RUN = "coord.store.run"
-_TREE = "coord.store.tree"
-_MULTI = "coord.store.multi"
-_ENDS = "coord.store.session_commands"
-_MACHINE = "coord.store.state_machine"
-_BEHIND = "coord.store.write_behind"
+_WRITES = "coord.store.apply.writes"
+_RUN = "coord.store.apply.batch"
+_TREE = "coord.store.apply.tree"
+_MULTI = "coord.store.apply.multi"
+_ENDS = "coord.store.apply.session_commands"
+_MACHINE = "coord.store.apply.state_machine"
+_BEHIND = "coord.store.tables.write_behind"
 
 EXACTLY_ONCE: Final = (
     one(
@@ -38,7 +38,7 @@ EXACTLY_ONCE: Final = (
         "result-of-neighbour",
         (49,),
         "a repeated write answers its own first result",
-        "coord.store.sessions",
+        "coord.store.tables.sessions",
         "return self.results[seq - self.acked - 1]",
         "return self.results[min(seq - self.acked, len(self.results) - 1)]",
     ),
@@ -66,7 +66,7 @@ TREES: Final = (
         "old-token-accepted",
         (52,),
         "a guarded write follows no grant but its own",
-        "coord.store.conditions",
+        "coord.store.apply.conditions",
         "    if node.mzxid != token:",
         "    if node.mzxid < token:",
         "contended",
@@ -238,7 +238,7 @@ RECOVERY: Final = (
         "untrusted-tree-opened",
         (12, 34),
         "a tree that was not synced before the power went is not opened",
-        "coord.store.trust",
+        "coord.store.recovery.trust",
         "    if trust.boot_id != boot_id:",
         "    if not trust.boot_id:",
     ),
@@ -252,7 +252,9 @@ RECOVERY: Final = (
                 "        self.reader.close()\n        self.reader = TreeReader(self.store.tree)",
                 "        self.reader = self.reads.reader",
             ),
-            Edit("coord.store.snapshot_store", "        old.close()\n", "        del old\n"),
+            Edit(
+                "coord.store.recovery.snapshot_store", "        old.close()\n", "        del old\n"
+            ),
         ),
         "installs",
     ),
@@ -260,7 +262,7 @@ RECOVERY: Final = (
         "arrived-snapshot-counts",
         (14, 18),
         "a snapshot that arrived and was not installed is nobody's",
-        "coord.store.snapshot_store",
+        "coord.store.recovery.snapshot_store",
         "tuple(meta for meta in self._shelf.kept() if meta.index <= applied)",
         "tuple(meta for meta in self._shelf.kept() if meta.index <= applied or True)",
         "unfinished-installs",
@@ -271,12 +273,12 @@ RECOVERY: Final = (
         "the log is cut behind what is applied and covered only",
         (
             Edit(
-                "coord.store.snapshot_store",
+                "coord.store.recovery.snapshot_store",
                 "kept[:KEPT][-1].index + 1,",
                 "self._log.last_index() + 1,",
             ),
             Edit(
-                "coord.store.raft_log",
+                "coord.store.log.raft_log",
                 '        assert index <= self._snapshot.index, "the snapshot',
                 '        assert index >= 0, "the snapshot',
             ),

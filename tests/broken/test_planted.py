@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.store.sessions import NOBODY
+from coord.store.tables.sessions import NOBODY
 from coord_client import connect
 from tests.broken import hunting, ledger, raft_mutants
 from tests.broken.catalogue import BY_NAME, MUTANTS
@@ -55,7 +55,7 @@ def test_the_bugs_cover_the_known_classes() -> None:
 
 def test_all_changes_of_a_bug_are_made_and_undone() -> None:
     """Two edits of one module are in force together, and neither is afterwards."""
-    module = "coord.store.sessions"
+    module = "coord.store.tables.sessions"
     edits = (
         Edit(module, "return self.facts.timeout_ms", "return 11"),
         Edit(module, "return self.facts.address", 'return "here"'),
@@ -83,7 +83,7 @@ def test_a_crash_of_the_mutant_is_no_catch(monkeypatch: pytest.MonkeyPatch) -> N
         "raises",
         (),
         "",
-        "coord.store.sessions",
+        "coord.store.tables.sessions",
         'assert seq == last_seq + 1, "a session\'s writes are applied in order"',
         'raise KeyError("planted")',
     )
@@ -161,7 +161,7 @@ def test_the_lines_run_where_nothing_fails() -> None:
 
 def test_the_lines_of_a_change_are_known() -> None:
     """What differs counts, not what surrounds it; an insertion stands for the line before it."""
-    module = "coord.store.sessions"
+    module = "coord.store.tables.sessions"
     path, line = next(iter(places_of(Edit(module, "return self.facts.address", "return 1"))))
     source = Path(path).read_text().splitlines()
     inserted = places_of(

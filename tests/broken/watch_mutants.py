@@ -44,7 +44,7 @@ FIRING: Final = (
         "failed-transaction-told",
         (54,),
         "what failed is told to nobody",
-        "coord.store.multi",
+        "coord.store.apply.multi",
         "    del tree.changes[changes:]\n",
         "",
         "watches",
@@ -154,7 +154,7 @@ RESUMING: Final = (
             Edit(
                 _STREAMS, "        if revision < self.reader.floor:\n", "        if revision < 0:\n"
             ),
-            Edit("coord.store.history", "if revision < journal.floor:", "if revision < 0:"),
+            Edit("coord.store.query.history", "if revision < journal.floor:", "if revision < 0:"),
         ),
         "forgotten-pasts",
     ),

@@ -12,10 +12,10 @@ from click.testing import CliRunner, Result
 from coord.cli import status
 from coord.cli.ask import Answer
 from coord.cli.root import root
-from coord.store.lmdb_kv import DATA_FILE
-from coord.store.lock import DirectoryLock
-from coord.store.member_store import LOG
-from coord.store.quarantine import Diagnosis, DirectoryDoctor
+from coord.store.datadir.lock import DirectoryLock
+from coord.store.datadir.open import LOG
+from coord.store.datadir.quarantine import Diagnosis, DirectoryDoctor
+from coord.store.engine.lmdb_kv import DATA_FILE
 from tests.store.store_fixtures import CLUSTER, DirectoryMachine, founded, grow
 
 NOBODY = "127.0.0.1:1"

@@ -13,8 +13,8 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
-from coord.store.member_store import LOG
-from coord.store.redo_file import REDO_FILE
+from coord.store.datadir.open import LOG
+from coord.store.log.redo_file import REDO_FILE
 from tests.corruption.damage import KINDS, SHORTENING, Damage
 from tests.corruption.specimen import Specimen, make_specimen
 from tests.corruption.trial import WORKER, Outcome, Trials

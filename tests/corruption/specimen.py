@@ -1,7 +1,7 @@
 """A sound data directory, what it holds, and older versions of its files.
 
 It is built once, by a store that has founded a cluster, grown in rounds, taken snapshots and cut
-its log, then copied for each trial. A copied tree is another file (``coord.store.trust``), so each
+its log, then copied for each trial. A copied tree is another file (``coord.store.recovery.trust``), so each
 copy is adopted: its trust record names the file that lies there now.
 """
 
@@ -19,18 +19,18 @@ from coord.model.acl import OPEN
 from coord.model.paths import ROOT
 from coord.model.requests import Create, Set
 from coord.raft.types import EntryKind, HardState, Index, LogSlice, NodeId, SnapshotMeta, Term
-from coord.store.directory_home import SNAPSHOTS, DirectoryTrees
-from coord.store.lmdb_kv import DATA_FILE
-from coord.store.log_records import Trust
-from coord.store.member_store import LOG, MemberStore, open_member_store
-from coord.store.memory_kv import MemoryEnvironment
-from coord.store.raft_log import LogWrite, RaftLog
-from coord.store.reader import TreeReader
-from coord.store.redo_environment import open_log
-from coord.store.redo_file import REDO_FILE
-from coord.store.state_machine import StateMachine
-from coord.store.verify_snapshot import verify
-from coord.store.write_behind import WriteBehind
+from coord.store.apply.state_machine import StateMachine
+from coord.store.datadir.files import SNAPSHOTS, DirectoryTrees
+from coord.store.datadir.open import LOG, MemberStore, open_member_store
+from coord.store.datadir.verify_snapshot import verify
+from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.log.log_records import Trust
+from coord.store.log.raft_log import LogWrite, RaftLog
+from coord.store.log.redo_environment import open_log
+from coord.store.log.redo_file import REDO_FILE
+from coord.store.query.reader import TreeReader
+from coord.store.tables.write_behind import WriteBehind
 from tests.store.log_fixtures import MEMBERS
 from tests.store.store_fixtures import CLUSTER, OPTIONS, Loop, StepWriter, catch_up
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from coord.store.suspicion import SUSPECT_FILE
+from coord.store.datadir.corruption_marker import SUSPECT_FILE
 from coord_client import connect
 from tests.integration.busy_cluster import PATIENCE_S, BusyCluster
 

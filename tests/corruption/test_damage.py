@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from coord.store.lmdb_kv import DATA_FILE
+from coord.store.engine.lmdb_kv import DATA_FILE
 from tests.corruption import campaign
 from tests.corruption.damage import KINDS, Damage
 from tests.corruption.places import place

@@ -24,12 +24,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from coord.store.commit_floor import FLOOR_FILE
-from coord.store.directory_home import TREE_PREFIX
-from coord.store.lmdb_kv import DATA_FILE
-from coord.store.member_store import LOG
-from coord.store.redo_file import REDO_FILE
-from coord.store.suspicion import Suspicion
+from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.files import TREE_PREFIX
+from coord.store.datadir.open import LOG
+from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.log.commit_floor import FLOOR_FILE
+from coord.store.log.redo_file import REDO_FILE
 from tests.corruption.damage import Damage
 from tests.corruption.specimen import LAST, MORE, Specimen
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from coord.store import log_records, reader, schema, tree_keeper
+from coord.store.log import log_records
+from coord.store.query import reader
+from coord.store.recovery import tree_recovery as tree_keeper
+from coord.store.tables import schema
 from tests.corruption import worker
 
 

@@ -24,9 +24,9 @@ from typing import Any
 from coord.app.fatal_signals import remembered
 from coord.model.errors import StorageError
 from coord.raft.types import Index
-from coord.store.lmdb_kv import damage_of
-from coord.store.member_store import LOG, MemberStore
-from coord.store.verify_files import verify_environment
+from coord.store.datadir.open import LOG, MemberStore
+from coord.store.datadir.verify_files import verify_environment
+from coord.store.engine.lmdb_kv import damage_of
 from tests.corruption.specimen import (
     LAST,
     MORE,

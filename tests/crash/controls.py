@@ -29,42 +29,42 @@ class Control(NamedTuple):
 
 CONTROLS: Final[dict[str, Control]] = {
     "log-not-synced": Control(
-        "coord.store.redo_file",
+        "coord.store.log.redo_file",
         "                os.fdatasync(self._fd)",
         "                pass",
         is_recorded=True,
         workload="single_entries",
     ),
     "lmdb-not-synced": Control(
-        "coord.store.redo_environment",
+        "coord.store.log.redo_environment",
         "open_environment(directory, sync=True,",
         "open_environment(directory, sync=False,",
         is_recorded=True,
         workload="votes",
     ),
     "tree-always-trusted": Control(
-        "coord.store.trust",
+        "coord.store.recovery.trust",
         "    if trust.inode == 0:",
         "    return None\n    if trust.inode == 0:",
         is_recorded=False,
         workload="distrusted",
     ),
     "boot-not-compared": Control(
-        "coord.store.trust",
+        "coord.store.recovery.trust",
         "    if trust.boot_id != boot_id:",
         "    if not trust.boot_id:",
         is_recorded=False,
         workload="fold_in_steps",
     ),
     "snapshot-not-synced": Control(
-        "coord.store.snapshot_file",
+        "coord.store.recovery.snapshot_file",
         "    os.fdatasync(file.fileno())\n",
         "",
         is_recorded=True,
         workload="log_cuts",
     ),
     "names-not-synced": Control(
-        "coord.store.lmdb_kv",
+        "coord.store.engine.lmdb_kv",
         "    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)",
         "    return\n    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)",
         is_recorded=True,

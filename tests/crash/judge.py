@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from coord.raft.types import EntryKind, HardState, Index, LogSlice, Term
-from coord.store.lmdb_kv import DATA_FILE, structural_problems
-from coord.store.member_store import LOG, MemberStore, open_member_store
-from coord.store.raft_log import LogWrite
+from coord.store.datadir.open import LOG, MemberStore, open_member_store
+from coord.store.engine.lmdb_kv import DATA_FILE, structural_problems
+from coord.store.log.raft_log import LogWrite
 from tests.crash.member import DATA, check_here, judged_options
 from tests.crash.oracle import (
     LogState,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from queue import SimpleQueue
 
 from coord.raft.types import EntryKind, HardState, Incarnation, Member, Membership, NodeId, Term
-from coord.store.log_writer import ThreadLogWriter
-from coord.store.raft_log import LogWrite
+from coord.store.log.log_writer import ThreadLogWriter
+from coord.store.log.raft_log import LogWrite
 from tests.crash.member import MEMBERS, Recorded
 from tests.crash.registry import founded, workload
 

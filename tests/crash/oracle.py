@@ -16,12 +16,12 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from coord.raft.types import EntryKind, Index, LogSlice, Membership, Term
-from coord.store.kv import Environment
-from coord.store.memory_kv import MemoryEnvironment
-from coord.store.raft_log import LogWrite, RaftLog
-from coord.store.schema import Tables, open_tables
-from coord.store.state_machine import StateMachine
-from coord.store.write_behind import WriteBehind
+from coord.store.apply.state_machine import StateMachine
+from coord.store.engine.kv import Environment
+from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.log.raft_log import LogWrite, RaftLog
+from coord.store.tables.schema import Tables, open_tables
+from coord.store.tables.write_behind import WriteBehind
 
 Entry = tuple[int, int, bytes]
 """(term, kind, payload)."""

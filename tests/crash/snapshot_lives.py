@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from coord.model.errors import CorruptionError
 from coord.raft.types import EntryKind
-from coord.store.raft_log import LogWrite
-from coord.store.verify_snapshot import verify_in_child
+from coord.store.datadir.verify_snapshot import verify_in_child
+from coord.store.log.raft_log import LogWrite
 from tests.crash.member import MEMBERS, Recorded, Source
 from tests.crash.registry import founded, workload
 

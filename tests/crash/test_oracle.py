@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from coord.raft.types import EntryKind, HardState, Index, LogSlice, NodeId, Term
-from coord.store.raft_log import LogWrite, RaftLog
+from coord.store.log.raft_log import LogWrite, RaftLog
 from tests.crash.member import MEMBERS
 from tests.crash.oracle import LogState, Oracle, Promise, pack_write, print_of_log
 from tests.store.log_fixtures import memory_log_env, snapshot

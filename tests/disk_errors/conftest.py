@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.store.file_system import syncs_direct_writes
+from coord.store.engine.file_system import syncs_direct_writes
 from tests.disk_errors.cluster import FaultyCluster
 from tests.disk_errors.faults import build
 

@@ -14,9 +14,9 @@ from coord.model import commands
 from coord.model.acl import OPEN
 from coord.model.requests import Create, Set
 from coord.raft.types import EntryKind, Index, LogSlice, SnapshotMeta, Term
-from coord.store.member_store import MemberStore
-from coord.store.raft_log import LogWrite
-from coord.store.space import RESERVE_FILE, free_bytes_of
+from coord.store.datadir.open import MemberStore
+from coord.store.log.raft_log import LogWrite
+from coord.store.recovery.space import RESERVE_FILE, free_bytes_of
 from tests.store.store_fixtures import (
     OPTIONS,
     DirectoryMachine,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.store import origin
+from coord.store.datadir import origin
 from tests.integration.conftest import MakeCluster
 from tests.integration.processes import Cluster
 from tests.integration.test_cluster import to

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from coord.node.ports import Transport
-    from coord.store.raft_log import LogWrite
+    from coord.store.log.raft_log import LogWrite
 
 
 class Hands:

@@ -7,7 +7,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import SUPER, Acl
 from coord.model.authorization import DELETED_LOOKUPS_MAX, visible_paths
-from coord.store.reader import TreeReader
+from coord.store.query.reader import TreeReader
 from tests.node.single import Single, create
 
 

@@ -11,9 +11,9 @@ from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import NoAuthError, TooLargeError
 from coord.node.past import REPLAY_CHANGES
 from coord.protocol.native_client import OneShotPush, StreamPush
-from coord.store.history import JournalReader
-from coord.store.journal_rows import ChangeRow, Row
-from coord.store.reader import TreeReader
+from coord.store.query.history import JournalReader
+from coord.store.query.reader import TreeReader
+from coord.store.tables.journal_rows import ChangeRow, Row
 from tests.node.single import Peer, Single, create, put
 
 if TYPE_CHECKING:

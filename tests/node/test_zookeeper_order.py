@@ -13,7 +13,7 @@ from coord.model.errors import TooLargeError
 from coord.model.limits import CONNECTION_REQUESTS_MAX
 from coord.model.znode import Stat
 from coord.node.listings import LISTING_BYTES_KEPT, LISTINGS_KEPT, Listings
-from coord.store.reader import TreeReader
+from coord.store.query.reader import TreeReader
 from tests.node.single import Single
 from tests.node.single import put as native_put
 from tests.node.zookeeper import (

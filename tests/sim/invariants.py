@@ -21,7 +21,7 @@ from tests.sim.watched import WatchedNode
 if TYPE_CHECKING:
     from coord.node.node import Node
     from coord.raft import LogSlice
-    from coord.store.raft_log import RaftLog
+    from coord.store.log.raft_log import RaftLog
     from tests.sim.member import Member
 
 

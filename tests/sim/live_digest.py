@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from zlib import crc32
 
 from coord.raft.invariants import require
-from coord.store.digest import FACTOR
-from coord.store.journal_rows import block_key
-from coord.store.schema import CRC_BYTES, DIGESTED
+from coord.store.tables.digest import FACTOR
+from coord.store.tables.journal_rows import block_key
+from coord.store.tables.schema import CRC_BYTES, DIGESTED
 
 if TYPE_CHECKING:
-    from coord.store.journal import JournalTail
-    from coord.store.state_machine import StateMachine
-    from coord.store.write_behind import BehindTable
+    from coord.store.apply.state_machine import StateMachine
+    from coord.store.tables.journal import JournalTail
+    from coord.store.tables.write_behind import BehindTable
 
 MASK: Final = (1 << 64) - 1
 

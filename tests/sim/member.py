@@ -21,11 +21,11 @@ from coord.raft.invariants import Key
 from coord.raft.types import Incarnation, NodeId
 from coord.raft.violation import InvariantViolation
 from coord.sim import End, Killed, Process, ProcessClock, SimLogWriter, SimTransport, host_name
-from coord.store.applied import ApplyLimits
-from coord.store.memory_kv import MemoryEnvironment
+from coord.store.apply.applied import ApplyLimits
+from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.log.raft_log import RaftLog
 from coord.store.memory_store import SimDisk, open_memory_store
-from coord.store.raft_log import RaftLog
-from coord.store.snapshot_store import SnapshotPolicy
+from coord.store.recovery.snapshot_store import SnapshotPolicy
 from coord.store.store import MemberStore, StoreOptions
 from tests.sim import upgrade
 from tests.sim.clients import PORT
@@ -35,8 +35,8 @@ from tests.sim.live_digest import LiveDigest
 if TYPE_CHECKING:
     from coord.node.connection import Connection
     from coord.raft import LogSlice
-    from coord.store.applied import AppliedBatch
-    from coord.store.state_machine import StateMachine
+    from coord.store.apply.applied import AppliedBatch
+    from coord.store.apply.state_machine import StateMachine
     from tests.sim.cluster import Cluster
 
 logging.getLogger("coord.node").addHandler(logging.NullHandler())

@@ -11,7 +11,7 @@ from coord.model.errors import StorageError
 from coord.sim import US_PER_S, Kernel, Killed, Network, Process, SimLogWriter, Streams
 from coord.sim.disk import DiskConditions
 from coord.sim.network import DIAL_US, GIVE_UP_US, Conditions, End
-from coord.store.raft_log import LogWrite
+from coord.store.log.raft_log import LogWrite
 
 
 class _Party:

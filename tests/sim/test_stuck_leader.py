@@ -12,7 +12,7 @@ import pytest
 from coord.model.znode import CreateMode
 from coord.session.expiry import GRACE_MS
 from coord.sim import US_PER_MS, US_PER_S
-from coord.store.member_store import MemberStore
+from coord.store.datadir.open import MemberStore
 from tests.sim import programs
 from tests.sim.chores import Setup
 from tests.sim.clients import SimClient

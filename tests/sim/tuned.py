@@ -11,7 +11,9 @@ from contextlib import contextmanager
 from types import ModuleType
 
 from coord.node import admission, driver
-from coord.store import memory_store, retention, state_machine, write_behind
+from coord.store import memory_store
+from coord.store.apply import retention, state_machine
+from coord.store.tables import write_behind
 from coord.watch import notify
 from tests.sim import upgrade
 from tests.sim.plan import Plan

@@ -16,17 +16,17 @@ import msgpack
 
 from coord.model import commands
 from coord.model.errors import OK, NewerFormatError
-from coord.store import dispatch, retention
-from coord.store.applied import ApplyLimits
-from coord.store.schema import CRC_BYTES, FEATURE_LEVEL, seal, unseal
-from coord.store.sessions import SessionRow, session_key
-from coord.store.state_machine import StateMachine
+from coord.store.apply import dispatch, retention
+from coord.store.apply.applied import ApplyLimits
+from coord.store.apply.state_machine import StateMachine
+from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, seal, unseal
+from coord.store.tables.sessions import SessionRow, session_key
 
 if TYPE_CHECKING:
     from coord.node.node import Node
-    from coord.store.kv import ReadTxn, Table
-    from coord.store.run import Run, Steps
-    from coord.store.write_behind import WriteBehind
+    from coord.store.apply.batch import Run, Steps
+    from coord.store.engine.kv import ReadTxn, Table
+    from coord.store.tables.write_behind import WriteBehind
     from tests.sim.member import Member
 
 LEVEL: Final = 1
@@ -120,7 +120,7 @@ class _BothWidths:
     def scan(
         self, table: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """See ``coord.store.kv``."""
+        """See ``coord.store.engine.kv``."""
         for key, record in self._txn.scan(table, start, stop):
             yield key, self._narrow(key, record) if table is self._sessions else record
 

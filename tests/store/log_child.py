@@ -12,8 +12,8 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from coord.raft.types import HardState, Index, Term
-from coord.store.log_writer import ThreadLogWriter
-from coord.store.raft_log import LogWrite, RaftLog
+from coord.store.log.log_writer import ThreadLogWriter
+from coord.store.log.raft_log import LogWrite, RaftLog
 from tests.store.log_fixtures import lmdb_log_env, run, snapshot
 
 

@@ -15,13 +15,13 @@ from coord.raft.types import (
     SnapshotMeta,
     Term,
 )
-from coord.store.kv import Environment
-from coord.store.lmdb_kv import create_environment, open_environment
-from coord.store.log_records import Identity
-from coord.store.memory_kv import MemoryEnvironment
-from coord.store.raft_log import LogWrite, RaftLog, format_records
-from coord.store.redo_environment import open_log
-from coord.store.redo_records import BLOCK
+from coord.store.engine.kv import Environment
+from coord.store.engine.lmdb_kv import create_environment, open_environment
+from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.log.log_records import Identity
+from coord.store.log.raft_log import LogWrite, RaftLog, format_records
+from coord.store.log.redo_environment import open_log
+from coord.store.log.redo_records import BLOCK
 
 MAP_BYTES = 256 * 1024 * 1024
 IDENTITY = Identity(NodeId(1), Incarnation(77))

@@ -12,10 +12,10 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from coord.raft.types import EntryKind, Index, LogSlice, Term
-from coord.store.log_writer import ThreadLogWriter
-from coord.store.member_store import open_member_store
-from coord.store.raft_log import LogWrite
-from coord.store.verify_snapshot import verify
+from coord.store.datadir.open import open_member_store
+from coord.store.datadir.verify_snapshot import verify
+from coord.store.log.log_writer import ThreadLogWriter
+from coord.store.log.raft_log import LogWrite
 from tests.store.log_fixtures import MEMBERS
 from tests.store.store_fixtures import CLUSTER, OPTIONS, Loop, catch_up, entry
 

@@ -11,13 +11,13 @@ from coord.model import commands
 from coord.model.acl import OPEN
 from coord.model.requests import Create, Set
 from coord.raft.types import EntryKind, HardState, Index, LogSlice, NodeId, SnapshotMeta, Term
-from coord.store.lmdb_kv import DATA_FILE
-from coord.store.log_writer import OnDone
-from coord.store.member_store import MemberStore, StoreOptions, open_member_store
+from coord.store.datadir.open import MemberStore, StoreOptions, open_member_store
+from coord.store.datadir.verify_snapshot import verify
+from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.log.log_writer import OnDone
+from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.memory_store import SimDisk, open_memory_store
-from coord.store.raft_log import LogWrite, RaftLog
-from coord.store.snapshot_store import SnapshotPolicy
-from coord.store.verify_snapshot import verify
+from coord.store.recovery.snapshot_store import SnapshotPolicy
 from tests.store.log_fixtures import MEMBERS
 
 CLUSTER = b"cluster of tests"

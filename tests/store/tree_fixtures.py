@@ -15,16 +15,16 @@ from coord.model.commands import STAMP
 from coord.model.errors import StorageError
 from coord.model.znode import CreateMode, Stat
 from coord.raft.types import EntryKind, Index, LogSlice, Term
-from coord.store.applied import Applied, AppliedBatch, ApplyLimits
-from coord.store.kv import Environment, Table, WriteTxn
-from coord.store.lmdb_kv import create_environment, open_environment
-from coord.store.memory_kv import MemoryEnvironment
-from coord.store.reader import TreeReader
-from coord.store.schema import GRAVE_BLOB, GRAVE_NODE, U64, Tables, open_tables
-from coord.store.state import load_state
-from coord.store.state_machine import StateMachine
-from coord.store.write_behind import WriteBehind
-from coord.store.znode_record import BLOB, CONTAINER, TTL, Node
+from coord.store.apply.applied import Applied, AppliedBatch, ApplyLimits
+from coord.store.apply.state_machine import StateMachine
+from coord.store.engine.kv import Environment, Table, WriteTxn
+from coord.store.engine.lmdb_kv import create_environment, open_environment
+from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.query.reader import TreeReader
+from coord.store.tables.schema import GRAVE_BLOB, GRAVE_NODE, U64, Tables, open_tables
+from coord.store.tables.state import load_state
+from coord.store.tables.write_behind import WriteBehind
+from coord.store.tables.znode_record import BLOB, CONTAINER, TTL, Node
 
 MAP_BYTES = 64 * 1024 * 1024
 Entry = tuple[EntryKind, bytes]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from coord.store.tree_facts import FIRST_HISTORY
+from coord.store.tables.tree_metadata import FIRST_HISTORY
 
 if TYPE_CHECKING:
     from coord.node.node import Node

@@ -27,7 +27,7 @@ from coord.server.http.health import readiness
 
 if TYPE_CHECKING:
     from coord.node.node import Node
-    from coord.store.reader import TreeReader
+    from coord.store.query.reader import TreeReader
 
 TICK_S: Final = 0.5
 PAGES_A_TICK: Final = 25

@@ -18,7 +18,7 @@ from coord.model import commands
 from coord.model.errors import CoordError
 from coord.model.histogram import Histogram
 from coord.server.http.health import readiness
-from coord.store.log_writer import MeasuredLogWriter
+from coord.store.log.log_writer import MeasuredLogWriter
 
 if TYPE_CHECKING:
     from coord.node.node import Node

@@ -29,7 +29,7 @@ from coord.server.words.facts import (
     Watching,
 )
 from coord.server.words.operations import name_of
-from coord.store.counts import tree_counts
+from coord.store.query.counts import tree_counts
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

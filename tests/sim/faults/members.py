@@ -18,7 +18,7 @@ from coord.raft import RaftRefusal
 from coord.raft.types import Member as Listed
 from coord.raft.types import MemberRole, Membership
 from coord.sim import US_PER_S
-from coord.store.counts import tree_counts
+from coord.store.query.counts import tree_counts
 from tests.sim import programs, upgrade
 from tests.sim.history import Counted
 from tests.sim.member import Member

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from coord.server.http.api.calls import Call
-    from coord.store.reader import TreeReader
+    from coord.store.query.reader import TreeReader
 
 DELETED_MAX: Final = 10_000
 """Nodes that one request deletes."""

@@ -16,7 +16,7 @@ from coord.server.http.api.waiting import Pace
 
 if TYPE_CHECKING:
     from coord.node.node import Node
-    from coord.store.history import Touched
+    from coord.store.query.history import Touched
 
 KEPT_MAX: Final = 4
 """Revisions that are looked at by turns without starting over."""

@@ -32,7 +32,7 @@ from coord.server.http.api.schemas import (
 
 if TYPE_CHECKING:
     from coord.node.connection import Connection
-    from coord.store.sessions import SessionRow
+    from coord.store.tables.sessions import SessionRow
 
 LISTED_MAX: Final = 1_000
 CLIENT_BYTES_MAX: Final = 256

@@ -1,0 +1,1 @@
+"""The state machine: applies committed entries, with the same result on every replica."""

@@ -1,0 +1,114 @@
+"""Maintenance at fixed indexes: ends journal blocks, checkpoints sessions, drops old records.
+
+It depends only on the log, so all replicas keep the same records.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from coord.model.limits import (
+    JOURNAL_BLOCK_ENTRIES,
+    SESSION_FOLD_ENTRIES,
+)
+from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps
+from coord.store.tables.journal_rows import block_end, block_key, rows_of
+from coord.store.tables.schema import CRC_BYTES, GRAVE_BLOB, U64, unseal
+from coord.store.tables.sessions import session_key
+
+_FOLD_MASK: Final = SESSION_FOLD_ENTRIES - 1
+_FORGOTTEN_MAX: Final = 1_000
+"""Ended sessions forgotten at a block's end; entries of one block end 64 by themselves."""
+
+
+def last_fold(index: int) -> int:
+    """Index of the newest fold at or before ``index``."""
+    return index & ~_FOLD_MASK
+
+
+def floor_of(first_block: int) -> int:
+    """The history floor: rows of revisions above it are kept."""
+    return first_block * JOURNAL_BLOCK_ENTRIES
+
+
+def end_block(run: Run) -> Steps:
+    """The entry just applied was the last of its journal block."""
+    index = run.index
+    run.journal.end_block(index)
+    if not index & _FOLD_MASK:
+        _fold(run)
+        if run.oldest_ms is None:
+            run.oldest_ms = _oldest_ms(run)
+        yield from _trim(run)
+    if run.ended_due is not None and run.ended_due <= run.log_ms:
+        _forget_ended(run)
+
+
+def _fold(run: Run) -> None:
+    """Write the sessions that changed since the last fold."""
+    for row in run.sessions.fold(run.index):
+        run.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
+
+
+def _trim(run: Run) -> Steps:
+    """Drop the oldest blocks, one by one: by count, age and size. Right after a fold, as unfolded
+    ones are needed."""
+    limits = run.limits
+    while block_end(run.first_block) <= run.index and (
+        block_end(run.first_block) <= run.index - limits.history_entries
+        or run.history_size > limits.history_bytes
+        or (run.oldest_ms is not None and run.oldest_ms < run.log_ms - limits.history_age_ms)
+    ):
+        yield from _drop_block(run)
+
+
+def _drop_block(run: Run) -> Steps:
+    """Delete the oldest block. Its checksums were verified on becoming the oldest, and a wrong one
+    would show in the digest."""
+    txn, table, block = run.txn, run.tables.journal, run.first_block
+    for key, record in list(txn.scan(table, block_key(block), block_key(block + 1))):
+        run.journal.forget(key, record)
+    yield from _empty_graves(run, floor_of(block), floor_of(block + 1))
+    run.first_block = block + 1
+    run.oldest_ms = _oldest_ms(run)
+
+
+def _oldest_ms(run: Run) -> int | None:
+    """log_ms of the first row that is kept."""
+    for key, record in run.txn.scan(run.tables.journal, block_key(run.first_block)):
+        return next(rows_of(unseal("journal", key, record))).log_ms
+    return None
+
+
+def _empty_graves(run: Run, before: int, floor: int) -> Steps:
+    """Delete tombstones and superseded blobs that no kept row can name, now that the history floor
+    moves from ``before``. One transaction may have left a thousand."""
+    tree, table = run.tree, run.tables.graves
+    graves = list(run.txn.scan(table, U64.pack(before + 1), U64.pack(floor + 1)))
+    for done, (grave, record) in enumerate(graves, 1):
+        tree.graves.store(grave, None)
+        what, key = grave[8:9], grave[9:]
+        if what == GRAVE_BLOB:
+            tree.blobs.store(key, None)
+            tree.buried -= U64.unpack(unseal("graves", grave, record))[0]
+        else:
+            tree.gone.store(key, None)
+        if not done % STEP_OPERATIONS:
+            yield
+
+
+def _forget_ended(run: Run) -> None:
+    """Drop the post-mortems whose time is over, and the rest at the next blocks' ends: all sessions
+    may have ended at once."""
+    table = run.tables.ended_order
+    run.ended_due = None
+    due: list[bytes] = []
+    for key, _ in run.txn.scan(table, b""):
+        due_ms = U64.unpack_from(key)[0]
+        if due_ms > run.log_ms or len(due) == _FORGOTTEN_MAX:
+            run.ended_due = due_ms
+            break
+        due.append(key)
+    for key in due:
+        run.drop("ended_order", key)
+        run.drop("ended", key[8:])

@@ -1,0 +1,1 @@
+"""The data directory: opening, locking, verifying, repairing and restoring it."""

@@ -1,0 +1,69 @@
+"""The file in which a restored data directory records the cluster that it replaces."""
+
+from __future__ import annotations
+
+import json
+import os
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+from coord.model.errors import StorageError
+from coord.raft.types import NodeId
+from coord.store.engine.lmdb_kv import sync_directory
+
+FILE_NAME: Final = "former-cluster.json"
+
+
+@dataclass(frozen=True, slots=True)
+class FormerCluster:
+    """What a restored server must know about the source of its data."""
+
+    cluster: str
+    """The source's cluster id, in hexadecimal."""
+    peers: dict[NodeId, str]
+    """Peer addresses of the servers that have not joined the new cluster yet."""
+    voters: tuple[NodeId, ...]
+    session_wait_ms: int
+    """How long clients may keep using their locks after the former cluster has stopped."""
+    replaced: bool = False
+    """The checks of the first start have passed."""
+
+
+def read(directory: Path) -> FormerCluster | None:
+    """The record, or None if the directory has none. Raises StorageError."""
+    path = directory / FILE_NAME
+    try:
+        plain = json.loads(path.read_bytes())
+        return FormerCluster(
+            str(plain["cluster"]),
+            {NodeId(int(peer)): str(address) for peer, address in plain["peers"].items()},
+            tuple(NodeId(int(voter)) for voter in plain["voters"]),
+            int(plain["session_wait_ms"]),
+            bool(plain["replaced"]),
+        )
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        raise StorageError(
+            f"{path}: cannot be read ({error}). Make sure that no server of the former cluster is"
+            " running, then delete the file"
+        ) from error
+
+
+def write(directory: Path, former: FormerCluster) -> None:
+    """Replace the record atomically; remove it once it has no use. Raises StorageError."""
+    path = directory / FILE_NAME
+    draft = path.with_suffix(".draft")
+    try:
+        if former.replaced and not former.peers:
+            path.unlink(missing_ok=True)
+        else:
+            with draft.open("w", encoding="utf-8") as file:
+                json.dump(asdict(former), file)
+                file.flush()
+                os.fsync(file.fileno())
+            draft.replace(path)
+        sync_directory(directory)
+    except OSError as error:
+        raise StorageError(f"{path}: {error.strerror}") from error

@@ -1,0 +1,173 @@
+"""Opens a server's store on its data directory, creating the directory if it is new.
+
+``docs/internals/storage.md`` lists the files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from coord.model.errors import CorruptionError, ForeignDataError, StorageError
+from coord.raft.types import Incarnation, NodeId
+from coord.store.apply.state_machine import StateMachine
+from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.files import (
+    SNAPSHOTS,
+    TREE_PREFIX,
+    DirectoryShelf,
+    DirectoryTrees,
+    remove_leftovers,
+)
+from coord.store.datadir.lock import DirectoryLock
+from coord.store.datadir.verify_files import verify_log_in_child
+from coord.store.datadir.verify_snapshot import verify_in_child
+from coord.store.engine.file_system import require_local
+from coord.store.engine.kv import Environment
+from coord.store.engine.lmdb_kv import (
+    create_environment,
+    environment_exists,
+    sync_directory,
+)
+from coord.store.engine.worker import ThreadWorker
+from coord.store.log.log_records import Identity
+from coord.store.log.raft_log import RaftLog, format_records
+from coord.store.log.redo_environment import open_log
+from coord.store.recovery.snapshot_store import SnapshotStore
+from coord.store.recovery.space import ReserveFile, SpaceGuard, free_bytes_of
+from coord.store.recovery.tree_recovery import TreeKeeper
+from coord.store.recovery.trust import read_boot_id
+from coord.store.store import MemberStore, StoreOptions
+
+__all__ = ["MemberStore", "Store", "StoreOptions", "open_member_store"]
+
+Store = MemberStore
+"""What the node sees; the same class on a directory and on a simulated disk."""
+
+LOG: Final = "log"
+INCARNATION_BYTES: Final = 7
+"""Fits a signed 64-bit integer; two directories collide once in 2⁵⁶."""
+_LOG_MAP_BYTES_MIN: Final = 8 << 30
+"""While a snapshot is sent the log keeps up to 4 GiB, however small the tree is."""
+_HISTORY_MAP_BYTES: Final = 8 << 30
+"""The quota leaves history out. It is cut every 1,024 entries, which may hold as much."""
+
+
+def open_member_store(
+    directory: Path,
+    options: StoreOptions,
+    *,
+    free_bytes: Callable[[], int] | None = None,
+    boot_id: str | None = None,
+    check_snapshot: Callable[[Path], None] = verify_in_child,
+    check_log: Callable[[Path], None] = verify_log_in_child,
+) -> MemberStore:
+    """Open the directory, making what is missing in a new one, and rebuild the tree if it cannot
+    be trusted. May take as long as copying the tree does.
+
+    If something is held against the directory (``suspicion``), a child process examines the log
+    before it is opened, and the tree is built anew.
+
+    Replaceable in tests: ``free_bytes`` of the file system, ``boot_id`` of the machine,
+    ``check_snapshot``, ``check_log``.
+
+    Raises DirectoryInUseError; ForeignDataError if it is another node's; NewerFormatError;
+    CorruptionError, which names file, table and key; StorageError for everything else.
+    """
+    _make_directory(directory)
+    if not options.allow_remote_file_system:
+        require_local(directory)
+    free_bytes = free_bytes or free_bytes_of(directory)
+    lock = DirectoryLock(directory)
+    closers: list[Callable[[], None]] = [lock.release]
+    try:
+        suspicion = Suspicion(directory)
+        doubt = suspicion.reason()
+        if doubt and environment_exists(directory / LOG):
+            check_log(directory / LOG)
+        reserve = ReserveFile(directory, options.reserve_bytes)
+        _make_room(directory, reserve, free_bytes)
+        env = _open_log(directory, options)
+        closers.append(env.close)
+        log = RaftLog(env)
+        log.check_vote()
+        _require_own(directory, log.identity.node_id, options.node_id)
+        shelf = DirectoryShelf(directory, check_snapshot)
+        closers.append(shelf.close)
+        keeper = TreeKeeper(
+            DirectoryTrees(directory, options.map_bytes + _HISTORY_MAP_BYTES),
+            shelf,
+            log,
+            read_boot_id() if boot_id is None else boot_id,
+            lambda tree: StateMachine(tree, options.limits),
+            doubt=doubt,
+        )
+        suspicion.clear()
+    except BaseException:
+        _run_backwards(closers)
+        raise
+    space = SpaceGuard(
+        free_bytes,
+        reserve,
+        log.written_bytes,
+        lambda: keeper.machine.data_bytes,
+        options.quota_bytes,
+    )
+    return MemberStore(
+        log,
+        keeper,
+        SnapshotStore(shelf, keeper, log, options.snapshots, space),
+        space,
+        ThreadWorker,
+        lambda: _run_backwards(closers),
+    )
+
+
+def _make_directory(directory: Path) -> None:
+    """Make the directory, durably: what is durable in it is lost if its own name is."""
+    if environment_exists(directory / LOG):
+        return
+    made = [place for place in directory.parents if not place.exists()]
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        # Also that of a directory which exists: whoever made it may have been stopped right here.
+        for place in (directory, *made):
+            # One that may be passed and not read cannot be synced by us.
+            with suppress(PermissionError):
+                sync_directory(place.parent)
+    except OSError as error:
+        raise StorageError(f"{directory}: {error.strerror}") from error
+
+
+def _make_room(directory: Path, reserve: ReserveFile, free_bytes: Callable[[], int]) -> None:
+    """Opening writes: it moves the log's last commits into LMDB. The guard looks only later."""
+    remove_leftovers(directory)
+    if free_bytes() < reserve.size // 2:
+        reserve.give_up()
+
+
+def _require_own(directory: Path, owner: NodeId, node_id: NodeId) -> None:
+    if owner != node_id:
+        raise ForeignDataError(f"{directory}: holds the data of node {owner}, not of {node_id}")
+
+
+def _open_log(directory: Path, options: StoreOptions) -> Environment:
+    place = directory / LOG
+    if not environment_exists(place):
+        if any(directory.glob(TREE_PREFIX + "[0-9]*")) or (directory / SNAPSHOTS).exists():
+            # Its votes and entries are gone, so this member's word is no longer what it was.
+            raise CorruptionError(f"{place}: missing, though the directory was in use")
+        number = 1 + int.from_bytes(options.random_bytes(INCARNATION_BYTES), "big")
+        identity = Identity(options.node_id, Incarnation(number))
+        create_environment(place, meta=format_records(identity))
+    # The log reaches back to the older of two snapshots, so it outgrows the tree. All members would
+    # end at a full map, for good. Address space costs nothing, but some machines have only 512 GiB.
+    map_bytes = _LOG_MAP_BYTES_MIN + 4 * (options.map_bytes + options.snapshots.log_bytes_min)
+    return open_log(place, map_bytes=map_bytes, half_bytes=options.redo_half_bytes)
+
+
+def _run_backwards(closers: list[Callable[[], None]]) -> None:
+    while closers:
+        closers.pop()()

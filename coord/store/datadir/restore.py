@@ -1,0 +1,351 @@
+"""Creates a single-member cluster from a backup or a surviving server's data directory.
+
+Only the tree is carried over. The cluster id and history id are new, all sessions end, history is
+dropped, and revisions continue above all earlier ones (``restore_revision``).
+
+The state becomes the new directory's first snapshot, from which the first start builds the tree.
+The log is created last, atomically. An interrupted restore is safe because a server refuses a
+directory with snapshots but no log.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import msgpack
+
+from coord.model import commands
+from coord.model.errors import CorruptionError, ForeignDataError, StorageError
+from coord.model.limits import MAP_BYTES, SESSION_FOLD_ENTRIES
+from coord.raft.types import (
+    EntryKind,
+    HardState,
+    Incarnation,
+    Index,
+    LogSlice,
+    Member,
+    Membership,
+    NodeId,
+    SnapshotMeta,
+    Term,
+)
+from coord.store.apply.applied import ApplyLimits
+from coord.store.apply.retention import last_fold
+from coord.store.apply.state_machine import StateMachine
+from coord.store.datadir import former_cluster
+from coord.store.datadir.files import SNAPSHOT_SUFFIX, SNAPSHOTS, TREE_PREFIX, DirectoryShelf
+from coord.store.datadir.lock import LOCK_FILE, DirectoryLock
+from coord.store.datadir.open import INCARNATION_BYTES, LOG
+from coord.store.datadir.restore_revision import start_revision
+from coord.store.datadir.verify_files import verify_log_in_child
+from coord.store.datadir.verify_snapshot import verify_in_child
+from coord.store.engine.lmdb_kv import (
+    DATA_FILE,
+    create_environment,
+    environment_exists,
+    open_environment,
+    sync_directory,
+)
+from coord.store.log.log_records import CLUSTER as LOG_CLUSTER
+from coord.store.log.log_records import HARD_STATE, MARKER, Identity
+from coord.store.log.log_records import MEMBERSHIP as LOG_MEMBERSHIP
+from coord.store.log.raft_log import RaftLog, format_records
+from coord.store.log.redo_environment import open_log_reader
+from coord.store.recovery.snapshot_file import SnapshotFile
+from coord.store.tables.digest import digest_of
+from coord.store.tables.journal_rows import block_of
+from coord.store.tables.schema import CLUSTER, SAMPLES, STATE, open_tables, seal
+from coord.store.tables.state import load_state
+from coord.store.tables.write_behind import WriteBehind
+from coord.store.tables.znode_record import STAMPED
+
+SESSION_WAIT_MS_MIN: Final = 10_000
+"""The client's default session timeout: sessions may have opened after the source's last entry."""
+_CLUSTER_ID_BYTES: Final = 16
+_HISTORY_ID_BYTES: Final = 6
+"""JSON holds it."""
+_REPLAY_BYTES: Final = 4 << 20
+_IS_EMPTY_WITH: Final = frozenset({LOCK_FILE, "lost+found"})
+_LIMITS: Final = ApplyLimits(history_entries=0)
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """What was made. ``found_term``, ``found_index``: the last entry of the source."""
+
+    member: Member
+    cluster_id: bytes
+    found_term: int
+    found_index: int
+    revision: int
+    session_wait_ms: int = 0
+    """How long the first start waits before it serves."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """The source after its last entry."""
+
+    cluster_id: bytes
+    term: int
+    index: int
+    session_timeout_ms_max: int
+
+
+def restore(
+    source: Path,
+    directory: Path,
+    random_bytes: Callable[[int], bytes],
+    wall_ms: int,
+    node_id: int | None = None,
+    *,
+    revision_floor: int | None = None,
+    session_wait_ms: int | None = None,
+    isolated: bool = False,
+) -> Restored:
+    """Make ``directory`` that of the only member of a new cluster. ``source``: a backup, or the
+    directory of a member that is down; it is not changed. ``node_id``: the member's; unless given,
+    the source's own, or the first of the backup's members. ``isolated``: the new cluster is a copy
+    and does not replace the source's.
+
+    Raises ForeignDataError if there is anything in ``directory``, CorruptionError if the source is
+    damaged, ConfigError if no safe revision is known, DirectoryInUseError, StorageError.
+    """
+    _require_empty(directory)
+    with DirectoryLock(directory), _read(source) as (base, log):
+        scratch = directory / f"{TREE_PREFIX}0"
+        _lay_out(scratch, base)
+        try:
+            found = _replay(scratch, log)
+            start = start_revision(found.index, _last_write_ms(scratch), wall_ms, revision_floor)
+            members = _members(base, log)
+            peers = _peers(source, members)
+            known = log.identity.node_id if log else members.members[0].id
+            member = _founder(members, NodeId(node_id or known), random_bytes)
+            cluster_id = random_bytes(_CLUSTER_ID_BYTES)
+            history_id = 2 + int.from_bytes(random_bytes(_HISTORY_ID_BYTES), "big")
+            _begin_anew(scratch, cluster_id, history_id, start)
+            meta = _end_sessions(directory, scratch, Membership((member,)), wall_ms)
+        finally:
+            shutil.rmtree(scratch, ignore_errors=True)
+        if session_wait_ms is None:
+            session_wait_ms = max(SESSION_WAIT_MS_MIN, found.session_timeout_ms_max)
+        if not isolated:
+            voters = tuple(voter.id for voter in members.voters)
+            former = former_cluster.FormerCluster(
+                found.cluster_id.hex(), peers, voters, session_wait_ms
+            )
+            former_cluster.write(directory, former)
+        _make_log(directory, member, cluster_id, meta)
+    wait_ms = 0 if isolated else session_wait_ms
+    return Restored(member, cluster_id, found.term, found.index, meta.index, wait_ms)
+
+
+# --- the new directory ------------------------------------------------------------------------
+
+
+def _require_empty(directory: Path) -> None:
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        sync_directory(directory.parent)
+        found = sorted({path.name for path in directory.iterdir()} - _IS_EMPTY_WITH)
+    except OSError as error:
+        raise StorageError(f"{directory}: {error.strerror}") from error
+    if found:
+        raise ForeignDataError(
+            f"{directory}: holds {found[0]}; a cluster is restored into an empty directory only."
+            " Name another, or move away what is there"
+        )
+
+
+def _make_log(directory: Path, member: Member, cluster_id: bytes, meta: SnapshotMeta) -> None:
+    records = [
+        (record.key, record.encode(value))
+        for record, value in (
+            (LOG_CLUSTER, cluster_id),
+            (HARD_STATE, HardState(meta.term)),
+            (LOG_MEMBERSHIP, meta.membership),
+            (MARKER, meta),
+        )
+    ]
+    identity = format_records(Identity(member.id, member.incarnation))
+    create_environment(directory / LOG, map_bytes=MAP_BYTES, meta=[*identity, *records])
+
+
+def _founder(members: Membership, node_id: NodeId, random_bytes: Callable[[int], bytes]) -> Member:
+    """Under the addresses that the old cluster knew, as a directory that it did not."""
+    incarnation = Incarnation(1 + int.from_bytes(random_bytes(INCARNATION_BYTES), "big"))
+    known = members.find(node_id) or Member(node_id, incarnation)
+    return Member(node_id, incarnation, peer=known.peer, client=known.client, http=known.http)
+
+
+# --- what the source holds --------------------------------------------------------------------
+
+
+@contextmanager
+def _read(source: Path) -> Iterator[tuple[SnapshotFile | None, RaftLog | None]]:
+    """A verified snapshot to begin with (None: with nothing), and the log that goes on from it."""
+    if not source.is_dir():
+        verify_in_child(source)
+        yield SnapshotFile(source), None
+        return
+    if not environment_exists(source / LOG):
+        raise ForeignDataError(f"{source}: is neither a backup nor the directory of a node")
+    with DirectoryLock(source):
+        verify_log_in_child(source / LOG)
+        env = open_log_reader(source / LOG, live=False)
+        try:
+            log = RaftLog(env)
+            yield _newest_snapshot(source, log), log
+        finally:
+            env.close()
+
+
+def _newest_snapshot(source: Path, log: RaftLog) -> SnapshotFile | None:
+    """The newest from which the log goes on; None if it begins with the first entry."""
+    problem = "there is none"
+    for path in sorted((source / SNAPSHOTS).glob("*" + SNAPSHOT_SUFFIX), reverse=True):
+        try:
+            verify_in_child(path)
+        except CorruptionError as error:
+            problem = str(error)
+            continue
+        file = SnapshotFile(path)
+        if log.term(file.meta.index) == file.meta.term:
+            return file
+        file.close()
+    if log.first_index() > 1:
+        raise CorruptionError(
+            f"{source}: no snapshot continues into the log, which starts at {log.first_index()}"
+            f" ({problem})"
+        )
+    return None
+
+
+def _members(base: SnapshotFile | None, log: RaftLog | None) -> Membership:
+    if log is not None:
+        return log.initial_state()[1]
+    assert base is not None, "a backup is a snapshot"
+    return base.facts.membership
+
+
+def _peers(source: Path, members: Membership) -> dict[NodeId, str]:
+    """The source's members, and servers that had not rejoined it since an earlier restore."""
+    earlier = former_cluster.read(source) if source.is_dir() else None
+    listed = {member.id: member.peer for member in (*members.outgoing, *members.members)}
+    return {**(earlier.peers if earlier else {}), **listed}
+
+
+# --- the tree ---------------------------------------------------------------------------------
+
+
+def _lay_out(scratch: Path, base: SnapshotFile | None) -> None:
+    if base is None:
+        create_environment(scratch)
+        return
+    try:
+        scratch.mkdir()
+        with (scratch / DATA_FILE).open("wb") as file:
+            base.copy_image(file.fileno())
+    except OSError as error:
+        raise StorageError(f"{scratch}: {error.strerror}") from error
+    finally:
+        base.close()
+
+
+@contextmanager
+def _machine(scratch: Path) -> Iterator[tuple[WriteBehind, StateMachine]]:
+    env = WriteBehind(open_environment(scratch, sync=False))
+    try:
+        yield env, StateMachine(env, _LIMITS)
+    finally:
+        env.close()
+
+
+def _replay(scratch: Path, log: RaftLog | None) -> _Source:
+    """Apply all that the log holds: of its last entries nobody knows any more which of them were
+    acknowledged. Then go on with empty ones until sessions are folded and history is dropped."""
+    with _machine(scratch) as (_, machine):
+        while log is not None and machine.applied_index < log.last_index():
+            first = Index(machine.applied_index + 1)
+            machine.apply(log.slices(first, log.last_index(), _REPLAY_BYTES))
+        found = _Source(
+            (log.cluster_id if log else None) or machine.cluster_id,
+            machine.applied_term,
+            machine.applied_index,
+            max((session.timeout_ms for session in machine.sessions), default=0),
+        )
+        term, first = Term(machine.applied_term), Index(machine.applied_index + 1)
+        count = last_fold(machine.applied_index) + SESSION_FOLD_ENTRIES - machine.applied_index
+        machine.apply([LogSlice(first, term, EntryKind.NOOP, [b""] * count)])
+        machine.fold()
+    return found
+
+
+def _last_write_ms(scratch: Path) -> int:
+    """The newest mtime of any znode."""
+    env = open_environment(scratch, sync=False)
+    try:
+        tables = open_tables(env)
+        with env.read() as txn:
+            newest = 0
+            for _, record in txn.scan(tables.nodes, b""):
+                _crc, _czxid, _mzxid, _ctime, mtime, *_ = STAMPED.unpack_from(record)
+                newest = max(newest, mtime)
+            return newest
+    finally:
+        env.close()
+
+
+def _begin_anew(scratch: Path, cluster_id: bytes, history_id: int, index: int) -> None:
+    """Give the tree the new cluster's identity and move it to revision ``index``."""
+    env = open_environment(scratch, sync=False)
+    tables = open_tables(env)
+    packed: bytes = msgpack.packb((cluster_id, history_id))
+    try:
+        with env.write() as txn:
+            state = load_state(txn, tables)
+            assert state is not None, "a machine has worked on it"
+            assert not txn.count(tables.journal), "history was dropped"
+            txn.put(CLUSTER, seal(CLUSTER, packed), db=tables.facts)
+            txn.discard(SAMPLES, db=tables.meta)
+            digest, size = digest_of(env, txn)
+            assert index >= state.applied, "revisions only grow"
+            state = state._replace(
+                applied=index, digest=digest, size=size, first_block=block_of(index + 1)
+            )
+            txn.put(STATE, state.encode(), db=tables.meta)
+            txn.commit()
+    finally:
+        env.close()
+
+
+def _end_sessions(
+    directory: Path, scratch: Path, members: Membership, wall_ms: int
+) -> SnapshotMeta:
+    """Apply the new cluster's first entries, and keep the state as its snapshot."""
+    shelf = DirectoryShelf(directory, verify_in_child)
+    with _machine(scratch) as (env, machine):
+        index, term = Index(machine.applied_index + 1), Term(machine.applied_term)
+        stamp = commands.STAMP.pack(wall_ms, machine.log_ms)
+        ending = commands.stamped(stamp, commands.end_all_sessions())
+        machine.apply(
+            [
+                LogSlice(index, term, EntryKind.CONFIG, [members.encode()]),
+                LogSlice(Index(index + 1), term, EntryKind.NORMAL, [ending]),
+            ]
+        )
+        engine = env.folded()
+        with engine.read() as txn:
+            meta = shelf.write(engine, txn)
+    try:
+        shelf.verify(meta)
+        shelf.keep(meta)
+    finally:
+        shelf.close()
+    return meta

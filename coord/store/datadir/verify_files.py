@@ -1,0 +1,78 @@
+"""Verifies a log or a tree, as a separate process.
+
+    python -m coord.store.datadir.verify_files log DIR
+
+It checks the page structure without LMDB, then opens the file read-only and checks every record. A
+log must have no gaps or lost commits, and a tree must match its digest. With ``--live``, for a file
+in use, a read transaction first pins the pages to be checked.
+
+Exit codes: 0 valid, 65 corrupt, 74 could not check, 78 newer format. Reasons go to standard error.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from coord.model.errors import CorruptionError, MisuseError
+from coord.store.datadir.check_process import check_in_child, run_as_check
+from coord.store.engine.lmdb_kv import DATA_FILE, damage_of, open_reader, structural_problems
+from coord.store.log.raft_log import RaftLog
+from coord.store.log.redo_environment import open_log_reader
+from coord.store.tables.tree_metadata import check_records
+
+_CHECKS = ("log", "tree")
+
+
+def verify_environment(kind: str, directory: Path, *, live: bool = False) -> None:
+    """Raise CorruptionError unless the environment is whole. ``kind``: "log" or "tree"."""
+    file = directory / DATA_FILE
+    if not live:
+        _check_structure(file)
+    env = (open_log_reader if kind == "log" else open_reader)(directory, live=live)
+    try:
+        with env.read():
+            if live:
+                _check_structure(file)
+            if kind == "log":
+                RaftLog(env).check_vote()
+            else:
+                check_records(env)
+    except Exception as error:
+        damage = damage_of(error)
+        if damage is None or damage is error:
+            raise
+        raise CorruptionError(f"{file}: {error}") from error
+    finally:
+        env.close()
+
+
+def _check_structure(file: Path) -> None:
+    problems = structural_problems(file)
+    if problems:
+        raise CorruptionError(f"{file}: {problems[0]} ({len(problems)} problems)")
+
+
+def verify_environment_in_child(kind: str, directory: Path, *, live: bool = False) -> None:
+    """The same in a child process. Raises CorruptionError, StorageError if it could not be
+    run."""
+    flags = ["--live"] if live else []
+    check_in_child(directory / DATA_FILE, __name__, kind, str(directory), *flags)
+
+
+def verify_log_in_child(directory: Path) -> None:
+    """The check of a log that nobody uses, in a child process."""
+    verify_environment_in_child("log", directory)
+
+
+def _check(arguments: Sequence[str]) -> str:
+    kind, directory, *flags = [*arguments, "", ""][: max(2, len(arguments))]
+    if kind not in _CHECKS or flags not in ([], ["--live"]):
+        raise MisuseError("usage: python -m coord.store.datadir.verify_files log|tree DIR [--live]")
+    verify_environment(kind, Path(directory), live=bool(flags))
+    return f"{directory}: sound"
+
+
+if __name__ == "__main__":
+    sys.exit(run_as_check(_check, sys.argv[1:]))

@@ -1,0 +1,66 @@
+"""Verifies a snapshot file, as a separate process.
+
+    python -m coord.store.datadir.verify_snapshot FILE
+
+LMDB can abort on a corrupt file, and the checks would block the event loop for seconds. In order,
+they cover the SHA-256, the page structure (without LMDB), the descriptor, and the digest recomputed
+from every record.
+
+A valid file gives one line of JSON and exit code 0. Otherwise the reason goes to standard error,
+with exit code 65 (corrupt), 74 (could not check) or 78 (newer format).
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from coord.model.errors import CorruptionError, MisuseError
+from coord.store.datadir.check_process import check_in_child, run_as_check
+from coord.store.engine.lmdb_kv import open_image, structural_problems
+from coord.store.recovery.snapshot_file import SnapshotFile
+from coord.store.tables.tree_metadata import check_facts
+
+
+def verify(path: Path) -> SnapshotFile:
+    """Raise CorruptionError unless the file is a whole and consistent snapshot."""
+    file = SnapshotFile(path)
+    file.check_sum()
+    problems = structural_problems(path)
+    if problems:
+        raise CorruptionError(f"{path}: {problems[0]} ({len(problems)} problems)")
+    env = open_image(path)
+    try:
+        check_facts(env, file.facts)
+    finally:
+        env.close()
+    return file
+
+
+def verify_in_child(path: Path) -> None:
+    """Run the check as a child process and wait for it. Raises CorruptionError with what it
+    said, or if it died of what it found; StorageError if it could not be run."""
+    check_in_child(path, __name__, str(path))
+
+
+def _check(arguments: Sequence[str]) -> str:
+    if len(arguments) != 1:
+        raise MisuseError("usage: python -m coord.store.datadir.verify_snapshot FILE")
+    file = verify(Path(arguments[0]))
+    facts = file.facts
+    report = {
+        "index": facts.index,
+        "term": facts.term,
+        "digest": f"{facts.digest:016x}",
+        "cluster": facts.cluster_id.hex(),
+        "history": facts.history_id,
+        "checksum": file.checksum.hex(),
+        "length": file.length,
+    }
+    return json.dumps(report)
+
+
+if __name__ == "__main__":
+    sys.exit(run_as_check(_check, sys.argv[1:]))

@@ -1,0 +1,1 @@
+"""Key-value engines (LMDB and in-memory), direct I/O and the background worker thread."""

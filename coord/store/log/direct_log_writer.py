@@ -1,0 +1,205 @@
+"""Log writer that submits redo records from the event loop with asynchronous direct I/O.
+
+Writes that arrive while a record is in flight are grouped into the next one. A record that does not
+fit in the current half of the redo file may have to wait for LMDB, so a thread writes it. That
+happens about once per 4 MiB of log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from threading import Thread
+from time import perf_counter_ns
+from typing import TYPE_CHECKING, Final, cast
+
+from coord.model.errors import StorageError
+from coord.store.engine.direct_io import ALIGNMENT, DirectFile
+from coord.store.engine.file_system import syncs_direct_writes
+from coord.store.log.log_writer import MeasuredLogWriter, OnDone, Post, ThreadLogWriter
+from coord.store.log.redo_environment import RedoEnvironment
+
+if TYPE_CHECKING:
+    from coord.store.log.raft_log import Begun, LogWrite, RaftLog
+    from coord.store.log.redo_views import RedoWriter, Staged
+
+
+Watch = Callable[[int, Callable[[], None]], object]
+"""Calls something whenever a descriptor is readable."""
+
+
+class _Writing:
+    """A transaction on its way."""
+
+    __slots__ = ("began_ns", "begun", "dones", "error", "staged", "thread")
+
+    def __init__(self, begun: Begun, staged: Staged, dones: list[OnDone]) -> None:
+        self.begun = begun
+        self.staged = staged
+        self.dones = dones
+        self.began_ns = perf_counter_ns()
+        self.thread: Thread | None = None
+        """Writes it, if the kernel does not."""
+        self.error: BaseException | None = None
+        """Set before its end is told."""
+
+
+class DirectLogWriter(MeasuredLogWriter):
+    """``LogWriter`` of a log in a redo environment. All calls come from the loop.
+
+    Invariant: while something is on its way, ``_writing`` says what; whoever ends it begins what
+    has gathered.
+    """
+
+    def __init__(
+        self,
+        log: RaftLog,
+        env: RedoEnvironment,
+        post: Post,
+        watch: Watch,
+    ) -> None:
+        """Raises OSError where there is no asynchronous direct I/O."""
+        super().__init__()
+        assert env.file is not None, "the environment is open for writing"
+        self._log = log
+        self._env = env
+        self._file: Final = env.file
+        self._post = post
+        self._queue: list[tuple[LogWrite, OnDone]] = []
+        self._writing: _Writing | None = None
+        self._is_closed = False
+        self._disk = DirectFile(self._file.path, self._file.half_bytes)
+        self._try()
+        watch(self._disk.event, self._on_event)
+        log.wait_for_writer = self._wait
+
+    def _try(self) -> None:
+        """Some file systems refuse only the write. Where the next record goes nothing is lost."""
+        if self._file.room:
+            self._disk.write(bytes(ALIGNMENT), self._file.position)
+            self._disk.wait()
+            refusal = self._disk.result()
+            if refusal is not None:
+                self._disk.close()
+                raise refusal
+
+    def submit(self, write: LogWrite, on_done: OnDone) -> None:
+        """Queue a write for the next transaction."""
+        assert not self._is_closed, "the log writer is closed"
+        self._queue.append((write, on_done))
+        self._begin_next()
+
+    def close(self) -> None:
+        """Write what is queued, then stop. Completions may still be posted."""
+        if not self._is_closed:
+            self._is_closed = True
+            while self._writing is not None or self._queue:
+                self._begin_next()
+                self._wait()
+            self._disk.close()
+
+    def _begin_next(self) -> None:
+        """With everything that has gathered; and if nothing has, go on deleting what was cut."""
+        is_cutting = self._log.has_backlog and not self._is_closed
+        if self._writing is None and (self._queue or is_cutting):
+            self._begin()
+
+    def _begin(self) -> None:
+        queue, self._queue = self._queue, []
+        dones = [done for _, done in queue]
+        try:
+            begun = self._log.begin([write for write, _ in queue])
+        except BaseException as error:  # noqa: BLE001 - handed to the node, which ends
+            self._post(partial(_report, dones, error))
+            return
+        try:
+            staged = cast("RedoWriter", begun.txn).stage()
+        except BaseException as error:  # noqa: BLE001 - perhaps of the thread that fills LMDB
+            self._post(partial(_report, dones, self._log.finish(begun, error)))
+            return
+        writing = self._writing = _Writing(begun, staged, dones)
+        if len(staged.record) > self._file.room:
+            writing.thread = Thread(target=self._persist, args=(writing,), name="log-writer")
+            writing.thread.start()
+            return
+        try:
+            self._disk.write(staged.record, self._file.position)
+        except OSError as error:
+            writing.error = error
+            self._post(partial(self._on_end, writing))
+
+    def _persist(self, writing: _Writing) -> None:
+        """In a thread: LMDB has to take half of the file first."""
+        try:
+            self._env.persist(writing.staged)
+        except BaseException as error:  # noqa: BLE001 - handed to the loop
+            writing.error = error
+        self._post(partial(self._on_end, writing))
+
+    # --- ends -----------------------------------------------------------------------------------
+
+    def _on_event(self) -> None:
+        """The kernel has ended a write, unless ``_wait`` has heard of it already."""
+        if self._disk.is_over():
+            assert self._writing is not None, "somebody waits for it"
+            self._take_result(self._writing)
+            self._on_end(self._writing)
+
+    def _take_result(self, writing: _Writing) -> None:
+        error = self._disk.result()
+        if error is None:
+            self._file.advance(writing.staged.record)
+            self._env.settle(writing.staged)
+        else:
+            writing.error = error
+
+    def _on_end(self, writing: _Writing) -> None:
+        """Let the disk go on, then report."""
+        if self._writing is writing:
+            failure = self._finish(writing)
+            self._begin_next()
+            _report(writing.dones, failure)
+
+    def _finish(self, writing: _Writing) -> BaseException | None:
+        self._writing = None
+        error = writing.error
+        if isinstance(error, OSError):
+            error = StorageError(f"{self._file.path}: commit failed: {error.strerror}")
+        if error is not None:
+            self._env.fail(error)
+        else:
+            self._count(writing.began_ns, len(writing.dones))
+        return self._log.finish(writing.begun, error)
+
+    def _wait(self) -> None:
+        """End what is on its way here and now; its report follows when the loop runs."""
+        writing = self._writing
+        if writing is None:
+            return
+        if writing.thread is not None:
+            writing.thread.join()
+        elif writing.error is None:
+            self._disk.wait()
+            self._take_result(writing)
+        self._post(partial(_report, writing.dones, self._finish(writing)))
+        self._post(self._begin_next)
+
+
+def writer_of(log: RaftLog, post: Post, watch: Watch, *, direct: bool) -> MeasuredLogWriter:
+    """A direct writer if that is wanted and to be had, else a thread. ``post`` and ``watch`` are
+    the loop's ``call_soon_threadsafe`` and ``add_reader``."""
+    env = log.env
+    if direct and isinstance(env, RedoEnvironment) and _is_suitable(env):
+        with suppress(OSError):
+            return DirectLogWriter(log, env, post, watch)
+    return ThreadLogWriter(log, post)
+
+
+def _is_suitable(env: RedoEnvironment) -> bool:
+    return env.file is not None and syncs_direct_writes(env.file.path.parent)
+
+
+def _report(dones: list[OnDone], error: BaseException | None) -> None:
+    for done in dones:
+        done(error)

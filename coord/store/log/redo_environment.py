@@ -1,0 +1,334 @@
+"""The log's key-value engine: commits go to a redo file and are checkpointed into LMDB later.
+
+An LMDB commit needs four page writes and two consecutive syncs; a redo record needs one write and
+one sync. Commits stay in memory, layered over LMDB. When one half of the file is full, a thread
+checkpoints it in one synced transaction while commits continue in the other. Opening replays the
+commits after the last checkpoint.
+
+A crash leaves a prefix of whole commits that includes every commit reported as durable.
+
+Records are written one at a time, so only the newest can be torn. A missing record before a valid
+one is corruption, as is a log that ends before the commit recorded in ``log/commits``.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from threading import Lock, Thread
+from typing import Any, Final, NamedTuple, cast
+
+import msgpack
+
+from coord.model.errors import CorruptionError, StorageError
+from coord.model.limits import REDO_HALF_BYTES
+from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
+from coord.store.engine.layers import Layer
+from coord.store.engine.lmdb_kv import open_environment, open_reader, sync_directory
+from coord.store.log.commit_floor import CommitFloor
+from coord.store.log.log_records import check_record, seal
+from coord.store.log.redo_file import REDO_FILE, RedoFile
+from coord.store.log.redo_records import SALT_BYTES, encode, records_in
+from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, Staged, lay
+
+_META: Final = "meta"
+_CRC_BYTES: Final = 4
+_BASE: Final = b"redo"
+"""Record of the table ``meta`` that says what LMDB holds: a ``Base``, sealed."""
+
+
+class Base(NamedTuple):
+    """What LMDB holds: the commits up to ``number``. ``salt``: of the records that follow; empty
+    before the first."""
+
+    number: int = 0
+    witness: int = 0
+    salt: bytes = b""
+
+
+class Newest(NamedTuple):
+    """The commit that is visible. The environment's ``witness`` may already be the next one's."""
+
+    number: int
+    witness: int
+
+
+class RedoEnvironment:
+    """``kv.Environment`` of which every commit is durable. Make it with ``open_log``.
+
+    Reads may come from any thread, beside a commit; commits one after the other.
+    """
+
+    def __init__(self, engine: Environment, directory: Path) -> None:
+        """Read what there is; ``begin`` must follow before anything is written.
+
+        Raises CorruptionError if a durable commit is missing, StorageError.
+        """
+        self.name = engine.name
+        self.failures = engine.failures
+        self.damage = engine.damage
+        self.file: RedoFile | None = None
+        """Invariant: None until ``begin`` and after ``close``."""
+        self._engine = engine
+        self._tables: dict[str, RedoTable] = {}
+        self._turn = Lock()
+        """Held by the write transaction."""
+        self._folding: Layers = {}
+        """Being written into LMDB: under ``_dirty``, over what LMDB holds."""
+        self._folder: Thread | None = None
+        self._failure: BaseException | None = None
+        self._path = directory / REDO_FILE
+        self._floor = CommitFloor(directory)
+        try:
+            self._base = _read_base(engine)
+            self._dirty, self._newest = self._replayed()
+            self.witness: int | None = self._newest.witness or None
+        except BaseException:
+            self._floor.close()
+            raise
+
+    def _replayed(self) -> tuple[Layers, Newest]:
+        """What the redo file has and LMDB has not, and the newest commit."""
+        number, witness, salt = self._base
+        layers: Layers = {}
+        if salt:
+            try:
+                found = {record.number: record for record in records_in(self._read(), salt)}
+            except (ValueError, msgpack.UnpackException) as error:
+                raise CorruptionError(f"{self._path}: a record does not decode: {error}") from error
+            newest = max(found, default=0)
+            while number < newest:
+                if number + 1 not in found:
+                    raise CorruptionError(f"{self._path}: commit {number + 1}: damaged or missing")
+                number, witness, changes = found[number + 1]
+                lay(layers, changes)
+        if number < self._floor.number:
+            raise CorruptionError(
+                f"{self._path}: its newest commit is {number}, but {self._floor.number} was"
+                " durable: what was written last is gone"
+            )
+        return layers, Newest(number, witness)
+
+    def _read(self) -> bytes:
+        try:
+            return self._path.read_bytes()
+        except FileNotFoundError as error:
+            raise CorruptionError(f"{self._path}: missing, though the log was in use") from error
+        except OSError as error:
+            raise StorageError(f"{self._path}: cannot be read: {error.strerror}") from error
+
+    def begin(self, half_bytes: int = REDO_HALF_BYTES) -> None:
+        """Take the redo file into use: what it held goes into LMDB. Raises StorageError,
+        CorruptionError."""
+        is_new = not self._base.salt
+        if is_new:
+            self.file = RedoFile(self._path, half_bytes)
+            sync_directory(self._path.parent)
+        self._base = self._base._replace(salt=os.urandom(SALT_BYTES))
+        self._fold(self._dirty, self._newest)
+        self._raise_failure()
+        self._dirty = {}
+        if not is_new:
+            self.file = RedoFile(self._path, half_bytes)
+
+    # --- Environment ----------------------------------------------------------------------------
+
+    def table(self, name: str) -> Table:
+        """Handle of a table, made if missing. Raises StorageError."""
+        found = self._tables.get(name)
+        if found is None:
+            found = self._tables[name] = RedoTable(name, self._engine.table(name))
+        return cast("Table", found)
+
+    def read(self) -> ReadTxn:
+        """Begin reading the newest committed state. Raises StorageError."""
+        # The layers first: what a fold moves meanwhile is then seen in both places, not in none.
+        layers = self.layers()
+        return RedoView(self.look(), layers)
+
+    def look(self) -> ReadTxn:
+        """Begin reading LMDB alone."""
+        return self._engine.read()
+
+    def write(self) -> RedoWriter:
+        """Begin writing; waits for another writer."""
+        self._turn.acquire()
+        return RedoWriter(self, self._turn.release)
+
+    def refresh(self, txn: ReadTxn) -> ReadTxn:
+        """Move a long-lived reader to the newest committed state."""
+        txn.close()
+        return self.read()
+
+    def sync(self) -> None:
+        """Every commit is durable when it returns."""
+
+    def used_bytes(self) -> int:
+        """Bytes of the records in LMDB and their index pages."""
+        return self._engine.used_bytes()
+
+    def close(self) -> None:
+        """Write what is left into LMDB and close. If that fails, the redo file has it."""
+        self._wait_folded()
+        if self.file is not None:
+            if self._failure is None and self._dirty:
+                self._fold(self._dirty, self._newest)
+            self.file.close()
+            self.file = None
+        self._floor.close()
+        self._engine.close()
+
+    # --- commits --------------------------------------------------------------------------------
+
+    def layers(self) -> Layers:
+        """A copy of what lies over LMDB. What a commit or a fold moves meanwhile is seen in both
+        places rather than in none: the newer layer is read first, and LMDB after this."""
+        dirty = [(name, dict(layer)) for name, layer in list(self._dirty.items())]
+        found = {name: dict(layer) for name, layer in self._folding.items()}
+        for name, layer in dirty:
+            found.setdefault(name, {}).update(layer)
+        return found
+
+    def commit(self, changes: list[Any]) -> None:
+        """Make changes durable, then visible. Raises as ``persist`` does."""
+        self.persist(self.stage(changes))
+
+    def stage(self, changes: list[Any]) -> Staged:
+        """Begin a commit. ``persist`` makes it durable; or, if the file has room for its record,
+        whoever writes that there, and then tells ``settle``. Raises StorageError,
+        CorruptionError."""
+        self._raise_failure()
+        number, witness = self._newest.number + 1, self.witness or 0
+        record = encode(number, witness, self._base.salt, changes)
+        return Staged(number, witness, changes, record)
+
+    def persist(self, staged: Staged) -> None:
+        """Make a commit durable and visible. Raises StorageError, CorruptionError: whether it
+        survives is then unknown, and no other follows."""
+        file = self.file
+        assert file is not None, "opened for reading only"
+        if len(staged.record) > file.room:
+            self._turn_over()
+        try:
+            if len(staged.record) <= file.room:
+                file.write(staged.record)
+            else:
+                self._through(staged)
+        except BaseException as error:
+            self.fail(error)
+            raise
+        self.settle(staged)
+
+    def settle(self, staged: Staged) -> None:
+        """The commit is durable: it counts, and is seen from now on."""
+        lay(self._dirty, staged.changes)
+        self._newest = Newest(staged.number, staged.witness)
+        self._floor.reached(staged.number, staged.witness)
+
+    def fail(self, error: BaseException) -> None:
+        """A commit has failed: no other follows."""
+        self._failure = error
+
+    def _turn_over(self) -> None:
+        """Go on in the other half, and let a thread write this one's commits into LMDB."""
+        assert self.file is not None
+        self._wait_folded()
+        self._raise_failure()
+        self._folding = self._dirty
+        self._dirty = {}
+        self.file.turn()
+        arguments = (self._folding, self._newest)
+        self._folder = Thread(target=self._fold, args=arguments, name="log-folder", daemon=True)
+        self._folder.start()
+
+    def _through(self, staged: Staged) -> None:
+        """A commit larger than half of the file goes into LMDB at once, behind all others."""
+        self._wait_folded()
+        layers: Layers = {}
+        lay(layers, staged.changes)
+        self._fold(layers, Newest(staged.number, staged.witness))
+        self._raise_failure()
+
+    def _wait_folded(self) -> None:
+        if self._folder is not None:
+            self._folder.join()
+            self._folder = None
+
+    def _raise_failure(self) -> None:
+        failure = self._failure
+        if isinstance(failure, CorruptionError):
+            raise failure
+        if isinstance(failure, self.damage):
+            # What LMDB held was damaged: another disk would not help, the node's peers do.
+            raise CorruptionError(f"{self.name}: {failure}")
+        if failure is not None:
+            raise StorageError(f"{self.name}: an earlier commit failed: {failure}")
+
+    def _fold(self, layers: Layers, newest: Newest) -> None:
+        """Write into LMDB, durably. A failure is that of the next commit."""
+        base: bytes = msgpack.packb(Base(*newest, self._base.salt))
+        try:
+            tables = {name: self._engine.table(name) for name in (_META, *layers)}
+            with self._engine.write() as txn:
+                for name, layer in layers.items():
+                    _write(txn, tables[name], layer)
+                txn.put(_BASE, seal(_BASE, base), db=tables[_META])
+                txn.commit()
+        except BaseException as error:  # noqa: BLE001 - raised by whoever commits next
+            self.fail(error)
+            return
+        self._folding = {}
+
+
+def _write(txn: WriteTxn, table: Table, layer: Layer) -> None:
+    for key in sorted(layer):
+        value = layer[key]
+        if value is None:
+            txn.delete(key, db=table)
+        else:
+            txn.put(key, value, db=table)
+
+
+def _read_base(engine: Environment) -> Base:
+    try:
+        meta = engine.table(_META)
+        with engine.read() as txn:
+            record = txn.get(_BASE, None, meta)
+    except engine.damage as error:
+        raise CorruptionError(f"{engine.name}: {error}") from error
+    if record is None:
+        return Base()
+    check_record(engine.name, _META, "redo", _BASE, record)
+    return Base(*msgpack.unpackb(record[_CRC_BYTES:]))
+
+
+def open_log(
+    directory: Path, *, map_bytes: int, half_bytes: int = REDO_HALF_BYTES
+) -> RedoEnvironment:
+    """Open the log's environment, which ``create_environment`` made, for reading and writing.
+    Raises CorruptionError, StorageError."""
+    engine = open_environment(directory, sync=True, map_bytes=map_bytes)
+    try:
+        env = RedoEnvironment(engine, directory)
+    except BaseException:
+        engine.close()
+        raise
+    try:
+        env.begin(half_bytes)
+    except BaseException:
+        env.close()
+        raise
+    return env
+
+
+def open_log_reader(directory: Path, *, live: bool) -> Environment:
+    """Open it only to read. ``live``: another process uses it, and what LMDB holds is one of its
+    states; else everything that was committed is there. Raises CorruptionError, StorageError."""
+    engine = open_reader(directory, live=live)
+    if live:
+        return engine
+    try:
+        return RedoEnvironment(engine, directory)
+    except BaseException:
+        engine.close()
+        raise

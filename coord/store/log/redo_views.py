@@ -1,0 +1,198 @@
+"""Transactions that see the log's LMDB data together with commits not yet checkpointed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from types import TracebackType
+from typing import Any, Final, NamedTuple, Protocol, Self, cast
+
+from coord.store.engine.kv import ReadTxn, Table
+from coord.store.engine.layers import Layer, laid_over
+
+Layers = dict[str, Layer]
+"""By table."""
+
+_NOTHING: Final[Layer] = {}
+
+
+class RedoTable(NamedTuple):
+    """Handle of a table; ``base`` is that of LMDB."""
+
+    name: str
+    base: Table
+
+
+def lay(layers: Layers, changes: list[Any]) -> None:
+    """Put changes (table, key, value, table, …) on top."""
+    for at in range(0, len(changes), 3):
+        layers.setdefault(changes[at], {})[changes[at + 1]] = changes[at + 2]
+
+
+class Staged(NamedTuple):
+    """A commit on its way to the disk."""
+
+    number: int
+    witness: int
+    changes: list[Any]
+    record: bytes
+
+
+class RedoView:
+    """One state."""
+
+    __slots__ = ("_layers", "_txn")
+
+    def __init__(self, txn: ReadTxn, layers: Layers) -> None:
+        self._txn: ReadTxn | None = txn
+        self._layers = layers
+
+    def _under(self) -> ReadTxn:
+        """LMDB's part."""
+        assert self._txn is not None, "the transaction is over"
+        return self._txn
+
+    def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
+        """The value of ``key``, or None."""
+        table, txn = cast("RedoTable", db), self._under()
+        layer = self._layers.get(table.name, _NOTHING)
+        return layer[key] if key in layer else txn.get(key, default, table.base)
+
+    def scan(
+        self, db: Table, start: bytes, stop: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Records with start <= key < stop (None: to the end), ascending."""
+        table = cast("RedoTable", db)
+        base = self._under().scan(table.base, start, stop)
+        return laid_over(base, self._layers.get(table.name, _NOTHING), start, stop)
+
+    def scan_back(
+        self, db: Table, start: bytes, stop: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """The same records, descending."""
+        table = cast("RedoTable", db)
+        base = self._under().scan_back(table.base, start, stop)
+        layer = self._layers.get(table.name, _NOTHING)
+        return laid_over(base, layer, start, stop, descending=True)
+
+    def scan_keys(self, db: Table, start: bytes, stop: bytes | None = None) -> Iterator[bytes]:
+        """Keys of the same records as ``scan``."""
+        table, txn = cast("RedoTable", db), self._under()
+        if not self._layers.get(table.name):
+            return txn.scan_keys(table.base, start, stop)
+        return (key for key, _ in self.scan(db, start, stop))
+
+    def count(self, db: Table) -> int:
+        """Number of records in the table."""
+        table, txn = cast("RedoTable", db), self._under()
+        total = txn.count(table.base)
+        for key, value in self._layers.get(table.name, _NOTHING).items():
+            total += (value is not None) - (txn.get(key, None, table.base) is not None)
+        return total
+
+    def close(self) -> None:
+        """Release what is pinned. Idempotent."""
+        if self._txn is not None:
+            self._txn.close()
+            self._txn = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self.close()
+
+
+class Committer(Protocol):
+    """The part of the environment that a write transaction needs."""
+
+    def layers(self) -> Layers:
+        """A copy of what lies over LMDB."""
+        ...
+
+    def look(self) -> ReadTxn:
+        """Begin reading LMDB."""
+        ...
+
+    def commit(self, changes: list[Any]) -> None:
+        """Make changes durable and visible."""
+        ...
+
+    def stage(self, changes: list[Any]) -> Staged:
+        """Begin that."""
+        ...
+
+
+class RedoWriter(RedoView):
+    """The write transaction. Most only write: LMDB is opened at the first look."""
+
+    __slots__ = ("_changes", "_env", "_release")
+
+    def __init__(self, env: Committer, release: Callable[[], None]) -> None:
+        """``release``: called once, when the transaction is over."""
+        self._txn = None
+        self._layers = {}
+        self._env = env
+        self._release: Callable[[], None] | None = release
+        self._changes: list[Any] = []
+
+    def _under(self) -> ReadTxn:
+        if self._txn is None:
+            assert self._release is not None, "the transaction is over"
+            self._layers = self._env.layers()
+            self._txn = self._env.look()
+            lay(self._layers, self._changes)
+        return self._txn
+
+    def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
+        """The value as this transaction sees it."""
+        self._under()
+        return super().get(key, default, db)
+
+    def put(self, key: bytes, value: bytes, *, db: Table) -> object:
+        """Store ``value`` under ``key``."""
+        self._change(cast("RedoTable", db).name, key, value)
+        return True
+
+    def delete(self, key: bytes, *, db: Table) -> bool:
+        """Remove ``key``; False if there was none."""
+        existed = self.get(key, None, db) is not None
+        if existed:
+            self.discard(key, db=db)
+        return existed
+
+    def discard(self, key: bytes, *, db: Table) -> None:
+        """Remove ``key``, if there is one."""
+        self._change(cast("RedoTable", db).name, key, None)
+
+    def _change(self, table: str, key: bytes, value: bytes | None) -> None:
+        self._changes += (table, key, value)
+        if self._txn is not None:
+            self._layers.setdefault(table, {})[key] = value
+
+    def commit(self) -> None:
+        """Make the changes durable, then visible. Raises StorageError, CorruptionError."""
+        assert self._release is not None, "the transaction is over"
+        if self._changes:
+            self._env.commit(self._changes)
+        self.close()
+
+    def stage(self) -> Staged:
+        """Begin to commit; whoever makes it durable closes the transaction then."""
+        assert self._release is not None, "the transaction is over"
+        return self._env.stage(self._changes)
+
+    def abort(self) -> None:
+        """Drop the changes; harmless after ``commit``."""
+        self.close()
+
+    def close(self) -> None:
+        """As ``abort``."""
+        super().close()
+        if self._release is not None:
+            release, self._release = self._release, None
+            release()

@@ -1,0 +1,1 @@
+"""Read-only access to the applied tree and its history."""

@@ -1,0 +1,1 @@
+"""Snapshots, recovery of the tree after a crash, and disk space accounting."""

@@ -1,0 +1,106 @@
+"""Writes the journal: one record per aligned block of 64 entries, regardless of batch boundaries.
+
+Rows are appended to the block and to its running checksum. The last, incomplete block stays in
+memory in pieces, because joining them for each batch would copy about 15 KB per single write.
+``JournalTail.record`` joins them on demand.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from coord.store.engine.kv import Table, WriteTxn
+from coord.store.tables.digest import Totals, mix64
+from coord.store.tables.journal_rows import CHANGES_INLINE_MAX, block_key, block_of, spill_key
+from coord.store.tables.schema import CRC_BYTES, U64, seal
+
+_HEAD_BYTES: Final = U64.size + CRC_BYTES
+"""Of a block's record, besides its rows: key and checksum."""
+
+
+class JournalTail(NamedTuple):
+    """The block that the next entry's row goes to. Without parts there is no record of it."""
+
+    block: int
+    parts: tuple[bytes, ...]
+    """What batches have appended."""
+    size: int
+    """Bytes of the parts."""
+    crc: int
+
+    @classmethod
+    def start(cls, block: int, body: bytes = b"") -> JournalTail:
+        """A block with its checksum."""
+        parts = (body,) if body else ()
+        return cls(block, parts, len(body), crc32(body, crc32(block_key(block))))
+
+    def record(self) -> tuple[bytes, bytes] | None:
+        """Key and record, if there is one."""
+        if not self.parts:
+            return None
+        return block_key(self.block), b"".join((self.crc.to_bytes(CRC_BYTES, "big"), *self.parts))
+
+
+class JournalWriter:
+    """The journal inside one write transaction. ``rows``: appended and not written yet."""
+
+    __slots__ = ("_db", "_tail", "_totals", "_txn", "rows")
+
+    def __init__(self, txn: WriteTxn, table: Table, totals: Totals, tail: JournalTail) -> None:
+        self._txn = txn
+        self._db = table
+        self._totals = totals
+        self._tail = tail
+        self.rows: list[bytes] = []
+
+    @property
+    def tail(self) -> JournalTail:
+        """What the next batch goes on with, after ``write``."""
+        assert not self.rows, "the rows have been written"
+        return self._tail
+
+    def spill(self, index: int, changes: list[bytes]) -> tuple[int, bytes]:
+        """(whether they lie apart, what the row holds) of an entry's changes."""
+        if len(changes) <= CHANGES_INLINE_MAX:
+            return 0, b"".join(changes)
+        key = spill_key(index)
+        record = seal(key, b"".join(changes))
+        self._txn.put(key, record, db=self._db)
+        self._account(len(key) + len(record), int.from_bytes(record[:CRC_BYTES], "big"), 1)
+        return 1, b""
+
+    def write(self) -> None:
+        """Append the rows to the block that they belong to."""
+        rows = self.rows
+        if not rows:
+            return
+        block, parts, size, crc = self._tail
+        added = b"".join(rows)
+        rows.clear()
+        if parts:
+            self._account(_HEAD_BYTES + size, crc, -1)
+        size += len(added)
+        crc = crc32(added, crc)
+        self._account(_HEAD_BYTES + size, crc, 1)
+        self._tail = JournalTail(block, (*parts, added), size, crc)
+
+    def end_block(self, index: int) -> None:
+        """``index`` was the last entry of its block: put it into the transaction."""
+        assert block_of(index) == self._tail.block, "blocks end where they should"
+        self.write()
+        found = self._tail.record()
+        if found is not None:
+            self._txn.put(found[0], found[1], db=self._db)
+        self._tail = JournalTail.start(self._tail.block + 1)
+
+    def forget(self, key: bytes, record: bytes) -> None:
+        """Delete a record of the journal."""
+        self._txn.delete(key, db=self._db)
+        crc = int.from_bytes(record[:CRC_BYTES], "big")
+        self._account(len(key) + len(record), crc, -1)
+
+    def _account(self, size: int, crc: int, sign: int) -> None:
+        """A record came (+1) or went (−1)."""
+        self._totals.digest += sign * mix64(crc)
+        self._totals.size += sign * size

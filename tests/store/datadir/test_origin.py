@@ -1,0 +1,58 @@
+"""A directory knows whether it is the one that its node has written."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from coord.store.datadir import origin
+
+
+@pytest.fixture
+def original(tmp_path: Path) -> Path:
+    """One that was claimed."""
+    directory = tmp_path / "original"
+    directory.mkdir()
+    origin.claim(directory)
+    if not (directory / origin.ORIGIN_FILE).stat().st_size:
+        pytest.skip("this file system does not name its files")
+    return directory
+
+
+def test_a_copy_is_one_until_it_is_claimed(original: Path, tmp_path: Path) -> None:
+    """Whichever of the two stays."""
+    copy = tmp_path / "copy"
+    shutil.copytree(original, copy)
+    assert origin.is_copy(copy)
+    assert not origin.is_copy(original)
+    origin.claim(copy)
+    assert not origin.is_copy(copy)
+
+
+def test_a_copy_in_the_same_place_is_one(original: Path, tmp_path: Path) -> None:
+    """Its files often get the inode numbers that have just become free."""
+    for number in range(5):
+        shutil.copytree(original, tmp_path / str(number))
+        shutil.rmtree(original)
+        shutil.copytree(tmp_path / str(number), original)
+        assert origin.is_copy(original)
+        origin.claim(original)
+
+
+def test_a_renamed_directory_is_none(original: Path) -> None:
+    """Nothing was copied."""
+    assert not origin.is_copy(original.rename(original.with_name("renamed")))
+
+
+@pytest.mark.parametrize("said", [None, b"", bytes(20), b"1 "])
+def test_without_a_name_nothing_is_proven(original: Path, said: bytes | None) -> None:
+    """A node that ran before there was such a file; a crash while it was written."""
+    file = original / origin.ORIGIN_FILE
+    file.unlink()
+    if said is not None:
+        file.write_bytes(said)
+    assert not origin.is_copy(original)
+    origin.claim(original)
+    assert file.read_bytes() not in {said, b""}

@@ -1,0 +1,213 @@
+"""A new cluster's directory, from a backup or from what a member left."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from coord.model import commands
+from coord.model.acl import OPEN
+from coord.model.errors import (
+    CompactedError,
+    ConfigError,
+    CorruptionError,
+    DirectoryInUseError,
+    ForeignDataError,
+)
+from coord.model.requests import Create
+from coord.model.znode import CreateMode
+from coord.raft.types import EntryKind, Index, LogSlice, MemberRole, Term
+from coord.store.datadir import former_cluster
+from coord.store.datadir.lock import DirectoryLock
+from coord.store.datadir.open import LOG, MemberStore
+from coord.store.datadir.restore import Restored, restore
+from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.log.raft_log import LogWrite
+from tests.store.store_fixtures import (
+    CLUSTER,
+    DirectoryMachine,
+    catch_up,
+    founded,
+    grow,
+    take,
+    write,
+)
+
+WALL_MS = 1_800_000_000_001
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> DirectoryMachine:
+    """A directory with two snapshots and a log that was cut; nobody uses it."""
+    made = DirectoryMachine(tmp_path / "old")
+    store = founded(made)
+    _own_something(store)
+    for _ in range(2):
+        grow(store, 50)
+        take(made, store)
+    store.log.write([LogWrite(cut_before=Index(50))])
+    grow(store, 10)
+    store.close(clean=True)
+    return made
+
+
+def _own_something(store: MemberStore) -> None:
+    """A session with an ephemeral node."""
+    session = store.log.last_index() + 1
+    stamp = commands.STAMP.pack(1, 1)
+    own = Create("/mine", b"", OPEN, CreateMode.EPHEMERAL, 0)
+    payloads = [
+        stamp + commands.open_session(10_000, b"", "10.0.0.1:1", "test"),
+        stamp + commands.encode_write(own, session, 1, 1, 0, None),
+    ]
+    store.log.write([LogWrite([LogSlice(Index(session), Term(1), EntryKind.NORMAL, payloads)])])
+    catch_up(store)
+    assert "/mine" in tree_of(store)
+
+
+def tree_of(store: MemberStore) -> dict[str, bytes]:
+    """Path → data of all nodes but the reserved ones."""
+    reader = store.reader()
+    entries, _ = reader.subtree("/")
+    return {path: data for path, data, *_ in entries if not path.startswith("/zookeeper")}
+
+
+def restored(source: Path, target: Path) -> tuple[Restored, MemberStore]:
+    """Restore, and start on the result."""
+    made = restore(source, target, os.urandom, WALL_MS)
+    return made, DirectoryMachine(target).open()
+
+
+def expected_of(machine: DirectoryMachine) -> dict[str, bytes]:
+    """What the old cluster held, but for what belonged to a session."""
+    store = machine.open()
+    catch_up(store)
+    expected = tree_of(store)
+    del expected["/mine"]
+    machine.kill(store)
+    return expected
+
+
+def test_what_a_member_left_is_all_there(machine: DirectoryMachine, tmp_path: Path) -> None:
+    """Its snapshot and its whole log, entries that it has not applied yet included: they may have
+    been acknowledged."""
+    store = machine.open()
+    write(store, 5)
+    last = store.log.last_index()
+    machine.kill(store)
+    before = {path: path.read_bytes() for path in machine.directory.rglob("*.snapshot")}
+    made, store = restored(machine.directory, tmp_path / "new")
+
+    assert (made.found_term, made.found_index) == (1, last)
+    assert {path: path.read_bytes() for path in before} == before
+    assert tree_of(store) == expected_of(machine)
+    store.close(clean=True)
+
+
+def test_a_backup_is_a_source(machine: DirectoryMachine, tmp_path: Path) -> None:
+    """It is one file, and holds the state after its last entry."""
+    backup = max((machine.directory / "snapshots").iterdir())
+    made, store = restored(backup, tmp_path / "new")
+    assert made.found_index == int(backup.name.partition("-")[0])
+    assert tree_of(store).keys() == expected_of(machine).keys()
+    store.close(clean=True)
+
+
+def test_a_log_that_was_never_cut_is_enough(tmp_path: Path) -> None:
+    """A young cluster has taken no snapshot yet."""
+    old = DirectoryMachine(tmp_path / "old")
+    store = founded(old)
+    grow(store, 20)
+    expected = tree_of(store)
+    old.kill(store)
+    _, store = restored(old.directory, tmp_path / "new")
+    assert tree_of(store) == expected
+    store.close(clean=True)
+
+
+def test_it_is_another_cluster(machine: DirectoryMachine, tmp_path: Path) -> None:
+    """One voter, no session, no history, and no revision that the old one can have given."""
+    made, store = restored(machine.directory, tmp_path / "new")
+    state = store.machine
+    assert store.cluster_id == state.cluster_id == made.cluster_id != CLUSTER
+    assert state.history_id > 1
+    assert len(state.sessions) == 0
+    assert made.revision == state.applied_index > made.found_index + 2**32
+    assert state.applied_index < 1 << 53, "JSON holds it"
+    with pytest.raises(CompactedError):
+        list(store.reader().changes_after(made.found_index))
+
+    _, membership, marker = store.log.initial_state()
+    (member,) = membership.members
+    assert (member.id, member.role, member.peer) == (1, MemberRole.VOTER, "a:1")
+    assert member.incarnation == store.incarnation != 77
+    assert marker is not None
+    assert marker.membership == membership
+    assert not store.log.is_guest
+    store.close(clean=True)
+
+
+def test_it_goes_on_and_starts_again(machine: DirectoryMachine, tmp_path: Path) -> None:
+    """Over folds and a lost tree."""
+    _, store = restored(machine.directory, tmp_path / "new")
+    grow(store, 2_100)
+    state = store.machine.applied_index, store.machine.digest
+    again = DirectoryMachine(tmp_path / "new")
+    again.lose_power(store)
+    store = again.open()
+    catch_up(store)
+    assert (store.machine.applied_index, store.machine.digest) == state
+    store.close(clean=True)
+
+
+def test_nothing_is_restored_over_anything(machine: DirectoryMachine, tmp_path: Path) -> None:
+    """Nor from a node that runs, nor from what is no node's."""
+    target = tmp_path / "new"
+    target.mkdir()
+    (target / "notes").touch()
+    with pytest.raises(ForeignDataError, match="holds notes"):
+        restore(machine.directory, target, os.urandom, WALL_MS)
+    with pytest.raises(ForeignDataError, match="neither a backup nor"):
+        restore(target, tmp_path / "other", os.urandom, WALL_MS)
+    lock = DirectoryLock(machine.directory)
+    with pytest.raises(DirectoryInUseError):
+        restore(machine.directory, tmp_path / "third", os.urandom, WALL_MS)
+    lock.release()
+
+
+def test_a_damaged_source_is_refused(machine: DirectoryMachine, tmp_path: Path) -> None:
+    """The older snapshot serves if the newer one is damaged; what is left behind by a restore that
+    failed is no new node."""
+    older, newer = sorted((machine.directory / "snapshots").iterdir())
+    newer.write_bytes(newer.read_bytes()[:-40])
+    with pytest.raises(CorruptionError, match="not a snapshot"):
+        restore(newer, tmp_path / "a", os.urandom, WALL_MS)
+    _, store = restored(machine.directory, tmp_path / "b")
+    store.close(clean=True)
+
+    older.write_bytes(b"")
+    with pytest.raises(CorruptionError, match="no snapshot continues into the log"):
+        restore(machine.directory, tmp_path / "c", os.urandom, WALL_MS)
+    (machine.directory / LOG / DATA_FILE).write_bytes(b"no pages")
+    with pytest.raises(CorruptionError, match=DATA_FILE):
+        restore(machine.directory, tmp_path / "d", os.urandom, WALL_MS)
+    assert not [path for path in tmp_path.glob("[acd]/*") if path.name != "lock"]
+
+
+def test_each_restore_of_one_backup_is_a_newer_cluster(machine, tmp_path):
+    """A clock behind the backup's newest write is refused and leaves the directory usable."""
+    backup = max((machine.directory / "snapshots").iterdir())
+    first = restore(backup, tmp_path / "a", os.urandom, WALL_MS)
+    with pytest.raises(ConfigError, match="behind the source's newest write"):
+        restore(backup, tmp_path / "b", os.urandom, 500)
+    second = restore(backup, tmp_path / "b", os.urandom, WALL_MS + 1)
+    third = restore(backup, tmp_path / "c", os.urandom, 500, revision_floor=2**52, isolated=True)
+    assert first.revision < second.revision < 2**52 < third.revision
+    assert len({CLUSTER, first.cluster_id, second.cluster_id, third.cluster_id}) == 4
+
+    former = former_cluster.read(tmp_path / "a")
+    assert (former.cluster, former.peers[1]) == (CLUSTER.hex(), "a:1")
+    assert former.session_wait_ms == 10_000
+    assert former_cluster.read(tmp_path / "c") is None

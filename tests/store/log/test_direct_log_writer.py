@@ -1,0 +1,228 @@
+"""The writer without a thread: order, grouping, turns of the redo file, failure, and a fact that is
+written in between."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from coord.model.errors import StorageError
+from coord.raft.types import Index
+from coord.store.engine import direct_io
+from coord.store.log.direct_log_writer import DirectLogWriter, writer_of
+from coord.store.log.log_records import Trust
+from coord.store.log.log_writer import ThreadLogWriter
+from coord.store.log.raft_log import LogWrite, RaftLog
+from coord.store.log.redo_environment import RedoEnvironment, open_log
+from tests.store.log_fixtures import (
+    MAP_BYTES,
+    lmdb_log_env,
+    memory_log_env,
+    read_all,
+    redo_log_env,
+    run,
+    snapshot,
+)
+from tests.store.select_loop import SelectLoop
+
+
+class Bench:
+    """A log with its writer. ``done``: what was reported, in order."""
+
+    def __init__(self, env: RedoEnvironment) -> None:
+        self.env = env
+        self.log = RaftLog(env)
+        self.loop = SelectLoop()
+        self.writer = DirectLogWriter(self.log, env, self.loop.post, self.loop.watch)
+        self.done: list[tuple[int, BaseException | None]] = []
+
+    def submit(self, index: int, payload: bytes = b"x") -> None:
+        """One entry."""
+        self.writer.submit(LogWrite([run(index, [payload])]), self.noting(index))
+
+    def noting(self, index: int) -> Callable[[BaseException | None], None]:
+        """Reports into ``done``."""
+        return lambda error: self.done.append((index, error))
+
+    def wait(self, count: int) -> None:
+        """Until so many were reported."""
+        while len(self.done) < count:
+            self.loop.turn()
+
+    def close(self) -> None:
+        """Stop."""
+        self.writer.close()
+        self.env.close()
+        self.loop.close()
+
+
+@pytest.fixture(params=[lmdb_log_env, redo_log_env], ids=["large", "small"])
+def bench(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bench]:
+    """With a redo file as it is, and with one that turns all the time."""
+    if request.param is lmdb_log_env:
+        env = lmdb_log_env(tmp_path / "log", sync=True)
+    else:
+        env = redo_log_env(tmp_path / "log")
+    assert isinstance(env, RedoEnvironment)
+    made = Bench(env)
+    yield made
+    made.close()
+
+
+def test_everything_is_reported_in_order_and_found_again(bench: Bench, tmp_path: Path) -> None:
+    """What gathers while a record is on its way shares the next one; sizes do not matter."""
+    for index in range(1, 201):
+        bench.submit(index, b"%d " % index * (1 if index % 9 else 3_000))
+        if index % 7 == 0:
+            bench.wait(index // 2)
+    bench.wait(200)
+    assert bench.done == [(index, None) for index in range(1, 201)]
+    assert bench.writer.writes == 200
+    assert bench.writer.commits < 200
+    assert bench.log.last_index() == 200
+    bench.writer.close()
+    bench.env.close()
+    again = open_log(tmp_path / "log", map_bytes=MAP_BYTES)
+    assert len(read_all(RaftLog(again))) == 200
+    again.close()
+
+
+def test_nothing_is_there_before_it_is_durable(bench: Bench) -> None:
+    """The log does not know an entry whose record is on its way."""
+    bench.submit(1)
+    assert bench.log.last_index() == 0
+    bench.wait(1)
+    assert bench.log.last_index() == 1
+
+
+def test_a_fact_waits_for_what_is_on_its_way(bench: Bench) -> None:
+    """It is written here and now, behind it; the report of what it waited for still comes."""
+    for index in range(1, 40):
+        bench.submit(index)
+        trust = Trust(False, f"boot {index}", 1, 2, index)
+        bench.log.write_trust(trust)
+        assert bench.log.trust == trust
+        assert bench.log.last_index() == index
+    bench.wait(39)
+    assert bench.done == [(index, None) for index in range(1, 40)]
+
+
+def test_close_writes_what_is_queued(bench: Bench) -> None:
+    """What was submitted before is durable after it."""
+    for index in range(1, 60):
+        bench.submit(index)
+    bench.writer.close()
+    bench.writer.close()
+    assert bench.log.last_index() == 59
+
+
+def test_an_idle_writer_finishes_a_cut(bench: Bench) -> None:
+    """Records below the marker are deleted without further writes."""
+    for index in range(1, 601):
+        bench.log.write([LogWrite([run(index, [b"x"])])])
+    bench.log.set_snapshot(snapshot(600))
+    bench.writer.submit(LogWrite(cut_before=Index(591)), bench.noting(0))
+    while bench.log.has_backlog:
+        bench.loop.turn()
+    bench.writer.close()
+    with bench.env.read() as txn:
+        assert txn.count(bench.env.table("log")) == 10
+
+
+@pytest.mark.uncompiled
+def test_a_failed_write_fails_and_ends_everything(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Those that waited for it, and all that follow."""
+    bench.submit(1)
+    bench.wait(1)
+    failure = OSError(5, "Input/output error")
+    monkeypatch.setattr(direct_io.DirectFile, "result", _failing(failure))
+    bench.submit(2)
+    bench.submit(3)
+    bench.wait(3)
+    assert [type(error) for _, error in bench.done] == [type(None), StorageError, StorageError]
+    assert "redo: commit failed: Input/output error" in str(bench.done[1][1])
+    assert bench.log.last_index() == 1
+
+
+def test_a_failure_behind_the_commits_is_reported_by_the_next(bench: Bench) -> None:
+    """What LMDB could not take when half of the file was full fails whoever writes next, as a
+    failed write does, and nobody is left waiting for the log."""
+    bench.submit(1)
+    bench.wait(1)
+    bench.env.fail(StorageError("data.mdb: commit failed"))
+    bench.submit(2)
+    bench.submit(3)
+    bench.wait(3)
+    assert [type(error) for _, error in bench.done] == [type(None), StorageError, StorageError]
+    assert "data.mdb: commit failed" in str(bench.done[1][1])
+    with pytest.raises(StorageError):
+        bench.log.write_trust(Trust(True, "boot", 1, 2, 3))
+
+
+def _failing(failure: OSError) -> Callable[[direct_io.DirectFile], OSError]:
+    result = direct_io.DirectFile.result
+
+    def fail(disk: direct_io.DirectFile) -> OSError:
+        result(disk)
+        return failure
+
+    return fail
+
+
+def test_a_broken_rule_is_reported_too(bench: Bench) -> None:
+    """An assertion while the record is built is delivered like a failure of the disk."""
+    bench.submit(5)
+    bench.wait(1)
+    assert isinstance(bench.done[0][1], AssertionError)
+
+
+@pytest.mark.uncompiled
+def test_a_thread_where_there_is_nothing_better(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Other systems, other environments, and whoever wants it so."""
+    monkeypatch.setattr("coord.store.engine.file_system.kind_of", lambda _: "ext4")
+    loop, env = SelectLoop(), lmdb_log_env(tmp_path / "log", sync=True)
+    log = RaftLog(env)
+    writers = [
+        writer_of(log, loop.post, loop.watch, direct=False),
+        writer_of(RaftLog(memory_log_env()), loop.post, loop.watch, direct=True),
+    ]
+    with monkeypatch.context() as elsewhere:
+        elsewhere.setattr("coord.store.engine.direct_io.platform.machine", lambda: "pdp11")
+        writers.append(writer_of(log, loop.post, loop.watch, direct=True))
+    monkeypatch.setattr(direct_io.DirectFile, "result", _failing(OSError(22, "Invalid argument")))
+    writers.append(writer_of(log, loop.post, loop.watch, direct=True))
+    assert [type(writer) for writer in writers] == [ThreadLogWriter] * 4
+    for writer in writers:
+        writer.close()
+    env.close()
+    loop.close()
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [
+        ("ext4", DirectLogWriter),
+        ("xfs", DirectLogWriter),
+        ("btrfs", ThreadLogWriter),
+        ("zfs", ThreadLogWriter),
+        ("overlay", ThreadLogWriter),
+        (None, ThreadLogWriter),
+    ],
+)
+def test_a_thread_where_direct_writes_are_not_known_to_be_synced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str | None, expected: type
+) -> None:
+    """A power loss would take acknowledged writes with it."""
+    monkeypatch.setattr("coord.store.engine.file_system.kind_of", lambda _: kind)
+    loop, env = SelectLoop(), lmdb_log_env(tmp_path / "log", sync=True)
+    writer = writer_of(RaftLog(env), loop.post, loop.watch, direct=True)
+    assert type(writer) is expected
+    writer.close()
+    env.close()
+    loop.close()

@@ -1,0 +1,209 @@
+"""The redo file: what a crash leaves of it, what damage does to it, and who may fill it."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import lmdb
+import pytest
+
+from coord.model.errors import CorruptionError, StorageError
+from coord.store.engine.kv import Environment, Table
+from coord.store.engine.lmdb_kv import DATA_FILE, create_environment
+from coord.store.log.commit_floor import FLOOR_FILE
+from coord.store.log.redo_environment import RedoEnvironment, open_log, open_log_reader
+from coord.store.log.redo_file import REDO_FILE
+from coord.store.log.redo_records import BLOCK, encode, records_in
+
+MAP_BYTES = 64 << 20
+HALF = 4 * BLOCK
+SALT = b"saltsalt"
+
+
+def opened(directory: Path) -> RedoEnvironment:
+    """The environment, made if it is missing, with halves of four blocks."""
+    if not directory.exists():
+        create_environment(directory, map_bytes=MAP_BYTES)
+    return open_log(directory, map_bytes=MAP_BYTES, half_bytes=HALF)
+
+
+def put(env: Environment, number: int, size: int = 10) -> None:
+    """Commit one record."""
+    table = env.table("t")
+    env.witness = number
+    with env.write() as txn:
+        txn.put(b"%03d" % number, b"%03d" % number * size, db=table)
+        txn.commit()
+
+
+def numbers(env: Environment) -> list[int]:
+    """Which records are there."""
+    table: Table = env.table("t")
+    with env.read() as txn:
+        return [int(key) for key in txn.scan_keys(table, b"")]
+
+
+def killed_after(directory: Path, copy: Path, commits: int) -> None:
+    """A process that commits so often and is killed: ``copy`` is what it leaves."""
+    env = opened(directory)
+    for number in range(1, commits + 1):
+        put(env, number)
+    shutil.copytree(directory, copy)
+    env.close()
+
+
+@pytest.mark.parametrize("commits", range(1, 14))
+def test_a_killed_process_leaves_every_commit(tmp_path: Path, commits: int) -> None:
+    """Wherever in the two halves it was killed; with the witness of the newest commit."""
+    killed_after(tmp_path / "log", tmp_path / "copy", commits)
+    reader = open_log_reader(tmp_path / "copy", live=False)
+    assert numbers(reader) == list(range(1, commits + 1))
+    reader.close()
+    for _ in range(2):
+        env = opened(tmp_path / "copy")
+        assert numbers(env) == list(range(1, commits + 1))
+        assert env.witness == commits
+        env.close()
+
+
+def test_a_torn_record_is_one_that_was_not_committed(tmp_path: Path) -> None:
+    """After a power loss, of which the floor knows nothing: the newest record alone may be torn."""
+    killed_after(tmp_path / "log", tmp_path / "copy", 3)
+    (tmp_path / "copy" / FLOOR_FILE).unlink()
+    strike(tmp_path / "copy" / REDO_FILE, 2 * BLOCK)
+    env = opened(tmp_path / "copy")
+    assert numbers(env) == [1, 2]
+    put(env, 9)
+    env.close()
+    env = opened(tmp_path / "copy")
+    assert numbers(env) == [1, 2, 9]
+    env.close()
+
+
+def test_a_record_is_never_missing_in_front_of_another(tmp_path: Path) -> None:
+    """That is damage: it was durable before the next was written."""
+    killed_after(tmp_path / "log", tmp_path / "copy", 7)
+    (tmp_path / "copy" / FLOOR_FILE).unlink()
+    strike(tmp_path / "copy" / REDO_FILE, HALF + BLOCK)
+    with pytest.raises(CorruptionError, match="commit 6: damaged or missing"):
+        opened(tmp_path / "copy")
+
+
+def test_the_newest_record_is_missed_if_the_process_was_killed(tmp_path: Path) -> None:
+    """No power was lost: the floor says that it was durable."""
+    killed_after(tmp_path / "log", tmp_path / "copy", 3)
+    strike(tmp_path / "copy" / REDO_FILE, 2 * BLOCK)
+    with pytest.raises(CorruptionError, match="its newest commit is 2, but 3 was durable"):
+        opened(tmp_path / "copy")
+
+
+def test_a_lost_redo_file_is_damage(tmp_path: Path) -> None:
+    """A log that was in use has one."""
+    killed_after(tmp_path / "log", tmp_path / "copy", 2)
+    (tmp_path / "copy" / REDO_FILE).unlink()
+    with pytest.raises(CorruptionError, match="missing, though the log was in use"):
+        opened(tmp_path / "copy")
+
+
+def test_an_older_lmdb_file_is_mended_from_the_redo_file(tmp_path: Path) -> None:
+    """As long as what it lacks has not been overwritten; then it is damage."""
+    log = tmp_path / "log"
+    env = opened(log)
+    before = (log / DATA_FILE).read_bytes()
+    for number in range(1, 7):
+        put(env, number)
+    env.close()
+    shutil.copytree(log, tmp_path / "copy")
+    (tmp_path / "copy" / DATA_FILE).write_bytes(before)
+    env = opened(tmp_path / "copy")
+    assert numbers(env) == [1, 2, 3, 4, 5, 6]
+    env.close()
+    env = opened(log)
+    for number in range(7, 16):
+        put(env, number)
+    env.close()
+    (log / DATA_FILE).write_bytes(before)
+    with pytest.raises(CorruptionError, match=r"was written last is gone|damaged or missing"):
+        opened(log)
+
+
+def test_a_commit_larger_than_half_of_the_file(tmp_path: Path) -> None:
+    """Goes into LMDB at once, in its turn."""
+    env = opened(tmp_path / "log")
+    for number, size in enumerate((1, 3 * BLOCK, 1, HALF, 2 * HALF, 1), 1):
+        put(env, number, size)
+    shutil.copytree(tmp_path / "log", tmp_path / "copy")
+    env.close()
+    env = opened(tmp_path / "copy")
+    assert numbers(env) == [1, 2, 3, 4, 5, 6]
+    env.close()
+
+
+def test_a_failed_write_is_the_last_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What the disk holds is unknown: nothing follows."""
+    env = opened(tmp_path / "log")
+    put(env, 1)
+
+    def fail(_fd: int) -> None:
+        raise OSError(5, "Input/output error")
+
+    with monkeypatch.context() as patched:
+        patched.setattr("coord.store.log.redo_file.os.fdatasync", fail)
+        with pytest.raises(StorageError, match="redo: commit failed: Input/output error"):
+            put(env, 2)
+    with pytest.raises(StorageError, match="an earlier commit failed"):
+        put(env, 3)
+    assert numbers(env) == [1]
+    env.close()
+
+
+def test_damage_met_on_the_way_into_lmdb_is_called_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not a disk that failed: the operator is told what heals it, and the next start is wary."""
+    killed_after(tmp_path / "log", tmp_path / "copy", 2)
+
+    def meet_damage(*_: object) -> None:
+        raise lmdb.PageFullError("no more space")
+
+    monkeypatch.setattr("coord.store.log.redo_environment._write", meet_damage)
+    with pytest.raises(CorruptionError, match=rf"{DATA_FILE}: .*no more space"):
+        opened(tmp_path / "copy")
+
+
+def test_bytes_that_look_like_a_record_are_none() -> None:
+    """Whoever stores a copy of a redo file in the tree does not know the salt; and what lies inside
+    a record is not looked at."""
+    inner = encode(8, 0, SALT, ["t", b"evil", b""])
+    outer = encode(7, 0, SALT, ["t", b"k", bytes(BLOCK) + inner])
+    moved = outer[: outer.index(inner)]
+    padded = encode(7, 0, SALT, ["t", b"k", bytes(2 * BLOCK - len(moved)) + bytes(BLOCK) + inner])
+    assert [record.number for record in records_in(padded + bytes(BLOCK), SALT)] == [7]
+    assert list(records_in(inner, b"notsalty")) == []
+
+
+def strike(path: Path, at: int) -> None:
+    """Change one byte of the record that begins there."""
+    with path.open("r+b") as file:
+        file.seek(at + 30)
+        byte = file.read(1)
+        file.seek(at + 30)
+        file.write(bytes([byte[0] ^ 1]))
+
+
+def test_a_turn_leaves_the_witness_of_what_it_holds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The commit that needs the other half has set its own already, and is lost."""
+    env = opened(tmp_path / "log")
+    for number in range(1, 5):
+        put(env, number)
+    with monkeypatch.context() as patched:
+        patched.delattr("coord.store.log.redo_file.os.pwrite")
+        with pytest.raises(AttributeError):
+            put(env, 5)
+    env.close()
+    env = opened(tmp_path / "log")
+    assert (numbers(env), env.witness) == ([1, 2, 3, 4], 4)
+    env.close()
