@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Final
 
 from coord.model import requests as rq
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import OPENING, encode_request
+from coord.protocol.native.client import OPENING, encode_request
+from coord.protocol.native.server import NativeCodec
 from tests.node.single import Single, create, get, put
 
 ROOT: Final = Path(__file__).parents[1]

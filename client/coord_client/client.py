@@ -22,7 +22,7 @@ from coord.model.errors import (
 from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 from coord_client.admin import Admin
 from coord_client.arguments import checked_acl, checked_data, checked_path, milliseconds, ttl_ms_of
 from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from coord.model.errors import OK
 from coord.model.requests import STATUS, Admin
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 from coord_client.hosts import Host
 from coord_client.retry import BACKOFF_MS_MAX
 

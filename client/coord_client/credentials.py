@@ -21,8 +21,8 @@ from coord.model.errors import (
     from_code,
 )
 from coord.model.requests import Auth
-from coord.protocol.native_client import Reply, encode_request
-from coord.protocol.native_requests import CREDENTIAL_BYTES_MAX, SCHEME_BYTES_MAX
+from coord.protocol.native.client import Reply, encode_request
+from coord.protocol.native.requests import CREDENTIAL_BYTES_MAX, SCHEME_BYTES_MAX
 from coord_client.operations import Waiter
 from coord_client.retry import TRANSIENT
 

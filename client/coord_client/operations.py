@@ -13,7 +13,7 @@ from coord.model.errors import (
     SessionExpiredError,
 )
 from coord.model.requests import RESULT_OF, Admin, Request
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 
 NEVER_MS: Final = 1 << 62
 """Deadline of an operation that waits as long as it takes."""

@@ -29,7 +29,7 @@ from typing import Any, Final
 from coord.model import errors
 from coord.model.limits import CONNECTION_REQUESTS_MAX, WRITES_IN_FLIGHT_MAX
 from coord.model.requests import MEMBERS, Admin, Auth, Close, Connect, ListWatch, Ping
-from coord.protocol.native_client import (
+from coord.protocol.native.client import (
     OPENING,
     ClientCodec,
     Incoming,

@@ -21,8 +21,8 @@ from coord.model.paths import ROOT, join, parent_of
 from coord.model.requests import Children
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
-from coord.protocol.native_client import Reply
-from coord.protocol.pages import names_in_pages
+from coord.protocol.native.client import Reply
+from coord.protocol.native.pages import names_in_pages
 from coord_client.retry import backoff_ms
 from coord_client.values import Created, ListedNode, Node
 from coord_client.watches import RECURSIVE, Subscription

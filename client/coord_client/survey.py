@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from coord.model.errors import ProtocolError
-from coord.protocol.native_client import OPENING, ClientCodec, Reply, encode_request
+from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord_client.clusters import IDENTIFY, Identity, Survey
 from coord_client.hosts import Host
 from coord_client.transport import DIAL_ERRORS, Dial, Link, TcpDialer, reason_of

@@ -21,7 +21,7 @@ from coord.model.requests import (
     SetAcl,
 )
 from coord.model.znode import CreateMode, Stat
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 from coord_client.arguments import checked_data, checked_path, ttl_ms_of
 from coord_client.values import Created
 

@@ -28,7 +28,7 @@ from coord.model.errors import (
 from coord.model.events import Change, ChangeKind
 from coord.model.requests import ListWatch, Request, Unwatch, Watch
 from coord.model.znode import Stat
-from coord.protocol.native_client import CancelledPush, Incoming, Reply, StreamPush
+from coord.protocol.native.client import CancelledPush, Incoming, Reply, StreamPush
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.values import ListedNode, WatchBatch, WatchChange
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from coord.model.errors import ConnectionLostError, CoordError, ProtocolError
 from coord.model.requests import Admin, Auth, Request
-from coord.protocol.native_client import OPENING, ClientCodec, Reply, encode_request
+from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 
 _READ_BYTES: Final = 1 << 16
 DEFAULT_PORT: Final = 2181

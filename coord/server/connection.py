@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final, cast
 from coord.model.errors import ProtocolError
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX, DATA_BYTES_MAX, REPLY_BURST_BYTES
 from coord.node.connection import Phase
-from coord.protocol.native import NativeCodec
+from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import WORD_BYTES, Front, sniff
-from coord.protocol.zookeeper import ZooKeeperCodec
+from coord.protocol.zookeeper.server import ZooKeeperCodec
 
 if TYPE_CHECKING:
     from coord.node.connection import Connection

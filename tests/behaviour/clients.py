@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model import requests as rq
 from coord.model.acl import OPEN, Acl
 from coord.model.errors import OK
-from coord.protocol.native import NativeCodec
-from coord.protocol.zookeeper import ZooKeeperCodec
+from coord.protocol.native.server import NativeCodec
+from coord.protocol.zookeeper.server import ZooKeeperCodec
 from tests.behaviour.wires import WIRES, Answer, Event, Message, NativeWire, Opened, Request
 
 if TYPE_CHECKING:

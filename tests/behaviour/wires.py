@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from coord.model import requests as rq
 from coord.model.errors import OK, TransactionError
-from coord.protocol.native_client import (
+from coord.protocol.native.client import (
     OPENING,
     ClientCodec,
     NoticePush,
@@ -21,7 +21,7 @@ from coord.protocol.native_client import (
     StreamPush,
     encode_request,
 )
-from coord.protocol.native_requests import WRITES
+from coord.protocol.native.requests import WRITES
 from tests.protocol import jute
 from tests.protocol.jute import Reader
 from tests.protocol.zookeeper_requests import encoded

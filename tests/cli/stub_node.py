@@ -11,7 +11,7 @@ import sys
 
 import msgpack
 
-from coord.protocol.native_client import OPENING
+from coord.protocol.native.client import OPENING
 
 
 async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

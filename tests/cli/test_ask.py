@@ -20,7 +20,7 @@ from coord.model.errors import (
     NotLeaderError,
     ProtocolError,
 )
-from coord.protocol.native_client import OPENING
+from coord.protocol.native.client import OPENING
 
 
 def _frame(*fields: Any) -> bytes:

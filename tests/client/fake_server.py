@@ -34,7 +34,7 @@ from coord.model.errors import (
 )
 from coord.model.events import Change, ChangeKind, WatchEvent
 from coord.model.paths import parent_of
-from coord.protocol.native import NativeCodec
+from coord.protocol.native.server import NativeCodec
 from tests.client.fake_tree import FakeTree
 
 if TYPE_CHECKING:

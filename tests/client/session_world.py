@@ -17,8 +17,8 @@ from coord.model.errors import (
     SequenceGapError,
     SessionExpiredError,
 )
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
+from coord.protocol.native.server import NativeCodec
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.session import Session
 from coord_client.settings import SessionSettings

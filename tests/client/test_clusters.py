@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from coord.model.errors import NotReadyError, OperationTimeoutError, SessionExpiredError
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 from coord_client import Client, ConnectionState, Group, Lock
 from coord_client.clusters import Identity
 from coord_client.survey import GRACE_S

@@ -17,8 +17,8 @@ from coord.model.errors import (
     SessionExpiredError,
     TooLargeError,
 )
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import OPENING
+from coord.protocol.native.client import OPENING
+from coord.protocol.native.server import NativeCodec
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.session import ConnectionState, Session
 from coord_client.settings import SessionSettings

@@ -20,9 +20,11 @@ from coord.model.acl import ALL, OPEN, Acl
 from coord.model.paths import QUOTA
 from coord.model.recipes import CONTENDER, HOLDER, MARKS
 from coord.node.identity import digest_of
-from coord.protocol import native_requests, zookeeper_multi, zookeeper_requests
-from coord.protocol.native_client import OP_OF
+from coord.protocol.native import requests as native_requests
+from coord.protocol.native.client import OP_OF
 from coord.protocol.sniff import FOUR_LETTER_WORDS
+from coord.protocol.zookeeper import multi as zookeeper_multi
+from coord.protocol.zookeeper import requests as zookeeper_requests
 from coord.server.http.api import walk, writes
 from coord.server.http.api.routes import ENDPOINTS
 from coord.server.words.collect import Collector

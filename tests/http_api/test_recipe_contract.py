@@ -18,7 +18,7 @@ from coord.model.errors import (
     NoNodeError,
 )
 from coord.model.recipe_steps import RecipeSteps
-from coord.protocol import native_requests
+from coord.protocol.native import requests as native_requests
 from coord.server.http.api import line
 from coord.server.http.api.forms import acl_fields
 from coord.server.listener import ClientListener

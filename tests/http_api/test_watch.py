@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from coord.model.errors import OverloadedError
-from coord.protocol.native_client import StreamPush
+from coord.protocol.native.client import StreamPush
 from coord.server.http.api import waiting, watch
 from coord.server.http.api.watch import Feed
 from tests.http_api.conftest import ANN, Api

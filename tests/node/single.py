@@ -10,8 +10,8 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.node.node import Node
 from coord.node.settings import NodeSettings
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import ClientCodec, encode_request
+from coord.protocol.native.client import ClientCodec, encode_request
+from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import HELLO, VERSION
 from coord.raft import Member, Membership, NodeId, RaftConfig
 from coord.store.memory_store import SimDisk, open_memory_store

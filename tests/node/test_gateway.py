@@ -19,7 +19,7 @@ from coord.model.errors import (
     SessionExpiredError,
 )
 from coord.model.limits import CONNECTION_REQUESTS_MAX, WRITES_IN_FLIGHT_MAX
-from coord.protocol.native_client import NoticePush, OneShotPush, StreamPush
+from coord.protocol.native.client import NoticePush, OneShotPush, StreamPush
 from tests.node.single import Peer, Single, create, get, put
 
 

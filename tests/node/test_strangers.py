@@ -14,7 +14,7 @@ from coord.model.errors import BadArgumentsError, NoAuthError, ProtocolError, To
 from coord.model.limits import SESSIONLESS_IDLE_MS_MAX
 from coord.node.identity import digest_of
 from coord.protocol.framing import LENGTH
-from coord.protocol.native_requests import ADMIN_OPERATIONS
+from coord.protocol.native.requests import ADMIN_OPERATIONS
 from tests.node.single import Peer, Single, get
 from tests.protocol.strategies import (
     DEEP,

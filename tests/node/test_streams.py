@@ -10,7 +10,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import NoAuthError, TooLargeError
 from coord.node.past import REPLAY_CHANGES
-from coord.protocol.native_client import OneShotPush, StreamPush
+from coord.protocol.native.client import OneShotPush, StreamPush
 from coord.store.query.history import JournalReader
 from coord.store.query.reader import TreeReader
 from coord.store.tables.journal_rows import ChangeRow, Row

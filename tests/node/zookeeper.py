@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.errors import ProtocolError
-from coord.protocol.zookeeper import ZooKeeperCodec
+from coord.protocol.zookeeper.server import ZooKeeperCodec
 from tests.protocol import jute
 from tests.protocol.jute import flag, i32, i64, text, texts
 

@@ -18,8 +18,8 @@ from coord.model.acl import OPEN
 from coord.model.events import Change, ChangeKind, WatchEvent
 from coord.model.znode import CreateMode, Stat
 from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import encode_request
+from coord.protocol.native.client import encode_request
+from coord.protocol.native.server import NativeCodec
 from coord.watch.notify import BOOKMARK_MS, PART_BYTES_MAX
 
 DOCUMENT: Final = Path(__file__).parents[2] / "docs" / "protocol.md"

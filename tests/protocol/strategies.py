@@ -14,7 +14,7 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN, Acl
 from coord.model.limits import REVISION_MAX, TTL_MS_MAX
 from coord.model.znode import CreateMode
-from coord.protocol.native_requests import ADMIN_OPERATIONS
+from coord.protocol.native.requests import ADMIN_OPERATIONS
 
 INT32_MAX: Final = 2**31 - 1
 

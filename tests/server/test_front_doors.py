@@ -13,8 +13,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
 from coord.node.connection import Connection
-from coord.protocol.native import NativeCodec
-from coord.protocol.zookeeper import ZooKeeperCodec
+from coord.protocol.native.server import NativeCodec
+from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.listener import ClientListener
 from coord.server.newcomers import Newcomers
 from tests.protocol import jute

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import errors
 from coord.model import requests as rq
-from coord.protocol.native_client import OPENING, ClientCodec, NoticePush, Reply, encode_request
+from coord.protocol.native.client import OPENING, ClientCodec, NoticePush, Reply, encode_request
 from coord.sim import US_PER_MS, End, Network, Process, host_name
 from tests.sim.history import History, Op, Outcome, Repeat, SessionLife
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import ProtocolError
-from coord.protocol.native_client import Incoming
+from coord.protocol.native.client import Incoming
 from coord.sim import End, Network, Process, host_name
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.session import Session

@@ -13,9 +13,9 @@ from coord.node.peer_hello import PROCESS_BYTES, Hello
 from coord.node.peer_messages import PEER_TYPES
 from coord.node.roster import Roster
 from coord.node.settings import NodeSettings
-from coord.protocol.native import NativeCodec
+from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import Front, sniff
-from coord.protocol.zookeeper import ZooKeeperCodec
+from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.raft import RaftConfig
 from coord.raft.invariants import Key
 from coord.raft.types import Incarnation, NodeId

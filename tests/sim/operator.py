@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from coord.model import requests as rq
-from coord.protocol.native_client import OPENING, ClientCodec, Reply, encode_request
+from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.sim import US_PER_S, End, Network, Process, host_name
 from tests.sim.clients import PORT
 

@@ -18,7 +18,7 @@ from coord.model.errors import (
     SessionExpiredError,
     SessionMovedError,
 )
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 from coord.sim import US_PER_MS, Process
 from coord_client.operations import Kind, Operation, Waiter
 from coord_client.session import ConnectionState, Session

@@ -9,7 +9,7 @@ import msgpack
 
 from coord.model import requests as rq
 from coord.protocol.framing import FrameSplitter
-from coord.protocol.native_client import (
+from coord.protocol.native.client import (
     OPENING,
     CancelledPush,
     ClientCodec,

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.model.events import ChangeKind, WatchEvent
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import ClientCodec, StreamPush
+from coord.protocol.native.client import ClientCodec, StreamPush
+from coord.protocol.native.server import NativeCodec
 from coord.watch.notify import (
     PART_BYTES_MAX,
     Shared,

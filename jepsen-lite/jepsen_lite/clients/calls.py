@@ -17,7 +17,7 @@ from coord.model.errors import (
     SessionMovedError,
 )
 from coord.model.znode import STAT_BYTES, Stat
-from coord.protocol.native_client import Incoming, Reply
+from coord.protocol.native.client import Incoming, Reply
 from coord_client.operations import Kind, Operation, Waiter
 from coord_client.session import Session
 from coord_client.settings import SessionSettings

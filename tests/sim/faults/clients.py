@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from coord.model import requests as rq
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 from coord.sim import US_PER_MS, host_name
 from tests.sim.faults.networks import cut
 from tests.sim.history import Fate

@@ -23,8 +23,7 @@ from coord.model.types import NO_SESSION, ReadLevel
 from coord.node.callers import adopt
 from coord.node.connection import Phase
 from coord.protocol.framing import FrameSplitter
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import (
+from coord.protocol.native.client import (
     CancelledPush,
     Incoming,
     NoticePush,
@@ -32,6 +31,7 @@ from coord.protocol.native_client import (
     StreamPush,
     decode_message,
 )
+from coord.protocol.native.server import NativeCodec
 
 if TYPE_CHECKING:
     from coord.model.acl import Identity

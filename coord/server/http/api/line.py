@@ -28,7 +28,7 @@ from coord.model.recipes import (
 )
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
-from coord.protocol.pages import names_in_pages
+from coord.protocol.native.pages import names_in_pages
 from coord.server.http.api.parents import PARENTS_MAX
 from coord.watch.registry import StreamMode
 

@@ -11,7 +11,7 @@ from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create
 
 if TYPE_CHECKING:
-    from coord.protocol.native_client import Reply
+    from coord.protocol.native.client import Reply
     from coord.server.http.api.caller import Caller
 
 PARENTS_MAX: Final = 100

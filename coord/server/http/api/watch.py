@@ -23,7 +23,7 @@ from coord.model.errors import (
 )
 from coord.model.events import Change
 from coord.model.limits import MIB, REVISION_MAX
-from coord.protocol.native_client import StreamPush
+from coord.protocol.native.client import StreamPush
 from coord.server.http.api.caller import SHARED_BYTES_MAX, SHARED_MAX
 from coord.server.http.api.calls import Call, Endpoint
 from coord.server.http.api.forms import KINDS, stat_or_none, value_fields

@@ -16,8 +16,8 @@ from coord.model.errors import (
     from_code,
 )
 from coord.model.znode import CreateMode
-from coord.protocol.native_client import Reply
-from coord.protocol.native_requests import decode_request
+from coord.protocol.native.client import Reply
+from coord.protocol.native.requests import decode_request
 from coord.server.http.api.asked import Parameters, member, sequence_of
 from coord.server.http.api.calls import Call
 from coord.server.http.api.forms import acl_of, mode_of, stat_fields, value_of

@@ -12,8 +12,7 @@ from typing import Any, Final
 from coord.model import requests as rq
 from coord.model.errors import BY_CODE, OK, CoordError
 from coord.model.limits import SECRET_BYTES
-from coord.protocol.zookeeper_operations import CREATE2, GET_CHILDREN
-from coord.protocol.zookeeper_records import (
+from coord.protocol.zookeeper.jute import (
     INT,
     packed_acl,
     packed_buffer,
@@ -21,6 +20,7 @@ from coord.protocol.zookeeper_records import (
     packed_string,
     packed_strings,
 )
+from coord.protocol.zookeeper.operations import CREATE2, GET_CHILDREN
 
 Body = tuple[Any, ...]
 """What ``coord.model.requests`` says the request replies."""

@@ -1,6 +1,6 @@
 """What each of ZooKeeper's requests decodes to: the table of operations and the rare ones.
 
-``coord.protocol.zookeeper`` decodes the plain forms of get, set, exists and create itself;
+``coord.protocol.zookeeper.server`` decodes the plain forms of get, set, exists and create itself;
 everything else, and everything unusual, comes here.
 """
 
@@ -20,8 +20,9 @@ from coord.model.errors import (
 )
 from coord.model.paths import ROOT
 from coord.model.znode import CreateMode
-from coord.protocol.zookeeper_multi import decode_multi, decode_multi_read
-from coord.protocol.zookeeper_operations import (
+from coord.protocol.zookeeper.jute import Body
+from coord.protocol.zookeeper.multi import decode_multi, decode_multi_read
+from coord.protocol.zookeeper.operations import (
     CREATE2,
     CREATE_CONTAINER,
     CREATE_TTL,
@@ -37,8 +38,7 @@ from coord.protocol.zookeeper_operations import (
     set_data,
     valid,
 )
-from coord.protocol.zookeeper_records import Body
-from coord.protocol.zookeeper_replies import Shape, token_of
+from coord.protocol.zookeeper.replies import Shape, token_of
 
 SET_WATCHES_OLD: Final = 101
 SASL: Final = 102

@@ -23,10 +23,10 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.events import Change, ChangeKind, WatchEvent
-from coord.protocol.native import NativeCodec
+from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import Front, sniff
-from coord.protocol.zookeeper import Decoded, ZooKeeperCodec
-from coord.protocol.zookeeper_replies import HANDSHAKE
+from coord.protocol.zookeeper.replies import HANDSHAKE
+from coord.protocol.zookeeper.server import Decoded, ZooKeeperCodec
 from tests.protocol import jute
 from tests.protocol.jute import Reader, buffer, flag, frame, i32, i64, text
 

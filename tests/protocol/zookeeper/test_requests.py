@@ -21,9 +21,9 @@ from coord.model.errors import (
 )
 from coord.model.limits import NAME_BYTES_MAX, TTL_MS_MAX, TXN_OPERATIONS_MAX
 from coord.model.znode import CreateMode
-from coord.protocol import zookeeper
-from coord.protocol.zookeeper import ZooKeeperCodec
-from coord.protocol.zookeeper_requests import decode
+from coord.protocol.zookeeper import server as zookeeper
+from coord.protocol.zookeeper.requests import decode
+from coord.protocol.zookeeper.server import ZooKeeperCodec
 from tests.protocol import jute
 from tests.protocol.jute import buffer, flag, i32, i64, text
 from tests.protocol.strategies import acls, data, paths, versions

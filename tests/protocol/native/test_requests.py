@@ -22,7 +22,7 @@ from coord.model.limits import (
     TTL_MS_MAX,
     TXN_OPERATIONS_MAX,
 )
-from coord.protocol.native_requests import decode_request
+from coord.protocol.native.requests import decode_request
 
 SECRET = bytes(16)
 

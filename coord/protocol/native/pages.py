@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from coord.model.requests import Children
-from coord.protocol.native_client import Reply
+from coord.protocol.native.client import Reply
 
 
 async def names_in_pages(

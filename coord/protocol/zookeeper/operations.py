@@ -15,7 +15,7 @@ from coord.model.limits import NAME_BYTES_MAX, TTL_MS_MAX
 from coord.model.paths import ROOT, check_path, name_of
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode
-from coord.protocol.zookeeper_records import Body
+from coord.protocol.zookeeper.jute import Body
 
 GET_CHILDREN: Final = 8
 CREATE2: Final = 15

@@ -24,8 +24,7 @@ from coord.model.errors import (
 from coord.model.events import Change, ChangeKind, WatchEvent
 from coord.model.limits import FRAME_BYTES_MAX
 from coord.protocol.framing import LENGTH, REPLY_FRAME_BYTES_MAX, FrameSplitter, frame
-from coord.protocol.native import Decoded, NativeCodec
-from coord.protocol.native_client import (
+from coord.protocol.native.client import (
     OPENING,
     CancelledPush,
     ClientCodec,
@@ -35,7 +34,8 @@ from coord.protocol.native_client import (
     StreamPush,
     encode_request,
 )
-from coord.protocol.native_requests import decode_request
+from coord.protocol.native.requests import decode_request
+from coord.protocol.native.server import Decoded, NativeCodec
 from tests.protocol.strategies import near_requests, others, packed_deep, usual_stack, writes
 
 STAT = bytes(range(68))

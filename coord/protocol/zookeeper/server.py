@@ -38,10 +38,10 @@ from coord.model.requests import (
     Set,
 )
 from coord.model.types import ReadLevel
-from coord.protocol.zookeeper_operations import CREATE2
-from coord.protocol.zookeeper_records import HEADER_BYTES as REQUEST_HEADER_BYTES
-from coord.protocol.zookeeper_records import INT, OPEN_ON_WIRE, Body, packed_string
-from coord.protocol.zookeeper_replies import (
+from coord.protocol.zookeeper.jute import HEADER_BYTES as REQUEST_HEADER_BYTES
+from coord.protocol.zookeeper.jute import INT, OPEN_ON_WIRE, Body, packed_string
+from coord.protocol.zookeeper.operations import CREATE2
+from coord.protocol.zookeeper.replies import (
     DATA_TOKENS_END,
     HANDSHAKE,
     HEADER,
@@ -57,7 +57,7 @@ from coord.protocol.zookeeper_replies import (
     success,
     token_of,
 )
-from coord.protocol.zookeeper_requests import decode
+from coord.protocol.zookeeper.requests import decode
 
 Decoded = tuple[int, Request | CoordError, int, int]
 """(token, request or the error to answer with, 0, 0): this wire has no seq and no acked."""

@@ -10,9 +10,9 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.errors import CoordError
-from coord.protocol.native import NativeCodec
-from coord.protocol.native_client import OPENING, ClientCodec
-from coord.protocol.native_requests import OTHERS, WRITES, decode_request
+from coord.protocol.native.client import OPENING, ClientCodec
+from coord.protocol.native.requests import OTHERS, WRITES, decode_request
+from coord.protocol.native.server import NativeCodec
 from tests.protocol.document import DOCUMENT, EXAMPLES, rendered
 
 TEXT: Final = DOCUMENT.read_text()

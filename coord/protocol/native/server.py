@@ -25,7 +25,7 @@ from coord.model.events import ChangeKind, WatchEvent
 from coord.model.limits import DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB
 from coord.model.requests import GET, SET, Get, Request, Set
 from coord.protocol.framing import LENGTH, LENGTH_BYTES, REPLY_FRAME_BYTES_MAX
-from coord.protocol.native_requests import (
+from coord.protocol.native.requests import (
     ANY_VERSION,
     INT32_MAX,
     LEVEL_MAX,

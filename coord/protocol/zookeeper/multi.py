@@ -14,7 +14,8 @@ from coord.model import requests as rq
 from coord.model.errors import ProtocolError, RequestError, TooLargeError
 from coord.model.limits import TXN_OPERATIONS_MAX
 from coord.model.znode import CreateMode
-from coord.protocol.zookeeper_operations import (
+from coord.protocol.zookeeper.jute import Body
+from coord.protocol.zookeeper.operations import (
     CREATE2,
     CREATE_CONTAINER,
     CREATE_TTL,
@@ -28,7 +29,6 @@ from coord.protocol.zookeeper_operations import (
     require_ttl,
     set_data,
 )
-from coord.protocol.zookeeper_records import Body
 
 _Result = TypeVar("_Result")
 _CREATES: Final = frozenset({rq.CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL})

@@ -20,7 +20,7 @@ from coord.model.errors import (
 from coord.model.events import Change
 from coord.model.limits import FRAME_BYTES_MAX
 from coord.protocol.framing import FrameSplitter, frame
-from coord.protocol.native import CANCELLED, EVENTS, NOTICE, ONE_SHOT
+from coord.protocol.native.server import CANCELLED, EVENTS, NOTICE, ONE_SHOT
 from coord.protocol.sniff import HELLO, VERSION
 
 OPENING: Final = HELLO + bytes((VERSION,))

@@ -1,0 +1,1 @@
+"""The native msgpack protocol: request validation and the codecs of both ends."""

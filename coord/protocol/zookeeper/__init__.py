@@ -1,0 +1,1 @@
+"""The server side of ZooKeeper's protocol: Jute encoding, requests and replies."""
