@@ -35,9 +35,9 @@ _IN_A_READ: Final = 10
 _READS_A_TICK: Final = 20
 
 COUNTING: Final = {
-    "coord/node/gateway.py": ("asked = self.traffic.asked", "asked[kind] += 1"),
-    "coord/node/driver.py": ("self.proposed += count",),
-    "coord/node/traffic.py": (
+    "coord/node/gateway/gateway.py": ("asked = self.traffic.asked", "asked[kind] += 1"),
+    "coord/node/core/driver.py": ("self.proposed += count",),
+    "coord/node/gateway/traffic.py": (
         "traffic.timed = request",
         "self._observe(traffic.timed, elapsed_ms)",
     ),

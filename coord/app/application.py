@@ -30,7 +30,7 @@ from coord.app.supervision import Notifier, parent_has_ended
 from coord.app.takeover import Takeover
 from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
-from coord.node.bootstrap import Bootstrapper, Found, Join, Wait, hello_after
+from coord.node.peers.bootstrap import Bootstrapper, Found, Join, Wait, hello_after
 from coord.server.listener import ClientListener
 from coord.store.datadir import former_cluster
 from coord.store.engine.lmdb_kv import damage_of
@@ -38,7 +38,7 @@ from coord.store.engine.lmdb_kv import damage_of
 if TYPE_CHECKING:
     from coord.config import Config
     from coord.node.node import Node
-    from coord.node.transport import PeerTransport
+    from coord.node.peers.transport import PeerTransport
     from coord.store.datadir.corruption_marker import Suspicion
     from coord.store.datadir.open import MemberStore
     from coord.store.log.log_writer import MeasuredLogWriter

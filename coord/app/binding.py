@@ -10,7 +10,7 @@ from typing import Final
 
 from coord.app.failures import PortTakenError
 from coord.model.errors import ConfigError
-from coord.node.transport import split_address
+from coord.node.peers.transport import split_address
 
 _LISTEN: Final = "0A"
 """State of a listening socket in /proc/net/tcp."""

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import KIB
-from coord.node.leaders import KEPT, LeaderBook, Leadership
+from coord.node.core.leaders import KEPT, LeaderBook, Leadership
 
 if TYPE_CHECKING:
     from coord.node.node import Node

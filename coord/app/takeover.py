@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.app import wiring
 from coord.model.errors import StorageError
-from coord.node.bootstrap import Wait
-from coord.node.roster import cluster_in_refusal
+from coord.node.peers.bootstrap import Wait
+from coord.node.peers.roster import cluster_in_refusal
 from coord.raft.types import NodeId
 from coord.store.datadir import former_cluster
 
 if TYPE_CHECKING:
     from coord.config import Config
-    from coord.node.transport import PeerTransport
+    from coord.node.peers.transport import PeerTransport
     from coord.store.datadir.former_cluster import FormerCluster
 
 _POLL_S: Final = 0.05

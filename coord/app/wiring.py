@@ -15,12 +15,12 @@ from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError
 from coord.model.limits import TICK_MS
-from coord.node.bootstrap import InitialMember, digest_of
 from coord.node.node import Node
-from coord.node.peer_hello import PROCESS_BYTES, Hello
-from coord.node.roster import Roster
+from coord.node.peers.bootstrap import InitialMember, digest_of
+from coord.node.peers.hello import PROCESS_BYTES, Hello
+from coord.node.peers.roster import Roster
+from coord.node.peers.transport import DIAL_DELAY_MS_MAX, DIAL_TIMEOUT_S, PeerTransport
 from coord.node.settings import NodeSettings
-from coord.node.transport import DIAL_DELAY_MS_MAX, DIAL_TIMEOUT_S, PeerTransport
 from coord.raft.config import RaftConfig
 from coord.raft.types import NodeId
 from coord.store.datadir import origin

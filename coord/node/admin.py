@@ -31,21 +31,21 @@ from coord.model.errors import (
 )
 from coord.model.limits import FRAME_BYTES_MAX, REVISION_MAX
 from coord.model.paths import check_path
-from coord.node.identity import user_names
-from coord.node.peer_messages import AdminAnswer, AdminCall
+from coord.node.core.replacement import tolerance
+from coord.node.gateway.identity import user_names
+from coord.node.gateway.repeats import visible_result
+from coord.node.peers.messages import AdminAnswer, AdminCall
 from coord.node.reconfig import ACTION as RECONFIGURE
-from coord.node.repeats import visible_result
-from coord.node.replacement import tolerance
 from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
 
 if TYPE_CHECKING:
-    from coord.node.connection import Connection
-    from coord.node.driver import Driver
-    from coord.node.gateway import Gateway
-    from coord.node.housekeeping import Housekeeping
-    from coord.node.replacement import MembershipKeeper
+    from coord.node.core.driver import Driver
+    from coord.node.core.housekeeping import Housekeeping
+    from coord.node.core.replacement import MembershipKeeper
+    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.gateway import Gateway
     from coord.store.datadir.open import Store
     from coord.store.query.reader import TreeReader
 

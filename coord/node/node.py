@@ -11,16 +11,25 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model.errors import CorruptionError
 from coord.model.limits import TICK_MS
 from coord.node.admin import CALL_MS_MAX, Admin
-from coord.node.attach import Attachments
-from coord.node.digests import DigestBook, Verdict
-from coord.node.driver import Driver
-from coord.node.features import FeatureKeeper
-from coord.node.forwarding import PROGRESS_CHECK_MS, Forwarder
-from coord.node.gateway import Gateway
-from coord.node.housekeeping import Housekeeping
-from coord.node.leaders import LeaderBook
-from coord.node.liveness import Liveness
-from coord.node.peer_messages import (
+from coord.node.core.digests import DigestBook, Verdict
+from coord.node.core.driver import Driver
+from coord.node.core.features import FeatureKeeper
+from coord.node.core.forwarding import PROGRESS_CHECK_MS, Forwarder
+from coord.node.core.housekeeping import Housekeeping
+from coord.node.core.leaders import LeaderBook
+from coord.node.core.quota_warnings import QuotaWarnings
+from coord.node.core.replacement import MembershipKeeper
+from coord.node.core.space_tracker import SpaceBook
+from coord.node.gateway.attach import Attachments
+from coord.node.gateway.gateway import Gateway
+from coord.node.gateway.liveness import Liveness
+from coord.node.gateway.queries import Questions
+from coord.node.gateway.reads import ReadRounds, ReadServer
+from coord.node.gateway.streams import Streams
+from coord.node.gateway.time_slices import Turns
+from coord.node.gateway.traffic import NodeTraffic
+from coord.node.gateway.watch_requests import WatchRequests
+from coord.node.peers.messages import (
     AdminAnswer,
     AdminCall,
     DigestSample,
@@ -29,18 +38,9 @@ from coord.node.peer_messages import (
     Touches,
     TouchesConfirmed,
 )
-from coord.node.questions import Questions
-from coord.node.quota_warnings import QuotaWarnings
-from coord.node.reads import ReadRounds, ReadServer
 from coord.node.reconfig import Reconfigurer
-from coord.node.replacement import MembershipKeeper
-from coord.node.space_book import SpaceBook
 from coord.node.status import NodeStatus, describe
-from coord.node.streams import Streams
 from coord.node.ticker import Ticker
-from coord.node.traffic import NodeTraffic
-from coord.node.turns import Turns
-from coord.node.watch_requests import WatchRequests
 from coord.raft import NO_NODE, Incarnation, Index, MemberRole, RaftNode, RaftRefusal
 from coord.session.expiry import CHECK_INTERVAL_MS
 from coord.session.heartbeats import BATCH_INTERVAL_MS

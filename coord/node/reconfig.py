@@ -22,12 +22,12 @@ from coord.model.errors import (
     ReconfigDisabledError,
 )
 from coord.model.paths import CONFIG
-from coord.node.connection import Phase
+from coord.node.gateway.connection import Phase
 from coord.raft.types import Membership
 
 if TYPE_CHECKING:
-    from coord.node.connection import Connection
-    from coord.node.gateway import Gateway
+    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.gateway import Gateway
     from coord.node.node import Node
     from coord.node.ports import Scheduler
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from coord.raft.types import NO_NODE, MemberRole
 
 if TYPE_CHECKING:
-    from coord.node.leaders import Leadership
+    from coord.node.core.leaders import Leadership
     from coord.node.node import Node
 
 

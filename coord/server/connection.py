@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final, cast
 
 from coord.model.errors import ProtocolError
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX, DATA_BYTES_MAX, REPLY_BURST_BYTES
-from coord.node.connection import Phase
+from coord.node.gateway.connection import Phase
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import WORD_BYTES, Front, sniff
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 
 if TYPE_CHECKING:
-    from coord.node.connection import Connection
-    from coord.node.gateway import Gateway
+    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.gateway import Gateway
     from coord.server.newcomers import Newcomers
 
 LINGER_MS: Final = 5_000

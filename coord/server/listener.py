@@ -10,13 +10,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.limits import DATA_BYTES_MAX
-from coord.node.peer_link import set_keepalive
+from coord.node.peers.link import set_keepalive
 from coord.protocol.sniff import SNIFF_TIMEOUT_MS
 from coord.server.connection import ClientConnection, Words
 from coord.server.newcomers import Newcomers
 
 if TYPE_CHECKING:
-    from coord.node.gateway import Gateway
+    from coord.node.gateway.gateway import Gateway
 
 KEEPALIVE_IDLE_S: Final = 30
 KEEPALIVE_INTERVAL_S: Final = 10

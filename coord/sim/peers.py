@@ -1,8 +1,8 @@
 """A node's ``Transport`` over the simulated network.
 
-As the real one (``coord.node.transport``): a node sends on the streams it dialled and reads from
+As the real one (``coord.node.peers.transport``): a node sends on the streams it dialled and reads from
 those dialled to it; both sides introduce themselves with a hello, again whenever something in it
-changes; ``coord.node.roster`` judges who may talk; batches travel in the real peer codec's bytes.
+changes; ``coord.node.peers.roster`` judges who may talk; batches travel in the real peer codec's bytes.
 Left out: duplicate identities and their probes, bounded queues, TLS.
 """
 
@@ -13,10 +13,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from coord.model.limits import PEER_FRAME_BYTES_MAX
-from coord.node.peer_codec import HEADER, FrameSplitter, decode_body, encode_batch
-from coord.node.peer_hello import Hello
+from coord.node.peers.codec import HEADER, FrameSplitter, decode_body, encode_batch
+from coord.node.peers.hello import Hello
+from coord.node.peers.roster import Roster, Standing
 from coord.node.ports import PeerHandler
-from coord.node.roster import Roster, Standing
 from coord.raft.types import Membership, NodeId
 from coord.sim.kernel import US_PER_MS
 from coord.sim.network import PPM, End, Network

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coord.app.leaders_file import LEADERS_FILE, LeadersFile, remember_leaders
-from coord.node.leaders import KEPT, SILENCE, START, Leadership
+from coord.node.core.leaders import KEPT, SILENCE, START, Leadership
 from coord.raft.types import NodeId, Term
 from tests.node.single import Single
 

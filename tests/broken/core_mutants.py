@@ -49,7 +49,7 @@ _CORE: Final = tuple(
     for mutant in raft_mutants.MUTANTS
 )
 
-_DRIVER = "coord.node.driver"
+_DRIVER = "coord.node.core.driver"
 _LOG = "coord.store.log.raft_log"
 _IN_ANY_ORDER: Final = Edit(
     "coord.store.apply.state_machine",

@@ -6,13 +6,13 @@ from typing import Final
 
 from tests.broken.mutant import Edit, Mutant, one
 
-_LIVENESS = "coord.node.liveness"
+_LIVENESS = "coord.node.gateway.liveness"
 _EXPIRY = "coord.session.expiry"
 _TRACKER = "coord.session.tracker"
 _BATCHES = "coord.session.heartbeats"
-_GATEWAY = "coord.node.gateway"
-_READS = "coord.node.reads"
-_ATTACH = "coord.node.attach"
+_GATEWAY = "coord.node.gateway.gateway"
+_READS = "coord.node.gateway.reads"
+_ATTACH = "coord.node.gateway.attach"
 _ADMIN = "coord.node.admin"
 
 EXPIRY: Final = (
@@ -199,7 +199,7 @@ MEMBERS: Final = (
         "a member that lost its disk learns before it votes",
         (
             Edit(
-                "coord.node.replacement",
+                "coord.node.core.replacement",
                 "role = MemberRole.LEARNER if learns else MemberRole.JOINING",
                 "role = MemberRole.LEARNER if learns else MemberRole.VOTER",
             ),
@@ -215,7 +215,7 @@ MEMBERS: Final = (
         "level-of-newest-member",
         (55,),
         "the feature level is one that every member knows",
-        "coord.node.features",
+        "coord.node.core.features",
         "            common = min(common, level)",
         "            common = max(common, level)",
         "upgrade",
@@ -224,7 +224,7 @@ MEMBERS: Final = (
         "unknown-member-level-ignored",
         (55,),
         "the level is not raised past a member that has not announced one",
-        "coord.node.features",
+        "coord.node.core.features",
         "                return 0\n",
         "                continue\n",
         "half-upgrades",

@@ -7,9 +7,9 @@ from typing import Final
 from tests.broken.mutant import Edit, Mutant, one
 
 _REGISTRY = "coord.watch.registry"
-_STREAMS = "coord.node.streams"
-_REARM = "coord.node.watch_requests"
-_OUT = "coord.node.outboxes"
+_STREAMS = "coord.node.gateway.streams"
+_REARM = "coord.node.gateway.watch_requests"
+_OUT = "coord.node.gateway.outboxes"
 
 FIRING: Final = (
     one(

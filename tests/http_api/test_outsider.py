@@ -19,7 +19,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.paths import QUOTA
 from coord.model.recipes import CONTENDER, HOLDER, MARKS
-from coord.node.identity import digest_of
+from coord.node.gateway.identity import digest_of
 from coord.protocol.native import requests as native_requests
 from coord.protocol.native.client import OP_OF
 from coord.protocol.sniff import FOUR_LETTER_WORDS

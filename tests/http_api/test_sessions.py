@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from coord.node.leaders import SILENCE, Leadership
+from coord.node.core.leaders import SILENCE, Leadership
 from tests.http_api.conftest import ANN, BOB, Api
 
 

@@ -9,11 +9,11 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, MembershipError
-from coord.node.identity import digest_of
+from coord.node.gateway.identity import digest_of
 from coord.node.reconfig import wanted
 from coord.raft.types import Incarnation, Member, MemberRole, NodeId
+from tests.node.core.test_replacement import MEMBERS, hello, keeper
 from tests.node.single import Single
-from tests.node.test_replacement import MEMBERS, hello, keeper
 from tests.node.zookeeper import Request, ZooPeer, auth, exists, get, put, zoo
 from tests.protocol.jute import i64, text
 

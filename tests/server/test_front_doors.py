@@ -12,7 +12,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
-from coord.node.connection import Connection
+from coord.node.gateway.connection import Connection
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.listener import ClientListener

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from coord.model.types import SessionId
-from coord.node.bootstrap import InitialMember
+from coord.node.peers.bootstrap import InitialMember
 from coord.raft.invariants import require
 from coord.raft.types import NodeId
 from coord.sim import (

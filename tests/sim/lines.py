@@ -31,8 +31,8 @@ from tests.sim.run import run_plan
 PARTS: Final = ("raft", "store", "session", "watch", "node")
 SHELLS: Final = (
     # sockets
-    "node/transport.py",
-    "node/peer_link.py",
+    "node/peers/transport.py",
+    "node/peers/link.py",
     # LMDB, files, threads, child processes
     "store/datadir/check_process.py",
     "store/log/commit_floor.py",

@@ -7,11 +7,11 @@ from collections.abc import Callable, Generator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import CorruptionError, NewerFormatError, ProtocolError
-from coord.node.bootstrap import Bootstrapper, Found, Join, Wait, digest_of, hello_after
 from coord.node.node import Node
-from coord.node.peer_hello import PROCESS_BYTES, Hello
-from coord.node.peer_messages import PEER_TYPES
-from coord.node.roster import Roster
+from coord.node.peers.bootstrap import Bootstrapper, Found, Join, Wait, digest_of, hello_after
+from coord.node.peers.hello import PROCESS_BYTES, Hello
+from coord.node.peers.messages import PEER_TYPES
+from coord.node.peers.roster import Roster
 from coord.node.settings import NodeSettings
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import Front, sniff
@@ -33,7 +33,7 @@ from tests.sim.invariants import DurableView
 from tests.sim.live_digest import LiveDigest
 
 if TYPE_CHECKING:
-    from coord.node.connection import Connection
+    from coord.node.gateway.connection import Connection
     from coord.raft import LogSlice
     from coord.store.apply.applied import AppliedBatch
     from coord.store.apply.state_machine import StateMachine

@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import ModuleType
 
-from coord.node import admission, driver
+from coord.node.core import driver
+from coord.node.gateway import admission
 from coord.store import memory_store
 from coord.store.apply import retention, state_machine
 from coord.store.tables import write_behind

@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from coord.node.connection import Connection
+    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.traffic import Latencies
     from coord.node.node import Node
-    from coord.node.traffic import Latencies
     from coord.server.listener import ClientListener
     from coord.server.words.facts import SettingsFacts
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from coord.model.errors import StorageError
-from coord.node.driver import APPLY_RETRY_MS
+from coord.node.core.driver import APPLY_RETRY_MS
 from coord.raft.types import NO_NODE, MemberRole, Membership, Term
 from coord.server.http.health import readiness
+from tests.node.core.test_sick_disk import LEAVE_MS, fails_with
 from tests.node.single import Single, create
-from tests.node.test_sick_disk import LEAVE_MS, fails_with
 
 
 def not_ok(single: Single) -> dict[str, str]:

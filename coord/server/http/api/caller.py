@@ -20,8 +20,8 @@ from coord.model.errors import (
 )
 from coord.model.limits import KIB
 from coord.model.types import NO_SESSION, ReadLevel
-from coord.node.callers import adopt
-from coord.node.connection import Phase
+from coord.node.gateway.auth import adopt
+from coord.node.gateway.connection import Phase
 from coord.protocol.framing import FrameSplitter
 from coord.protocol.native.client import (
     CancelledPush,
@@ -35,7 +35,7 @@ from coord.protocol.native.server import NativeCodec
 
 if TYPE_CHECKING:
     from coord.model.acl import Identity
-    from coord.node.gateway import Gateway
+    from coord.node.gateway.gateway import Gateway
 
 ANSWER_S: Final = 10.0
 """How long a request may take; a write without an answer by then may still happen."""

@@ -13,7 +13,7 @@ from coord.model import fault_tolerance
 from coord.model import requests as rq
 from coord.model.errors import MembershipError
 from coord.model.fault_tolerance import Effect, Seat, Strength
-from coord.node.leaders import REASONS
+from coord.node.core.leaders import REASONS
 from coord.raft.types import Member, MemberRole
 from coord.server.http.api.asked import member
 from coord.server.http.api.calls import Call, Endpoint, answer

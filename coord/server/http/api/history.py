@@ -11,7 +11,7 @@ from coord.model import requests as rq
 from coord.model.errors import NoNodeError
 from coord.model.limits import MIB
 from coord.model.types import ReadLevel
-from coord.node.identity import user_names
+from coord.node.gateway.identity import user_names
 from coord.server.http.api.calls import Call, Endpoint, answer
 from coord.server.http.api.forms import stat_or_none, value_fields
 from coord.server.http.api.schemas import (

@@ -32,7 +32,7 @@ from coord.server.http.api.waiting import wait_applied
 from coord.server.http.api.walk import FOUND_MAX, Walk
 
 if TYPE_CHECKING:
-    from coord.node.connection import Connection
+    from coord.node.gateway.connection import Connection
 
 CHILDREN_MAX: Final = 1_000
 STATS_AT_ONCE: Final = 200

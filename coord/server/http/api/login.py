@@ -8,7 +8,7 @@ from aiohttp import web
 
 from coord.model import authorization
 from coord.model.errors import BadArgumentsError
-from coord.node.identity import prove
+from coord.node.gateway.identity import prove
 from coord.server.http.api.asked import member
 from coord.server.http.api.calls import Call, Endpoint, answer
 from coord.server.http.api.forms import user_of

@@ -7,8 +7,8 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.histogram import quantile
-from coord.node.gateway import READS, WRITES
-from coord.node.traffic import LATENCY_BOUNDS_MS
+from coord.node.gateway.gateway import READS, WRITES
+from coord.node.gateway.traffic import LATENCY_BOUNDS_MS
 
 if TYPE_CHECKING:
     from coord.node.node import Node

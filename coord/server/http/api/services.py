@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import web
 
 from coord.model.errors import NotReadyError
-from coord.node.identity import prove
+from coord.node.gateway.identity import prove
 from coord.server.http.api.asked import basic_of
 from coord.server.http.api.callers import Callers
 from coord.server.http.api.calls import LARGE_BODIES_MAX

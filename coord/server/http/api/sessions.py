@@ -31,7 +31,7 @@ from coord.server.http.api.schemas import (
 )
 
 if TYPE_CHECKING:
-    from coord.node.connection import Connection
+    from coord.node.gateway.connection import Connection
     from coord.store.tables.sessions import SessionRow
 
 LISTED_MAX: Final = 1_000

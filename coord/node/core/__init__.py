@@ -1,0 +1,1 @@
+"""Drives Raft and the store: proposing, forwarding, applying and background maintenance."""

@@ -1,0 +1,1 @@
+"""Serves client connections of every protocol: sessions, request order, reads and watches."""

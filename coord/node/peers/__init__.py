@@ -1,0 +1,1 @@
+"""Communication between servers: handshake, messages, TCP transport and cluster bootstrap."""

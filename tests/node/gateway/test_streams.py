@@ -1,0 +1,197 @@
+"""Streams that resume."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import ALL, READ, Acl
+from coord.model.errors import NoAuthError, TooLargeError
+from coord.node.gateway.watch_replay import REPLAY_CHANGES
+from coord.protocol.native.client import OneShotPush, StreamPush
+from coord.store.query.history import JournalReader
+from coord.store.query.reader import TreeReader
+from coord.store.tables.journal_rows import ChangeRow, Row
+from tests.node.single import Peer, Single, create, put
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from coord.model.events import Change
+
+
+def test_a_stream_for_one_event_resumes_for_one_event() -> None:
+    """The first that it has missed; else the next."""
+    single = Single()
+    writer, reader = single.client(), single.client()
+    seen = writer.call(create("/a")).revision
+    writer.call(rq.Multi((create("/a/b"), put("/a", b"1"))))
+    now = writer.call(put("/a", b"2")).revision
+
+    for revision in (seen, now):
+        reader.call(rq.Watch("/a", 0, True, (single.store.machine.history_id, revision)))
+    for value in (b"3", b"4"):
+        writer.call(put("/a", value))
+
+    pushes = [message for message in reader.link.received if isinstance(message, StreamPush)]
+    assert [[change.kind for change in push.changes] for push in pushes] == [[4], [], [3]]
+    assert pushes[-1].changes[0].data == b"3"
+
+
+@pytest.mark.uncompiled
+def test_a_listing_that_is_too_large_is_refused_unread(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Gigabytes may lie below a path; without values none of them counts."""
+    client = Single().client()
+    client.call(create("/a"))
+    for name in "bcd":
+        client.call(create(f"/a/{name}", bytes(900_000)))
+
+    def unwanted(reader: TreeReader, record: bytes) -> bytes:
+        raise AssertionError("data were read")
+
+    monkeypatch.setattr(TreeReader, "_data", unwanted)
+    for recursive in (True, False):
+        assert client.call(rq.ListWatch("/a", recursive, True)).code == TooLargeError.code
+        listed = client.call(rq.ListWatch("/a", recursive, False))
+        assert [(path, data) for path, data, _ in listed.body[2]] == [
+            ("/a", None), ("/a/b", None), ("/a/c", None), ("/a/d", None),
+        ]  # fmt: skip
+
+
+def test_a_closed_directory_is_not_listed() -> None:
+    """As ``children`` refuses it. A recursive listing from above does not enter it."""
+    single = Single()
+    client, stranger = single.client(), single.client()
+    client.call(create("/a"))
+    client.call(rq.Create("/a/closed", b"", (Acl(ALL & ~READ, "world", "anyone"),), 0, 0))
+    client.call(create("/a/closed/b"))
+    client.call(create("/a/closed/b/c"))
+    client.call(create("/a/open"))
+
+    listed = stranger.call(rq.ListWatch("/a", True, True))
+    told = {path for path, _, _ in listed.body[2]}
+    assert told == {"/a", "/a/open"}
+    for recursive in (True, False):
+        refused = stranger.call(rq.ListWatch("/a/closed", recursive, True))
+        assert refused.code == NoAuthError.code
+
+
+def busy(single: Single, changes: int) -> tuple[int, int]:
+    """(history id, revision) before so many changes of /busy."""
+    writer = single.client()
+    seen = writer.call(create("/busy")).revision
+    for _ in range(changes // 200):
+        writer.send(*(put("/busy", b"") for _ in range(200)), acked=writer.seq)
+        single.run()
+    assert single.node.reader.revision >= seen + changes
+    return single.store.machine.history_id, seen
+
+
+def told(peer: Peer) -> list[StreamPush]:
+    """What streams have told a client."""
+    return [message for message in peer.link.received if isinstance(message, StreamPush)]
+
+
+@pytest.mark.uncompiled
+def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slice in each turn of the loop, however many clients come back at once: reading it for each
+    of them held up a node for longer than an election takes."""
+    single = Single()
+    seen = busy(single, 1_000)
+    peers = [single.client() for _ in range(50)]
+    read = 0
+    changes_after = TreeReader.changes_after
+
+    def counted(reader: TreeReader, revision: int, limit: int = 0) -> Iterator[Change]:
+        nonlocal read
+        for change in changes_after(reader, revision, limit):
+            read += 1
+            yield change
+
+    monkeypatch.setattr(TreeReader, "changes_after", counted)
+    for number, peer in enumerate(peers):  # Each a little further than the one before.
+        path = "/busy" if number == 25 else "/quiet"
+        peer.send(rq.Watch(path, 1, False, (seen[0], seen[1] + number)))
+    assert read == 0
+    while single.hands.soon:
+        before, heard = read, sum(len(told(peer)) for peer in peers)
+        single.hands.soon.popleft()()
+        assert read - before <= 2 * REPLAY_CHANGES
+        assert sum(len(told(peer)) for peer in peers) - heard <= 2 * REPLAY_CHANGES
+
+    assert 1_000 <= read <= 1_100
+    assert len([push for push in told(peers[25]) if push.changes]) == 1_000 - 25
+    assert {told(peer)[-1].revision for peer in peers} == {single.node.reader.revision}
+
+
+def test_a_stream_that_is_cut_off_has_got_somewhere() -> None:
+    """It hears how far it is after each slice, also if none of it is for it."""
+    single = Single()
+    seen = busy(single, 1_000)
+    peer = single.client()
+    peer.send(rq.Watch("/quiet", 1, False, seen))
+    single.hands.soon.popleft()()
+    single.node.gateway.lost(peer.conn)
+    single.run()
+
+    (bookmark,) = told(peer)
+    assert bookmark.complete
+    assert not bookmark.changes
+    assert seen[1] < bookmark.revision < single.node.reader.revision
+
+
+@pytest.mark.uncompiled
+def test_who_hears_of_deleted_directories_takes_one_look_at_history(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One for each would take seconds where a transaction deletes hundreds."""
+    single = Single()
+    writer, watcher = single.client(), single.client()
+    names = ["/a", "/b", "/c"]
+    for name in names:
+        writer.call(create(name))
+        writer.call(create(f"{name}/x"))
+        watcher.call(rq.Children(name, True, 1, "", 0, 0))
+    writer.call(rq.SetAcl("/b", (Acl(ALL - READ, "world", "anyone"),), -1))
+    looks: list[int] = []
+    changes = JournalReader.changes
+
+    def counted(journal: JournalReader, row: Row) -> list[ChangeRow]:
+        looks.append(row.revision)
+        return changes(journal, row)
+
+    monkeypatch.setattr(JournalReader, "changes", counted)
+    gone = [path for name in names for path in (f"{name}/x", name)]
+    writer.call(rq.Multi(tuple(rq.Delete(path, -1) for path in gone)))
+    single.run()
+
+    assert len(looks) == 1
+    pushes = [message for message in watcher.link.received if isinstance(message, OneShotPush)]
+    assert [push.path for push in pushes] == ["/a", "/c"]
+
+
+@pytest.mark.uncompiled
+def test_one_client_cannot_have_a_megabyte_sent_a_thousand_times(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The node ends the connection. Back again, the client is told all it missed, bit by bit."""
+    monkeypatch.setattr("coord.node.gateway.streams.TOLD_AT_ONCE_MAX", 1_200_000)
+    single = Single()
+    writer, greedy, modest = single.client(), single.client(), single.client()
+    seen = writer.call(create("/a")).revision
+    for client, streams in ((greedy, 3), (modest, 1)):
+        for _ in range(streams):
+            client.call(rq.Watch("/a", 1, True, None))
+    for value in (b"1", b"2"):
+        writer.call(put("/a", value * 500_000))
+
+    assert [client.link.is_closed for client in (greedy, modest)] == [True, False]
+    again = single.client()
+    for _ in range(3):
+        again.call(rq.Watch("/a", 1, True, (single.store.machine.history_id, seen)))
+    single.pass_ms(100)
+    pushes = [message for message in again.link.received if isinstance(message, StreamPush)]
+    told = [change.data[:1] for push in pushes for change in push.changes if change.data]
+    assert sorted(told) == [b"1"] * 3 + [b"2"] * 3
