@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import ClassVar, Final, Self
 
-from coord.cli import children
+from coord.cli.dev import children
 
 HOST: Final = "127.0.0.1"
 READY_S: Final = 60.0

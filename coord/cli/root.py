@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import click
 
-from coord.cli import exits
+from coord.cli.common import exits
 from coord.model.errors import CoordError
 from coord.model.text import printable
 
@@ -25,41 +25,49 @@ class Entry(NamedTuple):
 
 SECTIONS: Final[dict[str, dict[str, Entry]]] = {
     "Run nodes": {
-        "dev": Entry("dev", "dev_command", "Run a local cluster, supervised."),
-        "serve": Entry("serve", "serve_command", "Run one node."),
-        "config": Entry("config", "config_group", "Show the settings and where each comes from."),
+        "dev": Entry("dev.command", "dev_command", "Run a local cluster, supervised."),
+        "serve": Entry("server.serve", "serve_command", "Run one node."),
+        "config": Entry(
+            "server.config", "config_group", "Show the settings and where each comes from."
+        ),
     },
     "The tree": {
-        "get": Entry("data", "get_command", "Print a node's value."),
-        "set": Entry("data", "set_command", "Replace a node's value."),
-        "create": Entry("data", "create_command", "Create a node."),
-        "delete": Entry("data", "delete_command", "Delete a node."),
-        "ls": Entry("listing", "ls_command", "List a node's children."),
-        "tree": Entry("listing", "tree_command", "Draw a subtree."),
-        "stat": Entry("data", "stat_command", "Print a node's metadata."),
-        "watch": Entry("watch", "watch_command", "Print changes as they happen."),
-        "acl": Entry("acl", "acl_group", "Show and change who may do what to a node."),
-        "txn": Entry("txn", "txn_command", "Run several operations, all or none."),
-        "sync": Entry("data", "sync_command", "Wait until this node has caught up."),
+        "get": Entry("data.znodes", "get_command", "Print a node's value."),
+        "set": Entry("data.znodes", "set_command", "Replace a node's value."),
+        "create": Entry("data.znodes", "create_command", "Create a node."),
+        "delete": Entry("data.znodes", "delete_command", "Delete a node."),
+        "ls": Entry("data.listing", "ls_command", "List a node's children."),
+        "tree": Entry("data.listing", "tree_command", "Draw a subtree."),
+        "stat": Entry("data.znodes", "stat_command", "Print a node's metadata."),
+        "watch": Entry("data.watch", "watch_command", "Print changes as they happen."),
+        "acl": Entry("data.acl", "acl_group", "Show and change who may do what to a node."),
+        "txn": Entry("data.txn", "txn_command", "Run several operations, all or none."),
+        "sync": Entry("data.znodes", "sync_command", "Wait until this node has caught up."),
         "history": Entry(
-            "history", "history_command", "Who changed a node, when, and what it was."
+            "data.history", "history_command", "Who changed a node, when, and what it was."
         ),
     },
     "Coordinate": {
-        "elect": Entry("hold", "elect_command", "Run a command as the elected leader."),
-        "lock": Entry("hold", "lock_command", "Run a command while holding a lock."),
-        "why-session": Entry("history", "why_session_command", "Why a session ended."),
+        "elect": Entry("locks.commands", "elect_command", "Run a command as the elected leader."),
+        "lock": Entry("locks.commands", "lock_command", "Run a command while holding a lock."),
+        "why-session": Entry("data.history", "why_session_command", "Why a session ended."),
     },
     "The cluster": {
-        "status": Entry("status", "status_command", "Who is up, who leads, and what is wrong."),
-        "digest": Entry("status", "digest_command", "Compare the replicas' contents."),
-        "member": Entry("member", "member_group", "List and change the members."),
-        "repair": Entry("repair", "repair_command", "Heal a node whose data is damaged."),
-        "restore": Entry(
-            "restore", "restore_command", "Begin a new cluster from a backup or a surviving node."
+        "status": Entry(
+            "cluster.status", "status_command", "Who is up, who leads, and what is wrong."
         ),
-        "snapshot": Entry("status", "snapshot_command", "Take a snapshot of one node now."),
-        "bench": Entry("bench", "bench_command", "Put load on a cluster and say what it took."),
+        "digest": Entry("cluster.status", "digest_command", "Compare the replicas' contents."),
+        "member": Entry("cluster.member", "member_group", "List and change the members."),
+        "repair": Entry("server.repair", "repair_command", "Heal a node whose data is damaged."),
+        "restore": Entry(
+            "server.restore",
+            "restore_command",
+            "Begin a new cluster from a backup or a surviving node.",
+        ),
+        "snapshot": Entry("cluster.status", "snapshot_command", "Take a snapshot of one node now."),
+        "bench": Entry(
+            "bench.command", "bench_command", "Put load on a cluster and say what it took."
+        ),
         "version": Entry("version", "version_command", "Print versions."),
     },
 }
@@ -125,7 +133,7 @@ class Root(click.Group):
         try:
             return super().invoke(ctx)
         except CoordError as error:
-            from coord.cli import report
+            from coord.cli.common import report
 
             report.error(error)
             ctx.exit(exits.of_error(error))

@@ -7,7 +7,7 @@ import sys
 import click
 
 import coord
-from coord.cli import output
+from coord.cli.common import output
 from coord.model.compiled import is_compiled
 
 

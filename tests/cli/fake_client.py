@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Self
 
-from coord.cli.context import Target
+from coord.cli.common.context import Target
 from coord.model import paths
 from coord.model.acl import OPEN, Acl
 from coord.model.errors import (

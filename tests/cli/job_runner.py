@@ -6,9 +6,10 @@ import asyncio
 import os
 import sys
 
-from coord.cli import exits, waiting
-from coord.cli.holding import run_while_held
-from coord.cli.job import Command, SignalState, inherited_environment
+from coord.cli.common import exits
+from coord.cli.common import signals as waiting
+from coord.cli.locks.holding import run_while_held
+from coord.cli.locks.job import Command, SignalState, inherited_environment
 
 
 async def main():

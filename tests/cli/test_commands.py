@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from coord.cli import exits
+from coord.cli.common import exits
 from coord.cli.root import root
 from coord.model import requests
 from coord.model.errors import BadVersionError, ConnectionLostError, TransactionError

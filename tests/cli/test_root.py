@@ -12,7 +12,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from coord.cli import exits
+from coord.cli.common import exits
 from coord.cli.root import COMMANDS, EXTRA_OF_MODULE, SECTIONS, root
 
 
@@ -53,11 +53,11 @@ def test_blocks_of_a_help_text_keep_their_lines() -> None:
 
 def test_help_of_root_imports_no_command() -> None:
     """Listing the commands costs no import of theirs."""
-    for name in [name for name in sys.modules if name == "coord.cli.txn"]:
+    for name in [name for name in sys.modules if name == "coord.cli.data.txn"]:
         del sys.modules[name]
     CliRunner().invoke(root, ["--help"])
 
-    assert "coord.cli.txn" not in sys.modules
+    assert "coord.cli.data.txn" not in sys.modules
 
 
 def test_unknown_command_suggests_one() -> None:

@@ -15,9 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord.app.logs import ConsoleFormatter, JsonFormatter
-from coord.cli import output, report
+from coord.cli.common import output, report
+from coord.cli.data.watch import change_line
 from coord.cli.root import root
-from coord.cli.watch import change_line
 from coord.model.errors import NoNodeError
 from coord.model.events import ChangeKind
 from coord.model.text import printable, printable_json

@@ -14,7 +14,7 @@ import sys
 import time
 from typing import Final
 
-from coord.cli import output
+from coord.cli.common import output
 from tests.corruption import campaign
 from tests.corruption.places import place
 from tests.corruption.trial import Outcome

@@ -1,0 +1,1 @@
+"""``coord bench``: a load generator and its report."""

@@ -1,0 +1,344 @@
+"""From what each node says to what is wrong and what to do: pure, so that every case is a test.
+
+A node's own answer is a map; :meth:`NodeView.of` is the only place that knows its keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from coord.cli.common.ask import Answer
+from coord.cli.common.output import listed
+from coord.model.errors import ConfigError
+
+BEHIND_MAX: Final = 10_000
+"""Committed entries that a node may still have to apply and count as caught up, as for /readyz."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberView:
+    """A member as a node's configuration lists it."""
+
+    id: int
+    voter: bool
+    client: str
+    peer: str
+    reachable: bool
+    """From the node that answered, on the peer port."""
+    joining: bool = False
+    """It votes once it has caught up."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeView:
+    """One node's answer; ``id`` is 0 and ``error`` says why where there was none."""
+
+    address: str
+    id: int = 0
+    role: str = ""
+    leader: int = 0
+    term: int = 0
+    commit: int = 0
+    applied: int = 0
+    applied_term: int = 0
+    sessions: int = 0
+    connections: int = 0
+    watches: int = 0
+    version: str = ""
+    uptime_ms: int = 0
+    cluster: str = ""
+    waiting: str = ""
+    """Why it belongs to no cluster yet; empty if it does."""
+    members: tuple[MemberView, ...] = ()
+    is_joint: bool = False
+    """A change of the members is under way."""
+    alarms: tuple[str, ...] = ()
+    error: str = ""
+
+    @classmethod
+    def of(cls, answer: Answer) -> NodeView:
+        """Read an answer; a key that this version does not know is ignored, a missing one is 0."""
+        if answer.body is None:
+            return cls(answer.address, error=answer.error)
+        fields = answer.body[0]
+        members = tuple(_member(one) for one in fields.get("members", ()))
+        return cls(
+            address=answer.address,
+            id=int(fields.get("node", 0)),
+            role=str(fields.get("role", "")),
+            leader=int(fields.get("leader") or 0),
+            term=int(fields.get("term", 0)),
+            commit=int(fields.get("commit", 0)),
+            applied=int(fields.get("applied", 0)),
+            applied_term=int(fields.get("applied_term", 0)),
+            sessions=int(fields.get("sessions", 0)),
+            connections=int(fields.get("connections", 0)),
+            watches=int(fields.get("watches", 0)),
+            version=str(fields.get("version", "")),
+            uptime_ms=int(fields.get("uptime_ms", 0)),
+            cluster=_text(fields.get("cluster", "")),
+            waiting="" if members else str(fields.get("why_no_leader") or ""),
+            members=members,
+            is_joint=bool(fields.get("is_joint", False)),
+            alarms=tuple(_alarms(fields)),
+        )
+
+    @property
+    def is_up(self) -> bool:
+        """It answered."""
+        return not self.error
+
+
+def _text(value: Any) -> str:
+    return value.hex() if isinstance(value, bytes) else str(value)
+
+
+def _member(fields: dict[str, Any]) -> MemberView:
+    role = str(fields.get("role", "voter")).lower()
+    return MemberView(
+        int(fields["id"]),
+        role == "voter",
+        str(fields.get("client", "")),
+        str(fields.get("peer", "")),
+        bool(fields.get("reachable", True)),
+        role == "joining",
+    )
+
+
+def _alarms(fields: dict[str, Any]) -> list[str]:
+    """What a node knows to be wrong with itself."""
+    found = []
+    if fields.get("digest_alarm"):
+        found.append("its contents disagree with the other replicas")
+    if not fields.get("writes_allowed", True):
+        found.append("it refuses writes: free disk space or the quota is used up")
+    if fields.get("last_snapshot_error"):
+        found.append(f"its last snapshot failed: {fields['last_snapshot_error']}")
+    return found
+
+
+@dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """``serving``: writes can succeed. ``healthy``: and every member is up, follows the leader and
+    has caught up, so that the next one may be stopped or replaced."""
+
+    serving: bool
+    healthy: bool
+    leader: int
+    headline: str
+    reasons: tuple[str, ...] = ()
+    advice: tuple[str, ...] = ()
+
+
+def members_of(views: Sequence[NodeView]) -> tuple[MemberView, ...]:
+    """The configuration as the node that has applied most knows it."""
+    known = [view for view in views if view.is_up and view.members]
+    return max(known, key=lambda view: (view.applied, view.term)).members if known else ()
+
+
+def _spans_clusters(views: Sequence[NodeView]) -> bool:
+    return len({view.cluster for view in views if view.cluster}) > 1
+
+
+def require_one_cluster(views: Sequence[NodeView]) -> None:
+    """Raise ConfigError if the servers that answered belong to different clusters."""
+    if _spans_clusters(views):
+        found = diagnose(views)
+        raise ConfigError("\n  ".join([found.headline, *found.reasons, *found.advice]))
+
+
+def diagnose(views: Sequence[NodeView]) -> Diagnosis:
+    """What the answers mean together."""
+    up = [view for view in views if view.is_up]
+    if not up:
+        return _nobody(views)
+    if _spans_clusters(up):
+        return _several_clusters(up)
+    members = members_of(views)
+    voters = [member.id for member in members if member.voter]
+    # One that knows no members has lost its disk: it is not the voter whose id it has.
+    voting = [view for view in up if view.id in voters and view.members]
+    leader = _leader(voting) if len(voting) > len(voters) // 2 else 0
+    if leader:
+        return _led(up, leader, members)
+    waiting = [view for view in up if view.waiting]
+    if waiting and not voters:
+        return _waiting(waiting)
+    return _leaderless(up, voters, {view.id for view in up})
+
+
+def _leader(voting: Sequence[NodeView]) -> int:
+    """The leader of the newest term that any reachable voter knows, unless that one denies it.
+    Learners are not asked: they remember a leader that is long gone."""
+    newest = max(view.term for view in voting)
+    leader = next((view.leader for view in voting if view.term == newest and view.leader), 0)
+    denied = any(view.id == leader and view.role != "leader" for view in voting)
+    return 0 if denied else leader
+
+
+def _nobody(views: Sequence[NodeView]) -> Diagnosis:
+    return Diagnosis(
+        serving=False,
+        healthy=False,
+        leader=0,
+        headline="no node answers",
+        reasons=tuple(f"{view.address}: {view.error}" for view in views),
+        advice=(
+            "start the nodes, or name them with --hosts or COORD_HOSTS",
+            "a local cluster is one command: coord dev",
+        ),
+    )
+
+
+def _several_clusters(up: Sequence[NodeView]) -> Diagnosis:
+    return Diagnosis(
+        serving=False,
+        healthy=False,
+        leader=0,
+        headline="these addresses belong to different clusters",
+        reasons=tuple(f"{view.address} is of cluster {view.cluster}" for view in up),
+        advice=(
+            "name the nodes of one cluster with --hosts or COORD_HOSTS",
+            "after a restore, stop the other cluster's servers and start them empty with --join",
+        ),
+    )
+
+
+def _led(answered: Sequence[NodeView], leader: int, members: Sequence[MemberView]) -> Diagnosis:
+    ids = {member.id for member in members}
+    up = [view for view in answered if view.id in ids]
+    # One that knows members without being one was removed; the others wait to be added.
+    removed = [view.id for view in answered if view.id not in ids and view.members]
+    reasons = [f"node {view.id}: {alarm}" for view in up for alarm in view.alarms]
+    advice = ["read that node's log; `coord digest` compares the replicas"] if reasons else []
+    headline = f"healthy, led by node {leader}"
+    if reasons:
+        headline = f"serving, led by node {leader}, with alarms"
+    down = sorted(ids - {view.id for view in up})
+    if down:
+        headline = f"serving, led by node {leader}, with members missing"
+        reasons.append(f"{_nodes(down)} cannot be reached from here")
+        advice.append(f"start {_nodes(down)}, or replace for good with `coord member`")
+    unsettled = _unsettled(up, leader, members)
+    if unsettled:
+        headline = unsettled[0]
+        reasons += unsettled[1:]
+        advice.append("wait until this says healthy before you stop or replace the next node")
+    advice += [f"node {node} is no longer a member: stop it" for node in removed]
+    voters = {member.id for member in members if member.voter}
+    if (down or unsettled) and len(voters.intersection(down)) >= (len(voters) - 1) // 2:
+        reasons.append("one more lost voter stops the cluster")
+    return Diagnosis(
+        serving=True,
+        healthy=not reasons,
+        leader=leader,
+        headline=headline,
+        reasons=tuple(reasons),
+        advice=tuple(advice),
+    )
+
+
+def _unsettled(up: Sequence[NodeView], leader: int, members: Sequence[MemberView]) -> list[str]:
+    """Headline and reasons if a member that is up could not yet stand in for another one."""
+    views = {view.id: view for view in up}
+    term, commit = max(view.term for view in up), max(view.commit for view in up)
+    found = {}
+    for member in members:
+        view = views.get(member.id)
+        if member.joining:
+            found[member.id] = "does not vote before it has caught up"
+        elif view is None:
+            continue
+        elif view.leader != leader:
+            found[member.id] = f"does not follow node {leader}"
+        elif view.applied_term != term:
+            found[member.id] = f"has applied nothing of term {term}"
+        elif commit - view.applied > BEHIND_MAX:
+            found[member.id] = f"has {commit - view.applied} committed entries to apply"
+    if found:
+        verb = "is" if len(found) == 1 else "are"
+        return [
+            f"{_nodes(list(found))} {verb} catching up: do not touch another one",
+            *(f"node {node} {why}" for node, why in found.items()),
+        ]
+    if any(view.is_joint for view in up):
+        return [
+            "the members are changing: do not touch any node",
+            "the change is not committed everywhere",
+        ]
+    return []
+
+
+def _waiting(waiting: Sequence[NodeView]) -> Diagnosis:
+    return Diagnosis(
+        serving=False,
+        healthy=False,
+        leader=0,
+        headline="the cluster has not been founded yet",
+        reasons=tuple(f"node {view.id} waits: {view.waiting}" for view in waiting),
+        advice=("a new cluster starts once all its first members are up and empty",),
+    )
+
+
+_MEANWHILE: Final = (
+    "nothing acknowledged is lost meanwhile, and reads at level stale still work here"
+)
+_GONE: Final = "begin a new cluster with what is left: `coord restore`, see docs/operations.md"
+
+
+def _leaderless(up: Sequence[NodeView], voters: Sequence[int], up_ids: set[int]) -> Diagnosis:
+    needed = len(voters) // 2 + 1
+    emptied = {view.id for view in up if not view.members}.intersection(voters)
+    voting = sorted((up_ids & set(voters)) - emptied)
+    missing = sorted(set(voters) - up_ids)
+    if len(voting) < needed:
+        headline = f"no leader: {len(voting)} of {len(voters)} voters reachable, {needed} needed"
+        reasons = [f"{_nodes(missing)} cannot be reached from here"] if missing else []
+        if emptied:
+            reasons.append(f"{_nodes(sorted(emptied))} answered without data, which cannot vote")
+        advice = [_GONE]
+        if len(missing) >= needed - len(voting):
+            start = f"start any {needed - len(voting)} of {_nodes(missing)}"
+            advice = [start, _MEANWHILE, f"only if that is impossible: {_GONE}"]
+        return Diagnosis(
+            serving=False,
+            healthy=False,
+            leader=0,
+            headline=headline,
+            reasons=tuple(reasons),
+            advice=tuple(advice),
+        )
+    cut = _cut_links(up, voting)
+    if cut:
+        return Diagnosis(
+            serving=False,
+            healthy=False,
+            leader=0,
+            headline="no leader: the voters cannot reach each other",
+            reasons=tuple(cut),
+            advice=("check the peer port (client port + 100 by default) between these hosts",),
+        )
+    return Diagnosis(
+        serving=False,
+        healthy=False,
+        leader=0,
+        headline="no leader at this moment: an election is under way",
+        reasons=(f"{_nodes(voting)} are up, which is enough",),
+        advice=("ask again in a second; if it stays so, read the nodes' logs",),
+    )
+
+
+def _cut_links(up: Sequence[NodeView], voting: Sequence[int]) -> list[str]:
+    """Voters that answer us and have no link to each other."""
+    cut = []
+    for view in up:
+        silent = [m.id for m in view.members if m.id in voting and not m.reachable]
+        if silent and view.id in voting:
+            cut.append(f"node {view.id} has no link to {_nodes(silent)}")
+    return cut
+
+
+def _nodes(ids: Sequence[int]) -> str:
+    return f"node{'' if len(ids) == 1 else 's'} {listed(ids)}"

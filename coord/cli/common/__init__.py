@@ -1,0 +1,1 @@
+"""Shared by all commands: arguments, connecting, output, exit codes and signals."""

@@ -1,0 +1,1 @@
+"""``coord dev``: a supervised cluster on the local machine."""

@@ -1,0 +1,1 @@
+"""Commands that run, configure, repair and restore one server."""

@@ -1,0 +1,120 @@
+"""``coord restore``: a new cluster from a backup, or from the directory of a node that is left."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from coord.cli.common import output
+
+if TYPE_CHECKING:
+    from coord.store.datadir.restore import Restored
+
+
+_EXIT_CODES: Final = """\
+Exit codes: 0 restored · 74 the directory is not empty, SOURCE is damaged, or the disk failed · 75 a
+server uses one of the directories · 78 the clock or --revision-floor cannot keep tokens growing"""
+
+
+@click.command("restore", epilog=_EXIT_CODES)
+@click.argument("source", type=click.Path(path_type=Path, exists=True))
+@click.option(
+    "--dir",
+    "directory",
+    required=True,
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Data directory of the new cluster's first node; it must be empty.",
+)
+@click.option(
+    "--id",
+    "node_id",
+    type=click.IntRange(min=1),
+    help="Number of that node; else the source's own, or the first of the backup's members.",
+)
+@click.option(
+    "--revision-floor",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Start revisions and fencing tokens above N, even if the clock gives less.",
+)
+@click.option(
+    "--session-wait",
+    "session_wait_s",
+    type=click.IntRange(0, 86_400),
+    metavar="SECONDS",
+    help="How long the first start waits for old sessions to expire. Default: the longest session"
+    " timeout in SOURCE, at least 10.",
+)
+@click.option(
+    "--isolated",
+    is_flag=True,
+    help="Make a copy, for example to test a backup: do not contact former peers or wait.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def restore_command(
+    source: Path,
+    directory: Path,
+    node_id: int | None,
+    *,
+    revision_floor: int | None,
+    session_wait_s: int | None,
+    isolated: bool,
+    as_json: bool,
+) -> None:
+    """Create a new one-server cluster from a backup or a data directory.
+
+    SOURCE is a backup (GET /v1/backup) or the data directory of a stopped server. It is verified
+    first, and not changed. All sessions end and their ephemeral znodes are deleted. Revisions and
+    fencing tokens continue from a number derived from this host's clock, which must be correct.
+
+    Start the other servers with empty directories and `coord serve --join`, then add them with
+    `coord member add`.
+    """
+    from coord.store.datadir.restore import restore
+    from coord.store.datadir.restore_revision import clock_revision
+
+    if isolated and session_wait_s is not None:
+        raise click.UsageError("--session-wait cannot be combined with --isolated")
+    if not as_json:
+        output.note(f"reading {source}")
+    wall_ms = time.time_ns() // 1_000_000
+    made = restore(
+        source,
+        directory,
+        os.urandom,
+        wall_ms,
+        node_id,
+        revision_floor=revision_floor,
+        session_wait_ms=None if session_wait_s is None else session_wait_s * 1_000,
+        isolated=isolated,
+    )
+    if revision_floor is not None and revision_floor > clock_revision(wall_ms):
+        output.note(
+            "revisions are now ahead of the clock: later restores need --revision-floor too"
+        )
+    if as_json:
+        output.json_line(_fields(directory, made))
+        return
+    click.echo(output.styled(f"{directory}: restored", output.GOOD))
+    click.echo(f"  the source ends with revision {made.found_index} of term {made.found_term}")
+    click.echo(f"  new cluster {made.cluster_id.hex()} continues after revision {made.revision}")
+    if made.session_wait_ms:
+        click.echo(
+            f"  its first start waits {made.session_wait_ms / 1_000:g} s for old sessions to expire"
+        )
+    click.echo(f"  → start it as node {made.member.id}; start the others with --join and add them")
+
+
+def _fields(directory: Path, made: Restored) -> dict[str, object]:
+    return {
+        "directory": str(directory),
+        "node": made.member.id,
+        "cluster": made.cluster_id.hex(),
+        "source": {"term": made.found_term, "revision": made.found_index},
+        "revision": made.revision,
+        "session_wait_ms": made.session_wait_ms,
+    }

@@ -1,0 +1,103 @@
+"""When a job is signalled, and which exit code results."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+
+import pytest
+
+from coord.cli.locks.guardian import KILL_MARGIN_S, Lease
+from coord.cli.locks.holding import run_while_held
+
+
+def test_sigterm_then_sigkill_before_the_lease_expires():
+    """SIGTERM is sent once; SIGKILL is repeated."""
+    lease = Lease(expiry=10, grace_s=3)
+    due = [lease.due(at) for at in (6.9, 7, 9, 10 - KILL_MARGIN_S, 11)]
+
+    assert due == [None, signal.SIGTERM, None, signal.SIGKILL, signal.SIGKILL]
+
+
+def test_expired_lease_has_no_grace_period():
+    """For example after the machine was suspended."""
+    assert Lease(expiry=10, grace_s=3).due(15) == signal.SIGKILL
+
+
+def test_renewal_counts_only_before_sigterm():
+    """A job that was asked to exit must exit."""
+    lease = Lease(expiry=10, grace_s=3)
+    lease.expiry = 20
+    assert lease.due(16) is None
+    assert lease.due(17) == signal.SIGTERM
+    lease.expiry = 60
+    assert lease.due(20) == signal.SIGKILL
+
+
+def test_loss_cuts_the_grace_period_short():
+    """Another client may already hold the lock."""
+    lease = Lease(expiry=10, grace_s=3)
+    assert lease.due(1, has_exited=True) == signal.SIGTERM
+    lease.revoke(2)
+    assert lease.due(2) == signal.SIGKILL
+
+
+class FakeCommand:
+    """Records what run_while_held does to it."""
+
+    def __init__(self):
+        self.calls = asyncio.Queue()
+        self.signals = asyncio.Queue()
+        self.ended = asyncio.Future()
+        self.lost = asyncio.Future()
+        self.renewals = asyncio.Semaphore(0)
+        self.renew = self.renewals.release
+        self.signal = self.calls.put_nowait
+        self.kill = lambda: self.calls.put_nowait("kill")
+        self.wait = lambda: self.ended
+        self.task = asyncio.create_task(run_while_held(self, lost=self.lost, signals=self.signals))
+
+
+@pytest.mark.parametrize(("ended", "code"), [(0, 0), (75, 75), (-signal.SIGSEGV, 139)])
+async def test_exit_code_passes_through(ended, code):
+    """A signal is reported as a shell would."""
+    command = FakeCommand()
+    command.ended.set_result(ended)
+
+    assert await command.task == code
+    assert command.calls.empty()
+
+
+async def test_lease_is_renewed_and_signals_are_forwarded():
+    """Renewals need no event."""
+    command = FakeCommand()
+    for _ in range(2):
+        await command.renewals.acquire()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        command.signals.put_nowait(number)
+        assert await command.calls.get() == number
+    command.ended.set_result(0)
+    assert await command.task == 0
+
+
+async def test_loss_kills_and_waits():
+    """The caller releases the lock as soon as the call returns."""
+    command = FakeCommand()
+    command.lost.set_result(None)
+
+    assert await command.calls.get() == "kill"
+    assert not command.task.done()
+    command.ended.set_result(None)
+    assert await command.task is None
+
+
+async def test_cancellation_kills():
+    """The command does not continue unsupervised."""
+    command = FakeCommand()
+    await command.renewals.acquire()
+    command.task.cancel()
+
+    assert await command.calls.get() == "kill"
+    command.ended.set_result(None)
+    with pytest.raises(asyncio.CancelledError):
+        await command.task
