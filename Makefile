@@ -183,7 +183,7 @@ jepsen: $(VENV)/.has-test
 
 # Lasts until enough was done: longer on a slow machine. What still is unknown then is a failure.
 http-api: $(VENV)/.has-test
-	COORD_HTTP_API_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest -q tests/http_api/test_openapi.py
+	COORD_HTTP_API_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest -q tests/server/http/api/test_openapi.py
 
 jepsen-ci: $(VENV)/.has-test
 	@rm -f jepsen-runs/ci.jsonl

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from coord.config import Config
     from coord.node.node import Node
-    from coord.server.http.doors import HttpDoor
+    from coord.server.http.app import HttpDoor
 
 log = logging.getLogger(__name__)
 
@@ -21,14 +21,14 @@ log = logging.getLogger(__name__)
 def load() -> None:
     """Import what the door needs, before there is a loop that must not stand still: it takes a
     while on a busy machine."""
-    importlib.import_module("coord.server.http.doors")
+    importlib.import_module("coord.server.http.app")
 
 
 async def opened(config: Config, node: Node, sock: socket.socket | None) -> HttpDoor | None:
     """Serve HTTP on the bound socket; None without one. Raises ConfigError."""
     if sock is None:
         return None
-    from coord.server.http.doors import HttpDoor  # noqa: PLC0415 - see load()
+    from coord.server.http.app import HttpDoor  # noqa: PLC0415 - see load()
 
     door = HttpDoor(node, config.node.http_names, config.node.http_trusted)
     try:

@@ -6,11 +6,10 @@ from collections.abc import Mapping
 
 import pytest
 
-from tests.loops import BOTH, LoopFactory
+from tests.loops import BOTH, ONE, LoopFactory
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, LoopFactory]:
-    """Both."""
-    assert "server" in item.path.parts
-    return BOTH
+    """Both loops, except for the HTTP handlers, which do not depend on the loop."""
+    return ONE if item.path.parent.name in {"api", "ui", "browser"} else BOTH

@@ -8,7 +8,7 @@ import pytest
 
 from coord.cli.cluster.diagnosis import BEHIND_MAX, Diagnosis, NodeView, diagnose
 from coord.cli.common.ask import Answer
-from coord.server.http import health
+from coord.server.http.monitoring import health
 
 MEMBERS = [
     {"id": k, "role": "voter", "client": f"h{k}:2181", "peer": f"h{k}:2281"} for k in (1, 2, 3)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import aiohttp
 import pytest
 
-from coord.server.http.doors import HttpDoor
+from coord.server.http.app import HttpDoor
 from tests.node.single import Single
 
 

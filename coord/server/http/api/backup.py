@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import web
 
 from coord.model.errors import CoordError, LimitError
-from coord.server.http.api.calls import Call, Endpoint
 from coord.server.http.api.nodes import BYTES
-from coord.server.http.api.rights import require_operator
-from coord.server.http.api.waiting import CHUNK_BYTES, send
+from coord.server.http.common.waiting import CHUNK_BYTES, send
+from coord.server.http.context.calls import Call, Endpoint
+from coord.server.http.context.rights import require_operator
 
 if TYPE_CHECKING:
     from coord.raft.types import SnapshotMeta

@@ -15,10 +15,8 @@ from coord.model.errors import MembershipError
 from coord.model.fault_tolerance import Effect, Seat, Strength
 from coord.node.core.leaders import REASONS
 from coord.raft.types import Member, MemberRole
-from coord.server.http.api.asked import member
-from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.rights import require_operator
-from coord.server.http.api.schemas import (
+from coord.server.http.common.params import member
+from coord.server.http.common.schemas import (
     COUNT,
     FLAG,
     INTEGER,
@@ -31,6 +29,8 @@ from coord.server.http.api.schemas import (
     one_of,
     or_null,
 )
+from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.rights import require_operator
 
 LEADERS_TOLD_MAX: Final = 64
 _EFFECTS: Final[dict[str, Callable[[Sequence[Seat], int], Effect]]] = {

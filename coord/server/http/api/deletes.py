@@ -11,12 +11,12 @@ from coord.model.errors import LimitError, NoAuthError, NoNodeError, NotEmptyErr
 from coord.model.limits import TXN_BYTES_MAX
 from coord.model.paths import parent_of
 from coord.model.types import ReadLevel
-from coord.server.http.api.waiting import Pace
+from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from coord.server.http.api.calls import Call
+    from coord.server.http.context.calls import Call
     from coord.store.query.reader import TreeReader
 
 DELETED_MAX: Final = 10_000

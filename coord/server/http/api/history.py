@@ -12,9 +12,8 @@ from coord.model.errors import NoNodeError
 from coord.model.limits import MIB
 from coord.model.types import ReadLevel
 from coord.node.gateway.identity import user_names
-from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.forms import stat_or_none, value_fields
-from coord.server.http.api.schemas import (
+from coord.server.http.common.forms import stat_or_none, value_fields
+from coord.server.http.common.schemas import (
     FLAG,
     INTEGER,
     KIND,
@@ -29,10 +28,11 @@ from coord.server.http.api.schemas import (
     obj,
     or_null,
 )
-from coord.server.http.api.waiting import Pace
+from coord.server.http.common.waiting import Pace
+from coord.server.http.context.calls import Call, Endpoint, answer
 
 if TYPE_CHECKING:
-    from coord.server.http.api.caller import Caller
+    from coord.server.http.backend.local_client import Caller
 
 CHANGES_MAX: Final = 500
 READ_AT_ONCE: Final = 16

@@ -13,9 +13,9 @@ from coord.model.errors import BadArgumentsError
 from coord.model.limits import NAME_BYTES_MAX, PATH_BYTES_MAX
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.types import ReadLevel
-from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.forms import stat_fields, stat_or_none
-from coord.server.http.api.schemas import (
+from coord.server.http.api.walk import FOUND_MAX, Walk
+from coord.server.http.common.forms import stat_fields, stat_or_none
+from coord.server.http.common.schemas import (
     COUNT,
     FLAG,
     LEVEL,
@@ -28,8 +28,8 @@ from coord.server.http.api.schemas import (
     obj,
     or_null,
 )
-from coord.server.http.api.waiting import wait_applied
-from coord.server.http.api.walk import FOUND_MAX, Walk
+from coord.server.http.common.waiting import wait_applied
+from coord.server.http.context.calls import Call, Endpoint, answer
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection

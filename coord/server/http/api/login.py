@@ -9,12 +9,12 @@ from aiohttp import web
 from coord.model import authorization
 from coord.model.errors import BadArgumentsError
 from coord.node.gateway.identity import prove
-from coord.server.http.api.asked import member
-from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.forms import user_of
-from coord.server.http.api.logins import COOKIE, LOGIN_S, Login
-from coord.server.http.api.refusals import NotSecureError
-from coord.server.http.api.schemas import FLAG, MILLISECONDS, TEXT, obj, or_null
+from coord.server.http.common.errors import NotSecureError
+from coord.server.http.common.forms import user_of
+from coord.server.http.common.logins import COOKIE, LOGIN_S, Login
+from coord.server.http.common.params import member
+from coord.server.http.common.schemas import FLAG, MILLISECONDS, TEXT, obj, or_null
+from coord.server.http.context.calls import Call, Endpoint, answer
 
 _PASSWORD_BYTES_MAX: Final = 1_024
 

@@ -10,12 +10,19 @@ from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NodeExistsError, NoNodeError
 from coord.model.znode import Stat
-from coord.server.http.api.asked import SEQUENCE, member
-from coord.server.http.api.calls import JSON, Call, Endpoint, answer
 from coord.server.http.api.deletes import delete_all
-from coord.server.http.api.forms import acl_fields, acl_of, stat_fields, value_fields, value_of
-from coord.server.http.api.parents import create_with_parents
-from coord.server.http.api.schemas import (
+from coord.server.http.api.writes import (
+    ANY,
+    EPHEMERAL,
+    checked,
+    create_arguments,
+    guard_of,
+    perform,
+)
+from coord.server.http.backend.parents import create_with_parents
+from coord.server.http.common.forms import acl_fields, acl_of, stat_fields, value_fields, value_of
+from coord.server.http.common.params import SEQUENCE, member
+from coord.server.http.common.schemas import (
     ACL,
     COUNT,
     ENCODING,
@@ -29,15 +36,8 @@ from coord.server.http.api.schemas import (
     VERSION,
     obj,
 )
-from coord.server.http.api.waiting import wait_applied
-from coord.server.http.api.writes import (
-    ANY,
-    EPHEMERAL,
-    checked,
-    create_arguments,
-    guard_of,
-    perform,
-)
+from coord.server.http.common.waiting import wait_applied
+from coord.server.http.context.calls import JSON, Call, Endpoint, answer
 
 BYTES: Final = "application/octet-stream"
 RACES_MAX: Final = 16

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from coord.model.limits import REVISION_MAX
-from coord.server.http.api.asked import SEQUENCE, SESSION
-from coord.server.http.api.calls import JSON, Endpoint
-from coord.server.http.api.logins import COOKIE, CSRF
-from coord.server.http.api.schemas import COMPONENTS, REVISION, TEXT, Schema, number
-from coord.server.http.problems import CONTENT_TYPE
+from coord.server.http.common.logins import COOKIE, CSRF
+from coord.server.http.common.params import SEQUENCE, SESSION
+from coord.server.http.common.problems import CONTENT_TYPE
+from coord.server.http.common.schemas import COMPONENTS, REVISION, TEXT, Schema, number
+from coord.server.http.context.calls import JSON, Endpoint
 
 OPENAPI: Final = "3.1.0"
 BYTES: Final = "application/octet-stream"

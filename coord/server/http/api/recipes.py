@@ -22,12 +22,13 @@ from coord.model.recipes import (
 )
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
-from coord.server.http.api.asked import member
-from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.forms import acl_of, value_fields, value_of
-from coord.server.http.api.line import CallerChannel, Grant, Line
-from coord.server.http.api.parents import PARENTS_MAX
-from coord.server.http.api.schemas import (
+from coord.server.http.api.walk import FOUND_MAX, Walk
+from coord.server.http.api.writes import checked
+from coord.server.http.backend.lock_queue import CallerChannel, Grant, Line
+from coord.server.http.backend.parents import PARENTS_MAX
+from coord.server.http.common.forms import acl_of, value_fields, value_of
+from coord.server.http.common.params import member
+from coord.server.http.common.schemas import (
     ACL,
     COUNT,
     FLAG,
@@ -41,8 +42,7 @@ from coord.server.http.api.schemas import (
     obj,
     or_null,
 )
-from coord.server.http.api.walk import FOUND_MAX, Walk
-from coord.server.http.api.writes import checked
+from coord.server.http.context.calls import Call, Endpoint, answer
 
 WAITERS_TOLD_MAX: Final = 100
 NAMES_MAX: Final = 10_000

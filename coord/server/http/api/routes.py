@@ -20,15 +20,15 @@ from coord.server.http.api import (
     transactions,
     watch,
 )
-from coord.server.http.api.asked import SESSION, Asked, address_of, session_of
-from coord.server.http.api.calls import JSON, Call, Endpoint
 from coord.server.http.api.openapi import document
-from coord.server.http.api.refusals import refusal
-from coord.server.http.problems import problem
+from coord.server.http.common.errors import refusal
+from coord.server.http.common.params import SESSION, Asked, address_of, session_of
+from coord.server.http.common.problems import problem
+from coord.server.http.context.calls import JSON, Call, Endpoint
 
 if TYPE_CHECKING:
-    from coord.server.http.api.services import Services
-    from coord.server.http.guards import Handler
+    from coord.server.http.common.guards import Handler
+    from coord.server.http.context.services import Services
 
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *login.ENDPOINTS,

@@ -11,10 +11,8 @@ from aiohttp import web
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, NoNodeError
 from coord.model.limits import RESULTS_AFTER_END_MS, SESSION_TIMEOUT_MS
-from coord.server.http.api import rights
-from coord.server.http.api.asked import SESSION, handle_of, member
-from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.schemas import (
+from coord.server.http.common.params import SESSION, handle_of, member
+from coord.server.http.common.schemas import (
     COUNT,
     FLAG,
     INTEGER,
@@ -29,6 +27,8 @@ from coord.server.http.api.schemas import (
     one_of,
     or_null,
 )
+from coord.server.http.context import rights
+from coord.server.http.context.calls import Call, Endpoint, answer
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection

@@ -8,9 +8,16 @@ from aiohttp import web
 
 from coord.model import requests as rq
 from coord.model.errors import GuardError, TransactionError
-from coord.server.http.api.asked import member
-from coord.server.http.api.calls import Call, Endpoint, answer
-from coord.server.http.api.schemas import (
+from coord.server.http.api.writes import (
+    FIELDS,
+    OPERATIONS,
+    checked,
+    perform,
+    result_fields,
+    transaction_of,
+)
+from coord.server.http.common.params import member
+from coord.server.http.common.schemas import (
     ACL,
     COUNT,
     ENCODING,
@@ -26,14 +33,7 @@ from coord.server.http.api.schemas import (
     obj,
     one_of,
 )
-from coord.server.http.api.writes import (
-    FIELDS,
-    OPERATIONS,
-    checked,
-    perform,
-    result_fields,
-    transaction_of,
-)
+from coord.server.http.context.calls import Call, Endpoint, answer
 
 _OPERATION: Final = obj(
     {"op": one_of(*OPERATIONS), "path": PATH},

@@ -11,12 +11,12 @@ from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError
 from coord.model.paths import check_path
 from coord.model.types import ReadLevel
-from coord.server.http.api.waiting import Pace
+from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
-    from coord.server.http.api.asked import Parameters
-    from coord.server.http.api.caller import Caller
-    from coord.server.http.api.calls import Call
+    from coord.server.http.backend.local_client import Caller
+    from coord.server.http.common.params import Parameters
+    from coord.server.http.context.calls import Call
 
 FOUND_MAX: Final = 500
 LOOKED_AT_ONCE: Final = 500

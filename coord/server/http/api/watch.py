@@ -19,28 +19,24 @@ from coord.model.errors import (
     CompactedError,
     CoordError,
     LimitError,
-    OverloadedError,
 )
 from coord.model.events import Change
-from coord.model.limits import MIB, REVISION_MAX
+from coord.model.limits import REVISION_MAX
 from coord.protocol.native.client import StreamPush
-from coord.server.http.api.caller import SHARED_BYTES_MAX, SHARED_MAX
-from coord.server.http.api.calls import Call, Endpoint
-from coord.server.http.api.forms import KINDS, stat_or_none, value_fields
-from coord.server.http.api.refusals import word_of
-from coord.server.http.api.schemas import FLAG, TEXT
-from coord.server.http.api.waiting import send, wait_applied
-from coord.server.http.event_ids import event_history
+from coord.server.http.backend.local_client import SHARED_BYTES_MAX, SHARED_MAX
+from coord.server.http.backend.watch_feed import Feed
+from coord.server.http.common.errors import word_of
+from coord.server.http.common.event_ids import event_history
+from coord.server.http.common.forms import KINDS, stat_or_none, value_fields
+from coord.server.http.common.schemas import FLAG, TEXT
+from coord.server.http.common.waiting import send, wait_applied
+from coord.server.http.context.calls import Call, Endpoint
 from coord.watch.registry import StreamMode
 
 if TYPE_CHECKING:
-    from coord.server.http.api.caller import Caller, Push
+    from coord.server.http.backend.local_client import Caller, Push
 
 WATCHES_MAX: Final = 128
-PENDING_BYTES_MAX: Final = 8 * MIB
-"""Told to a client that does not read; past it the stream ends, and the client may resume."""
-QUIET_S: Final = 10.0
-"""A stream says something at least this often."""
 STREAM_S: Final = 3_600.0
 """After so long a stream ends and its client resumes, with the rights that it has by then."""
 PACE_S: Final = 0.05
@@ -48,60 +44,8 @@ PACE_S: Final = 0.05
 writes a second, not thousands."""
 RETRY_MS: Final = 1_000
 _HISTORY_MAX: Final = 2**64 - 1
-_CHANGE_BYTES: Final = 500
-"""About what a change takes beside its path and values."""
 
 Resume = tuple[int, int]
-
-
-class Feed:
-    """What one stream has still to tell. ``end`` may come at any time and is told last."""
-
-    def __init__(self) -> None:
-        self._pending: list[Push] = []
-        self._bytes = 0
-        self._news = asyncio.Event()
-        self._ended: CoordError | None = None
-
-    def push(self, push: Push) -> None:
-        """Something happened."""
-        self._bytes += _bytes_of(push)
-        if self._bytes > PENDING_BYTES_MAX:
-            self._pending.clear()
-            self.end(OverloadedError("this client reads more slowly than things happen: resume"))
-        elif self._ended is None:
-            self._pending.append(push)
-            self._news.set()
-
-    def end(self, error: CoordError) -> None:
-        """Nothing follows."""
-        self._ended = self._ended or error
-        self._news.set()
-
-    async def next(self) -> list[Push]:
-        """What has happened since the last call; [] after a while without anything.
-
-        Raises the CoordError that ended it.
-        """
-        try:
-            async with asyncio.timeout(QUIET_S):
-                await self._news.wait()
-        except TimeoutError:
-            return []
-        self._news.clear()
-        pending, self._pending, self._bytes = self._pending, [], 0
-        if self._ended is not None and not pending:
-            raise self._ended
-        if self._ended is not None:
-            self._news.set()
-        return pending
-
-
-def _bytes_of(push: Push) -> int:
-    changes = push.changes if isinstance(push, StreamPush) else ()
-    return _CHANGE_BYTES + sum(
-        _CHANGE_BYTES + len(change.path) + len(change.data or b"") for change in changes
-    )
 
 
 class Wanted(NamedTuple):

@@ -18,9 +18,9 @@ from coord.model.errors import (
 from coord.model.znode import CreateMode
 from coord.protocol.native.client import Reply
 from coord.protocol.native.requests import decode_request
-from coord.server.http.api.asked import Parameters, member, sequence_of
-from coord.server.http.api.calls import Call
-from coord.server.http.api.forms import acl_of, mode_of, stat_fields, value_of
+from coord.server.http.common.forms import acl_of, mode_of, stat_fields, value_of
+from coord.server.http.common.params import Parameters, member, sequence_of
+from coord.server.http.context.calls import Call
 
 ANY: Final = -1
 EPHEMERAL: Final = frozenset(int(mode) for mode in CreateMode if mode.is_ephemeral)

@@ -1,0 +1,256 @@
+"""The application behind a node's HTTP port, and the port."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import socket
+from collections import Counter
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Any, Final
+
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+from coord.model.limits import KIB, PATH_BYTES_MAX
+from coord.server.http.api.routes import add_routes
+from coord.server.http.common import waiting
+from coord.server.http.common.guards import HEADERS, Handler, make_guard, put_headers
+from coord.server.http.common.problems import problem
+from coord.server.http.context.calls import BODY_BYTES_MAX
+from coord.server.http.context.services import SERVICES, Services
+from coord.server.http.monitoring import metrics
+from coord.server.http.monitoring.health import readiness
+from coord.server.http.ui import feed_stream, page
+
+if TYPE_CHECKING:
+    from coord.node.node import Node
+
+CONNECTIONS_MAX: Final = 256
+SPARE_CONNECTIONS: Final = 32
+"""Beyond these, for SUPERVISION alone: a node full of pages and watches is not dead."""
+SUPERVISION: Final = frozenset({"/livez", "/readyz", "/metrics"})
+LINE_BYTES_MAX: Final = 64 * KIB
+"""A path of the greatest length, every byte of it percent-encoded, and the query."""
+assert LINE_BYTES_MAX > 3 * PATH_BYTES_MAX
+METHODS: Final = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "POST", "PUT"})
+KEEP_ALIVE_S: Final = 30.0
+SPARE_S: Final = 2.0
+"""The same on a spare connection: who supervises asks at once."""
+STOP_WITHIN_S: Final = 0.5
+
+log = logging.getLogger(__name__)
+
+
+def make_application(services: Services, names: Collection[str]) -> web.Application:
+    """``names``: what this node may be called besides its addresses."""
+    node = services.node
+    answers: Counter[tuple[str, int]] = Counter()
+    exposition = metrics.make_exposition(node, answers)
+    middlewares = [make_guard(names), _keep_spare]
+    app = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
+    app.on_response_prepare.append(put_headers)
+
+    async def count(request: web.Request, answer: web.StreamResponse) -> None:
+        method = request.method if request.method in METHODS else "other"
+        answers[method, answer.status] += 1
+
+    app.on_response_prepare.append(count)
+    app[SERVICES] = services
+
+    async def livez(_: web.Request) -> web.Response:
+        """Whoever answers is alive: the loop turns."""
+        return _json({"alive": True})
+
+    async def readyz(_: web.Request) -> web.Response:
+        checks = readiness(node)
+        is_ready = all(check.is_ok for check in checks)
+        listed = [{"check": it.name, "ok": it.is_ok, "says": it.says} for it in checks]
+        return _json({"ready": is_ready, "checks": listed}, status=200 if is_ready else 503)
+
+    async def scrape(_: web.Request) -> web.Response:
+        return web.Response(body=exposition(), headers={"Content-Type": metrics.CONTENT_TYPE})
+
+    app.router.add_get("/livez", livez)
+    app.router.add_get("/readyz", readyz)
+    app.router.add_get("/metrics", scrape)
+    add_routes(app, services)
+    page.add_routes(app)
+    feed_stream.add_routes(app, services)
+    return app
+
+
+def _json(value: Any, status: int = 200) -> web.Response:
+    return web.Response(
+        status=status,
+        text=json.dumps(value) + "\n",
+        content_type="application/json",
+        charset="utf-8",
+    )
+
+
+def _parser_log() -> logging.Logger:
+    """What aiohttp has to say, without a traceback for each client that speaks no HTTP."""
+    found = logging.getLogger(f"{__name__}.aiohttp")
+    found.addFilter(lambda record: not _is_bad_request(record))
+    return found
+
+
+def _is_bad_request(record: logging.LogRecord) -> bool:
+    error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
+    return isinstance(error, HttpProcessingError)
+
+
+@web.middleware
+async def _keep_spare(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Answers once on a spare connection, and only to who asks how the node is."""
+    connection = request.protocol
+    if not isinstance(connection, _Connection) or not connection.is_spare:
+        return await handler(request)
+    connection.is_silent = False
+    if request.path in SUPERVISION:
+        answer = await handler(request)
+    else:
+        answer = problem(503, f"all {CONNECTIONS_MAX} connections are taken; ask another node")
+    answer.force_close()
+    return answer
+
+
+class _Connection(web.RequestHandler):
+    """One client. What cannot be read as HTTP is refused like everything else."""
+
+    __slots__ = ("_stalled", "is_silent", "is_spare", "others")
+    is_spare: bool
+    is_silent: bool
+    """It has asked nothing yet."""
+    others: dict[_Connection, None]
+    """All open connections, this one among them, oldest first."""
+    _stalled: asyncio.TimerHandle | None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Whatever its client does not take at once is waited for, but not for ever."""
+        self._stalled = None
+        super().connection_made(transport)
+        assert self.transport is not None
+        self.transport.set_write_buffer_limits(high=0)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Make room for another."""
+        self.others.pop(self, None)
+        self._stop_waiting()
+        super().connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        """Something waits for the client."""
+        super().pause_writing()
+        if self.transport is not None:
+            self._wait_for_reader(self.transport)
+
+    def resume_writing(self) -> None:
+        """It has taken everything."""
+        self._stop_waiting()
+        super().resume_writing()
+
+    def _wait_for_reader(self, transport: asyncio.Transport) -> None:
+        left = transport.get_write_buffer_size()
+        self._stalled = self._loop.call_later(waiting.STALLED_S, self._look, transport, left)
+
+    def _look(self, transport: asyncio.Transport, before: int) -> None:
+        if transport.get_write_buffer_size() < before:
+            self._wait_for_reader(transport)
+        else:
+            transport.abort()
+
+    def _stop_waiting(self) -> None:
+        if self._stalled is not None:
+            self._stalled.cancel()
+
+    def handle_error(
+        self,
+        request: web.BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> web.StreamResponse:
+        """The answer to it, after which the connection is closed."""
+        super().handle_error(request, status, exc, message)
+        answer = problem(status, message or "the node failed to answer this; its log says why")
+        answer.headers.update(HEADERS)
+        answer.force_close()
+        return answer
+
+
+class _Refused(asyncio.Protocol):
+    """A connection too many."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Close it."""
+        transport.close()
+
+
+def _make_room(connections: dict[_Connection, None]) -> bool:
+    """Close the spare connection that has been silent for longest; False: there is none."""
+    for connection in connections:
+        if connection.is_spare and connection.is_silent and connection.transport is not None:
+            del connections[connection]
+            connection.force_close()
+            return True
+    return False
+
+
+class HttpDoor:
+    """Serves the application on a bound socket until stopped."""
+
+    def __init__(
+        self, node: Node, names: Collection[str] = (), trusted: Collection[str] = ()
+    ) -> None:
+        """``names``: what the node may be called. ``trusted``: networks from which passwords are
+        taken without TLS."""
+        self.services = Services(node, trusted)
+        self._runner = web.AppRunner(
+            make_application(self.services, names),
+            handle_signals=False,
+            shutdown_timeout=STOP_WITHIN_S,
+        )
+        self._logger = _parser_log()
+        self._server: asyncio.Server | None = None
+
+    async def start(self, sock: socket.socket) -> None:
+        """Accept. Raises OSError."""
+        await self._runner.setup()
+        serve, loop = self._runner.server, asyncio.get_running_loop()
+        assert serve is not None
+        connections: dict[_Connection, None] = {}
+
+        def accept() -> asyncio.BaseProtocol:
+            count = len(connections)
+            is_spare = count >= CONNECTIONS_MAX
+            if is_spare:
+                log.warning("too many HTTP connections", extra={"open": count})
+            if count >= CONNECTIONS_MAX + SPARE_CONNECTIONS and not _make_room(connections):
+                return _Refused()
+            connection = _Connection(
+                serve,
+                loop=loop,
+                access_log=None,  # type: ignore[arg-type]  # There is none.
+                logger=self._logger,
+                max_line_size=LINE_BYTES_MAX,
+                keepalive_timeout=SPARE_S if is_spare else KEEP_ALIVE_S,
+                # A few kilobytes can unfold to what keeps the loop for seconds.
+                auto_decompress=False,
+            )
+            connection.is_spare, connection.is_silent = is_spare, True
+            connection.others = connections
+            connections[connection] = None
+            return connection
+
+        self.services.start()
+        self._server = await loop.create_server(accept, sock=sock)
+
+    async def stop(self) -> None:
+        """Answer what is being answered, then close."""
+        if self._server is not None:
+            self._server.close()
+        await self.services.stop()
+        await self._runner.cleanup()

@@ -1,0 +1,1 @@
+"""Runs HTTP requests against the server, as an in-process client of its gateway."""

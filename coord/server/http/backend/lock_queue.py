@@ -1,0 +1,171 @@
+"""Runs the steps of ``coord.model.recipe_steps`` for HTTP requests.
+
+A session has one position in a queue. Each request finds it among the session's ephemeral znodes,
+so consecutive requests can go to different servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import requests as rq
+from coord.model.acl import Acl
+from coord.model.errors import (
+    NoAuthError,
+    NoNodeError,
+    TooLargeError,
+    TransactionError,
+)
+from coord.model.limits import PAGE_CHILDREN_MAX
+from coord.model.paths import join, name_of, parent_of
+from coord.model.recipe_steps import PlaceLostError, RecipeSteps, release
+from coord.model.recipes import (
+    CONTENDER,
+    HOLDER,
+    ForeignPathError,
+)
+from coord.model.types import ReadLevel
+from coord.model.znode import Stat
+from coord.protocol.native.pages import names_in_pages
+from coord.server.http.backend.parents import PARENTS_MAX
+from coord.watch.registry import StreamMode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.server.http.backend.local_client import Caller
+
+LOOK_AGAIN_S: Final = 1.0
+"""While waiting, the session is kept alive and the line looked at this often at least."""
+_LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
+
+
+class Grant(NamedTuple):
+    """Held: writes under ``guard`` and ``token`` are fenced."""
+
+    guard: str
+    token: int
+
+
+class Place(NamedTuple):
+    """Not held yet. ``before``: how many stand in front; ``behind``: the node to wait for."""
+
+    name: str
+    before: int
+    behind: str
+
+
+class CallerChannel:
+    """A recipe Channel over the connection of an HTTP session."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+
+    async def read(self, request: rq.Get | rq.GetAcl) -> tuple[Any, ...]:
+        """The body of the reply."""
+        return (await self._caller.ask(request)).body
+
+    async def write(self, request: rq.Write) -> tuple[Any, ...]:
+        """The body of the reply."""
+        return (await self._caller.write_one(request)).body
+
+    async def children(self, path: str, level: ReadLevel) -> list[str]:
+        """All names, read in pages if they do not fit one reply."""
+        request = rq.Children(path, False, int(level), "", 0, 0)
+        with contextlib.suppress(TooLargeError):
+            whole: list[str] = (await self._caller.ask(request)).body[0]
+            return whole
+        return await names_in_pages(self._caller.ask, request._replace(limit=PAGE_CHILDREN_MAX))
+
+
+class Line:
+    """One recipe's line, for one session."""
+
+    def __init__(
+        self, caller: Caller, path: str, kind: str, data: bytes, acl: tuple[Acl, ...] | None = None
+    ) -> None:
+        self._caller = caller
+        self._path = path
+        self._steps = RecipeSteps(CallerChannel(caller), path, kind, acl)
+        self._data = data
+        self._record = join(path, HOLDER)
+
+    async def acquire(self, wait_s: float, is_gone: Callable[[], bool]) -> Grant | Place:
+        """The grant, or after ``wait_s`` the place, which is kept. ``is_gone``: whoever waits has
+        hung up, and keeps its session alive by itself or not at all. Raises CoordError."""
+        deadline = asyncio.get_running_loop().time() + wait_s
+        await self._steps.claim(PARENTS_MAX)
+        while True:
+            found = await self._try()
+            left_s = deadline - asyncio.get_running_loop().time()
+            if isinstance(found, Grant) or left_s <= 0 or is_gone():
+                return found
+            pause_s = min(left_s, LOOK_AGAIN_S)
+            try:
+                await self._wait_gone(found.behind, pause_s)
+            except NoAuthError:  # A znode that the caller may not read cannot be watched.
+                await asyncio.sleep(pause_s)
+
+    async def _try(self) -> Grant | Place:
+        async with self._caller.standing:
+            own = await self._own()
+            if HOLDER in own:
+                return await self._held()
+            contender = next((name for name in own if name.startswith(CONTENDER)), None)
+            while True:
+                if contender is None:
+                    contender, _ = await self._steps.enqueue(self._data)
+                try:
+                    return await self._advance(contender)
+                except PlaceLostError:
+                    contender = None
+                except (ForeignPathError, TransactionError):
+                    await self._leave()  # A refused contender must not block the queue.
+                    raise
+
+    async def _advance(self, contender: str) -> Grant | Place:
+        ahead, blocker = await self._steps.position(contender)
+        if blocker is None and (stat := await self._steps.grant(contender, self._data)):
+            await self._steps.confirm()
+            return Grant(self._record, stat.mzxid)
+        return Place(contender, ahead, blocker or HOLDER)
+
+    async def _own(self) -> list[str]:
+        """Names of what this session owns here."""
+        reply = await self._caller.ask(rq.Ephemerals(join(self._path, "")))
+        return [name_of(path) for path in reply.body[0] if parent_of(path) == self._path]
+
+    async def _held(self) -> Grant:
+        (packed,) = (await self._caller.ask(rq.Exists(self._record, False, _LINEARIZABLE))).body
+        return Grant(self._record, Stat.unpack(packed).mzxid)
+
+    async def _wait_gone(self, name: str, wait_s: float) -> None:
+        """Until something happens to a node of the line, or for a while."""
+        path, changed = join(self._path, name), asyncio.Event()
+        self._caller.touch()
+        watch = rq.Watch(path, int(StreamMode.PERSISTENT), False, None)
+        watch_id, _ = await self._caller.listen(watch, lambda _push: changed.set())
+        try:
+            await self._caller.ask(rq.Exists(path, False, _LINEARIZABLE))
+            async with asyncio.timeout(wait_s):
+                await changed.wait()
+        except (NoNodeError, TimeoutError):
+            pass  # Gone, or time to look.
+        finally:
+            await self._caller.unlisten(watch_id)
+
+    async def leave(self) -> bool:
+        """Give up the hold or the place; whether it was held. Raises CoordError."""
+        async with self._caller.standing:
+            return await self._leave()
+
+    async def _leave(self) -> bool:
+        own = await self._own()
+        await release(
+            lambda operations: self._caller.write_one(rq.Multi(operations)),
+            rq.Guard(*await self._held()) if HOLDER in own else None,
+            [join(self._path, name) for name in own if name.startswith(CONTENDER)],
+        )
+        return HOLDER in own

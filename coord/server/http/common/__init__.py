@@ -1,0 +1,1 @@
+"""Shared by all routes: errors, request guards, parameters, logins and JSON forms."""

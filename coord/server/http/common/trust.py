@@ -1,0 +1,40 @@
+"""From where passwords may come without TLS to this node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from aiohttp import web
+
+from coord.model.networks import contains, is_loopback
+from coord.server.http.common.params import address_of
+
+_PROXY_HEADERS: Final = ("x-forwarded-", "x-real-ip", "forwarded", "via")
+"""How the names of headers begin that proxies add."""
+
+
+def is_proxied(request: web.Request) -> bool:
+    """Whether a proxy says that it passes this on: the address is its own, not its client's."""
+    return any(name.lower().startswith(_PROXY_HEADERS) for name in request.headers)
+
+
+class Trust:
+    """This machine, and networks on which nobody listens."""
+
+    def __init__(self, networks: Iterable[str] = ()) -> None:
+        self._networks = tuple(networks)
+
+    def is_confidential(self, request: web.Request) -> bool:
+        """Whether nobody on the way can read a password: TLS, or a place that is trusted.
+
+        A proxy there says how its own client came.
+        """
+        is_trusted = self._has(address_of(request))
+        if is_proxied(request):
+            return is_trusted and request.headers.get("X-Forwarded-Proto") == "https"
+        return request.secure or is_trusted
+
+    def _has(self, address: str) -> bool:
+        host = address.rpartition(":")[0]
+        return is_loopback(host) or any(contains(network, host) for network in self._networks)

@@ -1,0 +1,1 @@
+"""Health probes, Prometheus metrics and the samples behind the charts of the web UI."""

@@ -1,0 +1,451 @@
+"""An outsider calls every route, opcode, admin operation and four-letter word with every option,
+and no byte of a reply reveals a name, value, Stat or password hash of a protected subtree.
+
+Requests are generated from the server's own tables. A new operation or option fails here with a
+KeyError until it is given values.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import itertools
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import ALL, OPEN, Acl
+from coord.model.paths import QUOTA
+from coord.model.recipes import CONTENDER, HOLDER, MARKS
+from coord.node.gateway.identity import digest_of
+from coord.protocol.native import requests as native_requests
+from coord.protocol.native.client import OP_OF
+from coord.protocol.sniff import FOUR_LETTER_WORDS
+from coord.protocol.zookeeper import multi as zookeeper_multi
+from coord.protocol.zookeeper import requests as zookeeper_requests
+from coord.server.http.api import walk, writes
+from coord.server.http.api.routes import ENDPOINTS
+from coord.server.words.collect import Collector
+from coord.server.words.desk import WordDesk
+from tests.node import zookeeper as zk
+from tests.node.single import Peer, Single, create, put
+from tests.protocol import jute
+from tests.protocol.jute import flag, i32, i64, text, texts
+from tests.server.http.api.conftest import ANN, BOB
+from tests.server.test_word_desk import SETTINGS
+
+DIGEST = digest_of("ann:secret")
+PRIVATE = (Acl(ALL, "digest", DIGEST),)
+NAME = "hidden-name"
+VALUE = b"hidden-value"
+CREATED_MS = 1_555_444_333_222
+"""The ctime of every protected znode: it marks their Stats."""
+CHILDREN = 230
+"""More than a default HTTP page, a feed message and a listing that is answered at once."""
+MARKERS = {
+    "name": [NAME.encode()],
+    "value": [VALUE, base64.b64encode(VALUE)],
+    "stat": [str(CREATED_MS).encode(), i64(CREATED_MS)],
+    "hash": [DIGEST.partition(":")[2].encode()],
+}
+FIGURES = re.compile(rb"/top/vault\S* (has version \d|has \d+ children|was granted again)")
+PATHS = ("/", "/top", "/top/vault", "/top/vault/key", "/top/vault/lock", "/top/late", "/top/gone")
+"""The outsider knows or guesses these. The first two are readable."""
+WRITTEN = ("/top/vault", "/top/vault/key", "/top/vault/new", f"{QUOTA}/top/vault/zookeeper_stats")
+BOTH = (False, True)
+
+
+def leaks(data):
+    """The kinds of marker in ``data``."""
+    found = {kind for kind, forms in MARKERS.items() if any(form in data for form in forms)}
+    return found | ({"figure"} if FIGURES.search(data) else set())
+
+
+def combinations(options):
+    """Every choice of one value for each name."""
+    return [dict(zip(options, it, strict=True)) for it in itertools.product(*options.values())]
+
+
+def private(path, data=VALUE, mode=0):
+    """A protected znode."""
+    return rq.Create(path, data, PRIVATE, mode, 0)
+
+
+class Scene:
+    """A protected subtree with history, recipes, ephemerals and watches."""
+
+    def __init__(self, api):
+        self.api, self.single = api, api.single
+        self.reader = self.single.node.reader
+        self.history = self.single.store.machine.history_id
+        self.replies = []
+        """(request, bytes) of everything that the outsider received."""
+        self.owner, ended = self.single.client(), self.single.client()
+        self.sessions = (self.owner.conn.session, ended.conn.session)
+        top = rq.Create("/top", b"", (Acl(9, "world", "anyone"), *PRIVATE), 0, 0)
+        for peer in (self.owner, ended):
+            peer.call(rq.Auth("digest", b"ann:secret"))
+        for request in (top, create(f"{QUOTA}/top"), create(f"{QUOTA}/top/vault")):
+            assert self.owner.call(request).code == 0
+        self.first = self.reader.revision
+        self.write(private("/top/vault"), private("/top/vault/key"))
+        self.write(*(private(f"/top/vault/{NAME}-{n}") for n in range(CHILDREN)))
+        for kind, mark in MARKS.items():
+            home = f"/top/vault/{kind}"
+            self.write(private(home, mark), private(f"{home}/{HOLDER}", mode=1))
+            self.write(private(f"{home}/{CONTENDER}{NAME}-", mode=3))
+        self.write(create("/top/late", VALUE), create("/top/gone", VALUE))
+        self.middle = self.reader.revision
+        self.write(rq.SetAcl("/top/late", PRIVATE, -1), rq.SetAcl("/top/gone", PRIVATE, -1))
+        self.write(rq.Delete("/top/gone", -1), private(f"/top/late/{NAME}"))
+        assert ended.call(private(f"/top/vault/{NAME}-ended", mode=1)).code == 0
+        assert ended.call(rq.Close()).code == 0
+        assert self.owner.call(rq.Get(f"/top/vault/{NAME}-1", True, 1)).code == 0
+
+    def write(self, *operations):
+        """A transaction of the owner at the marker time."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self.single.hands, "wall_ms", lambda: CREATED_MS)
+            assert self.owner.call(rq.Multi(operations)).code == 0
+
+    def fire_watches(self):
+        """Cause every kind of event in the subtree."""
+        self.write(private(f"/top/vault/{NAME}"), put("/top/vault/key", VALUE))
+        self.write(rq.Delete(f"/top/vault/{NAME}", -1), put("/top/vault", VALUE))
+
+    def record(self, peer, label):
+        """Keep the raw bytes that ``peer`` receives."""
+        write = peer.link.write
+
+        def recording(data):
+            self.replies.append((label, data))
+            write(data)
+
+        peer.link.write = recording
+        return peer
+
+    def found(self):
+        """The kinds of marker received, each with one request that revealed it."""
+        return {kind: label for label, data in self.replies for kind in leaks(data)}
+
+
+# --- the native protocol ------------------------------------------------------------------------
+
+
+def native_of(scene, op):
+    """Every request with this opcode."""
+    if op in native_requests.ADMIN_OPERATIONS:
+        return [rq.Admin(op, it) for it in combinations(admin_options(scene)[op])]
+    if op == rq.MULTI:
+        inner = native_requests._OPERATIONS
+        return [rq.Multi((it,)) for kind in inner for it in native_of(scene, kind)]
+    if op == rq.CREATE:
+        modes = range(7)
+        return [rq.Create(path, b"", OPEN, m, 1_000 * (m > 4)) for path in WRITTEN for m in modes]
+    values = {
+        "path": WRITTEN if op in native_requests.WRITES else PATHS,
+        **dict.fromkeys(("watch", "with_values", "recursive"), BOTH),
+        **dict.fromkeys(("level", "mode"), (0, 1, 2)),
+        **dict.fromkeys(("token", "watch_id", "last_revision", "timeout_ms"), (1,)),
+        "after": ("", "a"),
+        "limit": (0, 1),
+        "revision": (0, scene.middle),
+        "resume": (None, (scene.history, scene.first)),
+        "data": (b"",),
+        "acl": (OPEN,),
+        "version": (-1, 99),
+        "field": tuple(native_requests._FIELD_OPERANDS),
+        "relation": ("=", "<"),
+        "operand": (False, 0, b""),
+        "scheme": ("digest", "ip", "super"),
+        "credential": (b"ann:wrong",),
+        "session_id": scene.sessions,
+        "secret": (bytes(16),),
+        "client": ("outsider",),
+    }
+    kind = {number: kind for kind, number in OP_OF.items()}[op]
+    return [kind(**it) for it in combinations({name: values[name] for name in kind._fields})]
+
+
+def admin_options(scene):
+    """Values of the arguments of each admin operation."""
+    return {
+        **{op: {} for op in (rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SNAPSHOT)},
+        rq.HISTORY: {"path": PATHS, "before": (0, scene.middle + 1), "limit": (0, 1)},
+        rq.WHY_SESSION: {"session": scene.sessions},
+        rq.RESULT_OF: {"session": scene.sessions, "secret": (bytes(16),), "seq": (1, 5)},
+        rq.MEMBER_CHANGE: {"action": ("add",), "id": (2,), "dry_run": BOTH},
+        rq.TRANSFER: {"to": (0,)},
+        rq.LOG_TAIL: {"from": (scene.first,)},
+        rq.SESSIONS: {"after": (0, 1)},
+    }
+
+
+def call_native(scene, credential, ops=(*native_requests.WRITES, *native_requests.OTHERS)):
+    """One connection for each opcode; it stays open to receive events."""
+    for op in ops:
+        peer = None
+        for request in native_of(scene, op):
+            if peer is None or peer.link.is_closed:
+                peer = scene.record(Peer(scene.single), f"native opcode {op}")
+                if credential:
+                    peer.call(rq.Auth("digest", credential))
+                if op != rq.CONNECT:
+                    peer.connect()
+            (xid,) = peer.send(request)
+            # A ping is answered after a heartbeat round.
+            Single.pass_ms(scene.single, 500 if op == rq.PING else 0)
+            assert peer.reply(xid) is not None, request
+            peer.link.received.clear()
+
+
+# --- the ZooKeeper protocol ---------------------------------------------------------------------
+
+
+def zookeeper_records():
+    """Request bodies by opcode."""
+    paths = [text(path) for path in PATHS]
+    written = [text(path) for path in WRITTEN]
+    versions = (i32(-1), i32(99))
+    creates = [jute.create_record(path, b"", n, jute.OPEN) for path in WRITTEN for n in range(7)]
+    fields = {
+        (1, 15, 19): [creates],
+        (21,): [creates, [i64(1_000)]],
+        (2, 13): [written, versions],
+        (3, 4, 8, 12): [paths, [flag(it) for it in BOTH]],
+        (5,): [written, [jute.buffer(b"")], versions],
+        (7,): [written, [jute.acl(jute.OPEN)], versions],
+        (6, 9, 103, 104): [paths],
+        (11, 107, -11): [],
+        (16,): [[zk.reconfig("").record]],
+        (17, 18): [paths, [i32(kind) for kind in range(1, 6)]],
+        (100,): [[zk.auth("digest", b"ann:wrong").record]],
+        (101,): [[i64(0), i64(2**40)], [texts(PATHS) * 3]],
+        (102,): [[jute.buffer(b"")]],
+        (105,): [[i64(0), i64(2**40)], [texts(PATHS) * 5]],
+        (106,): [paths, [i32(0), i32(1)]],
+    }
+    records = {
+        op: [b"".join(it) for it in itertools.product(*parts)]
+        for ops, parts in fields.items()
+        for op in ops
+    }
+    in_multi = (*zookeeper_multi._CREATES, *zookeeper_multi._OTHERS)
+    for op, inner in ((rq.MULTI, in_multi), (rq.MULTI_READ, (4, 8))):
+        records[op] = [jute.multi_record((kind, it)) for kind in inner for it in records[kind]]
+    return records
+
+
+def call_zookeeper(
+    scene, credential, ops=(*zookeeper_requests.OPERATIONS, rq.MULTI, rq.MULTI_READ)
+):
+    """As ``call_native``."""
+    records = zookeeper_records()
+    for op in ops:
+        peer = scene.record(zk.zoo(scene.single), f"ZooKeeper opcode {op}")
+        if credential:
+            peer.ok(zk.auth("digest", credential))
+        for record in records[op]:
+            peer.call(zk.Request(op, record, {rq.PING: -2, rq.AUTH: -4}.get(op)))
+
+
+def call_words(scene, directory):
+    """Every word, including those that are off by default."""
+    listener = SimpleNamespace(connections=1, refused=0)
+    collector = Collector(scene.single.node, listener, "version", directory, SETTINGS)
+    desk = WordDesk(collector, [word.decode() for word in FOUR_LETTER_WORDS])
+    scene.replies += [(word, desk.answer(word, zk.ADDRESS)) for word in FOUR_LETTER_WORDS]
+
+
+# --- HTTP ---------------------------------------------------------------------------------------
+
+
+def http_options(scene, endpoint, schemas):
+    """Values of query parameters or body members; None leaves one out."""
+    acl = [{"permissions": ["read"], "scheme": "world", "id": "anyone"}]
+    operation = {"acl": acl, "token": 1, "version": 99, "field": "value", "operand": ""}
+    values = {
+        **dict.fromkeys(("limit", "token", "ttl_ms"), (None, 1)),
+        **dict.fromkeys(("min_revision", "wait_ms", "member"), (1,)),
+        **dict.fromkeys(("name", "client", "user", "password", "value"), ("abcd",)),
+        "revision": (None, scene.middle),
+        "before": (None, scene.middle + 1),
+        "after": (None, "/top/vault", "/top/vault/a") if "under" in schemas else (None, "1"),
+        "under": ("/", "/top/vault"),
+        "q": ("hidden", "/"),
+        "version": (None, 99),
+        "guard": (None, "/top/vault/key"),
+        "resume": (None, f"{scene.history:x}.{scene.first}"),
+        "timeout_ms": (10_000,),
+        "acl": (acl,),
+        "operations": [
+            [{"op": op, "path": path, **operation}] for op in writes.OPERATIONS for path in WRITTEN
+        ],
+    }
+    flags = ("false", "true") if schemas is endpoint.query else BOTH
+    return combinations({
+        name: flags if schema.get("type") == "boolean" else schema.get("enum") or values[name]
+        for name, schema in schemas.items()
+    })  # fmt: skip
+
+
+def http_requests(scene, endpoint):
+    """(URL, query, body): every query with the first body, and every body with the first query."""
+    paths = PATHS
+    if endpoint.method != "GET":
+        paths = (*WRITTEN, "/top/vault/lock", "/top/late")
+    urls = [
+        endpoint.path.format(path=path[1:], session=session)
+        for path in paths
+        for session in scene.sessions
+    ]
+    queries = http_options(scene, endpoint, endpoint.query)
+    bodies = http_options(scene, endpoint, endpoint.body["properties"] if endpoint.body else {})
+    pairs = [(it, bodies[0]) for it in queries] + [(queries[0], it) for it in bodies[1:]]
+    for url, pair in itertools.product(dict.fromkeys(urls), pairs):
+        query, body = ({k: v for k, v in it.items() if v is not None} for it in pair)
+        yield url, query, body if endpoint.body else None
+
+
+async def fetch(scene, method, url, headers, query=None, body=None):
+    """Record a response and all pages behind it; return the last status."""
+    api = scene.api
+    async with api.client.request(
+        method, api.url(url), params=query, json=body, headers=headers
+    ) as reply:
+        data = await reply.read()
+        scene.replies.append((f"{method} {url} {query}", repr(reply.raw_headers).encode() + data))
+        assert reply.status < 500, (url, data)
+        cursor = b'"more": true' in data and (await reply.json())["next"]
+    if cursor:
+        name = "before" if "/history/" in url else "after"
+        await fetch(scene, method, url, headers, {**query, name: cursor})
+    return reply.status
+
+
+async def call_http(scene, login, endpoints=ENDPOINTS):
+    """Every endpoint except event streams."""
+    lease = await scene.api.lease(headers=login)
+    for endpoint in endpoints:
+        if endpoint.answer_type == "text/event-stream":
+            continue
+        headers = {**login, **(lease if endpoint.in_session else {})}
+        statuses = {
+            await fetch(scene, endpoint.method, url, headers, query, body)
+            for url, query, body in http_requests(scene, endpoint)
+        }
+        # The URL of another client's session is refused as a bad argument.
+        assert statuses != {400} or "{session}" in endpoint.path, endpoint.path
+
+
+async def call_other_routes(scene, login):
+    """The routes outside the API's table, and raw values."""
+    known = {endpoint.path for endpoint in ENDPOINTS} | {"/page/feed"}
+    for resource in scene.api.door._runner.app.router.resources():
+        if resource.canonical not in known:
+            await fetch(scene, "GET", resource.canonical.format(name="js/api.js"), login)
+    raw = {**login, "Accept": "application/octet-stream"}
+    for path, revision in itertools.product(PATHS, (0, scene.middle)):
+        await fetch(scene, "GET", f"/v1/nodes{path}", raw, {"revision": revision})
+
+
+async def call_streams(scene, login):
+    """Open every event stream, change the subtree, and read each stream past the changes."""
+    api = scene.api
+    wanted = [
+        (url, query)
+        for endpoint in ENDPOINTS
+        if endpoint.answer_type == "text/event-stream"
+        for url, query, _ in http_requests(scene, endpoint)
+    ]
+    directories = [("dir", path) for path in PATHS]
+    tokens = ("", f"{scene.history:x}.{scene.first}")
+    wanted += [("/page/feed", [*directories, ("since", it)]) for it in tokens]
+    streams = [await api.client.get(api.url(u), params=q, headers=login) for u, q in wanted]
+    scene.fire_watches()
+    last = scene.reader.revision
+    for _ in range(2):  # The second round reaches streams that had an event before the first.
+        scene.single.node.streams.bookmark(scene.single.node.gateway.send)
+    scene.single.node.gateway.flush()
+    for label, stream in zip(wanted, streams, strict=True):
+        async with stream:
+            revision = 0
+            while revision < last:
+                message = await stream.content.readuntil(b"\n\n")
+                assert message, label
+                scene.replies.append((label, message))
+                found = re.match(rb"id: \w+\.(\d+)", message)
+                revision = int(found[1]) if found else revision
+
+
+# --- tests --------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+async def scene(api, monkeypatch):
+    """Time stands still, so no session expires; walks end within the subtree's size."""
+    monkeypatch.setattr(api.single, "pass_ms", lambda _: api.single.run())
+    monkeypatch.setattr(walk, "LOOKED_AT_ONCE", 50)
+    monkeypatch.setattr(walk, "LOOKED_MAX", 100)
+    asyncio.get_running_loop().set_debug(False)  # It would dominate the time of each request.
+    return Scene(api)
+
+
+@pytest.mark.parametrize(
+    ("credential", "login"), [(b"", {}), (b"bob:hidden", BOB)], ids=["anonymous", "other-user"]
+)
+async def test_an_outsider_learns_and_changes_nothing(scene, tmp_path, credential, login):
+    """No reply, error, cursor, header or event contains a marker."""
+    before = scene.reader.subtree("/")
+    await call_http(scene, login)
+    await call_other_routes(scene, login)
+    call_native(scene, credential)
+    call_zookeeper(scene, credential)
+    call_words(scene, tmp_path)
+    after = scene.reader.subtree("/")
+    await call_streams(scene, login)
+
+    assert scene.found() == {}
+    assert after == before
+
+
+async def test_the_owner_receives_every_marker(scene):
+    """The search recognizes each kind of marker in each protocol's encoding."""
+    reads = (rq.GET, rq.GET_ACL, rq.CHILDREN)
+    for call in (call_native, call_zookeeper):
+        call(scene, b"ann:secret", reads)
+        assert scene.found().keys() == MARKERS.keys()
+        scene.replies.clear()
+    for route in ("nodes", "acl", "children"):
+        await fetch(scene, "GET", f"/v1/{route}/top/vault", ANN, {})
+    assert scene.found().keys() == MARKERS.keys()
+
+
+async def test_listings_do_not_enter_a_protected_directory(scene, tmp_path):
+    """The names of its children stay hidden even if these have the open ACL."""
+    home = f"/top/vault/{NAME}-open"
+    scene.write(create(home, MARKS["lock"]), rq.Create(f"{home}/{HOLDER}", VALUE, OPEN, 1, 0))
+    listings = [it for it in ENDPOINTS if it.method == "GET" and "{path}" not in it.path]
+    await call_http(scene, {}, listings)
+    call_native(scene, b"", (rq.LIST_WATCH, rq.SESSIONS, rq.WHY_SESSION))
+    call_words(scene, tmp_path)
+
+    assert scene.found() == {}
+
+
+async def test_a_recursive_delete_names_no_protected_znode(scene):
+    """It starts at a readable znode and is refused further down."""
+    scene.write(private(f"/top/vault/z-{NAME}"), private(f"/top/vault/z-{NAME}/child"))
+
+    assert await fetch(scene, "DELETE", "/v1/nodes/top", {}, {"recursive": "true"}) == 412
+    assert scene.found() == {}
+
+
+async def test_recreating_a_directory_does_not_reveal_its_former_names(scene):
+    """The new, open ACL does not apply to the past."""
+    scene.write(rq.Delete(f"/top/late/{NAME}", -1), rq.Delete("/top/late", -1), create("/top/late"))
+    await call_streams(scene, {})
+
+    assert "name" not in scene.found()

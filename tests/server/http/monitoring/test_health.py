@@ -1,0 +1,137 @@
+"""Each reason why a node is not ready is named, and holds as long as its cause."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from coord.model.errors import StorageError
+from coord.node.core.driver import APPLY_RETRY_MS
+from coord.raft.types import NO_NODE, MemberRole, Membership, Term
+from coord.server.http.monitoring.health import readiness
+from tests.node.core.test_sick_disk import LEAVE_MS, fails_with
+from tests.node.single import Single, create
+
+
+def not_ok(single: Single) -> dict[str, str]:
+    """Failed checks and what they say."""
+    return {check.name: check.says for check in readiness(single.node) if not check.is_ok}
+
+
+def test_a_leader_that_serves_is_ready() -> None:
+    """Five conditions, in the order in which to look at them."""
+    single = Single()
+
+    assert [check.name for check in readiness(single.node)] == [
+        "serving", "quorum", "caught-up", "digest", "disk",
+    ]  # fmt: skip
+    assert not not_ok(single)
+
+
+def _drain(single: Single, _: pytest.MonkeyPatch) -> None:
+    single.node.drain()
+
+
+def _alarm(single: Single, _: pytest.MonkeyPatch) -> None:
+    single.node.digest_alarm = True
+
+
+def _cut_off(single: Single, _: pytest.MonkeyPatch) -> None:
+    single.node.gateway.set_cut_off(True)
+
+
+def _leaderless(single: Single, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(type(single.node.raft), "leader", NO_NODE)
+
+
+def _new_term(single: Single, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(type(single.node.raft), "term", Term(single.node.raft.term + 1))
+
+
+def _behind(single: Single, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(type(single.node.raft), "commit", single.node.raft.commit + 20_000)
+
+
+def _listed(single: Single, patch: pytest.MonkeyPatch, **changed: Any) -> None:
+    me = replace(single.membership.members[0], **changed)
+    patch.setattr(type(single.node.raft), "membership", Membership((me,)))
+
+
+def _joining(single: Single, patch: pytest.MonkeyPatch) -> None:
+    _listed(single, patch, role=MemberRole.JOINING)
+
+
+def _wiped(single: Single, patch: pytest.MonkeyPatch) -> None:
+    _listed(single, patch, incarnation=single.store.incarnation - 1)
+
+
+def _stuck(single: Single, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(type(single.node.raft), "disk_is_stuck", True)
+
+
+@pytest.mark.parametrize(
+    ("cause", "name", "says"),
+    [
+        (_drain, "serving", "stopping"),
+        (_leaderless, "quorum", "an election is under way"),
+        (_cut_off, "quorum", "confirmed no session"),
+        (_new_term, "caught-up", "nothing of term"),
+        (_behind, "caught-up", "20000 committed entries"),
+        (_joining, "caught-up", "no full member"),
+        (_wiped, "caught-up", "no full member"),
+        (_alarm, "digest", "differ"),
+        (_stuck, "disk", "takes no writes"),
+    ],
+)
+def test_every_reason_is_named(
+    cause: Callable[[Single, pytest.MonkeyPatch], None],
+    name: str,
+    says: str,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One cause, one failed check, and words that say what to do."""
+    single = Single()
+
+    cause(single, monkeypatch)
+
+    failed: dict[str, Any] = not_ok(single)
+    assert list(failed) == [name]
+    assert says in failed[name]
+
+
+def test_a_full_disk_is_a_remark(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the quota used up no node would be ready, and nobody could delete anything."""
+    single = Single()
+
+    monkeypatch.setattr(type(single.store), "writes_allowed", lambda _: False)
+
+    assert not not_ok(single)
+    assert "make room" in readiness(single.node)[-1].says
+
+
+def test_a_plain_learner_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is not meant to vote."""
+    single = Single()
+
+    _listed(single, monkeypatch, role=MemberRole.LEARNER)
+
+    assert not not_ok(single)
+
+
+@pytest.mark.uncompiled
+def test_a_node_is_not_ready_while_its_tree_cannot_be_written(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It sends its clients away until what waits is applied."""
+    single = Single()
+    client = single.client()
+    with monkeypatch.context() as patch:
+        patch.setattr(single.store.machine, "apply_steps", fails_with(StorageError("EIO")))
+        client.send(create("/a"))
+        single.pass_ms(LEAVE_MS + 100)
+        assert "takes no writes" in not_ok(single)["disk"]
+    single.pass_ms(APPLY_RETRY_MS)
+    assert "disk" not in not_ok(single)

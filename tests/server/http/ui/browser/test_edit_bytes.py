@@ -1,0 +1,103 @@
+"""An edit changes only the bytes that the user changed."""
+
+from __future__ import annotations
+
+from tests.server.http.ui.browser.test_edit import sign_in
+
+MIXED = b"a\r\nb\nc\rd\r\n"
+UNUSUAL = "\ufeff e\u0301\u00a0\u0085\u2028\ufffd\U0001f600\x0c\x1b\t  \n\n".encode()
+JSON = b'{ "b":1.0,\r\n\t"a":12345678901234567890, "a":"\\u00e9\\/"}'
+
+TYPED = [
+    # (stored value, keys pressed from the start of the text, expected value)
+    (b"a\r\nb\r\n", "End Enter x", b"a\r\nx\r\nb\r\n"),
+    (b"a\rb", "End Enter x", b"a\rx\rb"),
+    (b"a", "End Enter x", b"a\nx"),
+    (b"\n\r\r\n\n\r", "", b"\n\r\r\n\n\r"),
+    (MIXED, "End x ArrowDown ArrowDown y Control+End z", b"ax\r\nb\ncy\rd\r\nz"),
+    (MIXED, "ArrowDown End Enter x", b"a\r\nb\nx\nc\rd\r\n"),
+    (MIXED, "ArrowDown Backspace", b"ab\nc\rd\r\n"),
+    (MIXED, "Control+a Delete Control+z", MIXED),
+    (MIXED, "End Delete Control+z Control+Shift+z", b"ab\nc\rd\r\n"),
+    (b"a\r\na\na\r", "ArrowDown Shift+ArrowDown Delete", b"a\r\na\r"),
+    (b"\n\r\n\r", "Delete", b"\r\n\r"),
+    (b"a\rb\n", "ArrowDown Enter", b"a\r\r\nb\n"),
+    (UNUSUAL, "Control+End x", UNUSUAL + b"x"),
+    (b"\xc2\xa0 \xc2\xa0", "ArrowRight Space", b"\xc2\xa0  \xc2\xa0"),
+    (b"\xef\xbb\xbfa\r\n", "x", b"\xef\xbb\xbfxa\r\n"),
+    (b"\xef\xbb\xbfa\r\n", "Shift+End x", b"\xef\xbb\xbfx\r\n"),
+    (JSON, "Space", b" " + JSON),
+]
+
+
+class Editor:
+    """The edit dialog of one znode."""
+
+    def __init__(self, tab, client, path):
+        client.create(path)
+        self.client, self.path = client, path
+        self.url = tab.cluster.url(1, f"v1/nodes{path}")
+        self.page = tab.open(f"#/tree{path}")
+        sign_in(self.page)
+        self.dialog = self.page.get_by_role("dialog")
+        self.area = self.dialog.get_by_role("textbox", name="Value")
+
+    def open(self, value):
+        self.client.set(self.path, value)
+        # A linearizable read makes the server of the page catch up with the write.
+        assert self.page.request.get(self.url).ok
+        self.page.reload()
+        self.page.get_by_role("button", name="Edit", exact=True).click()
+
+    def button(self, name):
+        return self.dialog.get_by_role("button", name=name, exact=True)
+
+    def press(self, keys):
+        self.area.press("Control+Home")
+        for key in keys.split():
+            self.page.keyboard.press(key)
+
+    def save(self):
+        self.button("Save").click()
+        self.dialog.wait_for(state="detached")
+        return self.client.get(self.path).data
+
+
+def test_typing_keeps_all_other_bytes(tab, client):
+    """Line endings, a byte order mark, unusual characters and JSON formatting are kept."""
+    editor = Editor(tab, client, "/bytes-typed")
+    saved = []
+    for value, keys, _ in TYPED:
+        editor.open(value)
+        editor.press(keys)
+        saved.append((value, keys, editor.save()))
+    assert saved == TYPED
+
+
+def test_pasting_an_edited_copy_keeps_line_endings(tab, client):
+    """When the whole text is replaced, unchanged and rewritten lines keep their endings."""
+    editor = Editor(tab, client, "/bytes-pasted")
+    editor.open(MIXED)
+    editor.area.fill("new\na\nB\nc\nd\n")
+    assert editor.save() == b"new\r\na\r\nB\nc\rd\r\n"
+
+
+def test_switching_between_text_and_hex_keeps_bytes(tab, client):
+    """NUL and CR survive both forms. A switch that would lose bytes is refused."""
+    editor = Editor(tab, client, "/bytes-switched")
+    editor.open(b"\xef\xbb\xbf\0" + MIXED)
+    editor.button("Text").click()
+    editor.dialog.get_by_text("byte order mark").wait_for()
+    editor.press("End x")
+    editor.button("Hex").click()
+    assert editor.dialog.get_by_text("byte order mark").is_hidden()
+    assert editor.save() == b"\xef\xbb\xbf\0ax" + MIXED[1:]
+
+    editor.open(b"\xff\r\n")
+    for keys, message in (("", "not valid UTF-8"), ("0", "pairs of the digits")):
+        editor.press(keys)
+        editor.button("Text").click()
+        editor.dialog.get_by_role("alert").filter(has_text=message).wait_for()
+        assert editor.button("Hex").get_attribute("aria-pressed") == "true"
+    editor.press("1")
+    assert editor.save() == b"\x10\xff\r\n"
