@@ -1,9 +1,9 @@
 """Reads everything on disk again, now and then, in child processes: damage to what nobody asks for
 would else be found on the day it is needed, when other copies may be gone.
 
-Log and tree are checked while the node uses them (``coord.store.datadir.verify_files --live``); damage
-there ends the node. A damaged snapshot is dropped, and another one taken; one that a follower could
-not use is checked at once.
+Log and tree are checked while the node uses them (``coord.store.datadir.verify_files --live``);
+damage there ends the node. A damaged snapshot is dropped, and another one taken; one that a
+follower could not use is checked at once.
 
 The check of the tree is given up if the file grows too much meanwhile: what its reader sees cannot
 be overwritten, and the file never shrinks.

@@ -1,9 +1,9 @@
 """A node's ``Transport`` over the simulated network.
 
-As the real one (``coord.node.peers.transport``): a node sends on the streams it dialled and reads from
-those dialled to it; both sides introduce themselves with a hello, again whenever something in it
-changes; ``coord.node.peers.roster`` judges who may talk; batches travel in the real peer codec's bytes.
-Left out: duplicate identities and their probes, bounded queues, TLS.
+As the real one (``coord.node.peers.transport``): a node sends on the streams it dialled and reads
+from those dialled to it; both sides introduce themselves with a hello, again whenever something in
+it changes; ``coord.node.peers.roster`` judges who may talk; batches travel in the real peer codec's
+bytes. Left out: duplicate identities and their probes, bounded queues, TLS.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A sound data directory, what it holds, and older versions of its files.
 
 It is built once, by a store that has founded a cluster, grown in rounds, taken snapshots and cut
-its log, then copied for each trial. A copied tree is another file (``coord.store.recovery.trust``), so each
-copy is adopted: its trust record names the file that lies there now.
+its log, then copied for each trial. A copied tree is another file (``coord.store.recovery.trust``),
+so each copy is adopted: its trust record names the file that lies there now.
 """
 
 from __future__ import annotations
