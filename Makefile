@@ -27,7 +27,7 @@
 #   make compile        build/compiled: a copy whose hot modules are compiled, a quarter faster; needs
 #                       gcc and Python's headers. PYTHONPATH=build/compiled .venv/bin/coord … runs it
 #   make test-compiled  the fast tests against that copy, but for the simulator, which needs the sources
-#   make bench          ZooKeeper, etcd and coord (compiled) compared, 35 minutes; writes docs/performance.md
+#   make bench          ZooKeeper, etcd and coord (compiled) compared, 35 minutes; writes docs/reference/performance.md
 #                       BENCH='--quick' or other options of bench/run.py: shows only what they say
 #   make bench-deps     Debian, root: ZooKeeper, etcd and what their load generators need
 #   make image          the container image coord:local (BASE=python:3.12-slim-bookworm)

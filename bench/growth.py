@@ -56,7 +56,7 @@ def parse() -> argparse.Namespace:
     add("--seconds", type=int, help="measured, per point and operation")
     add("--port", type=int, default=PORT, help="first of about thirty")
     add("--json", type=Path, metavar="FILE", help="keep every point there")
-    add("--docs", action="store_true", help="write docs/performance.md and its chart")
+    add("--docs", action="store_true", help="write docs/reference/performance.md and its chart")
     add("--write-docs", type=Path, metavar="RESULTS", help="the same, from earlier results")
     return parser.parse_args()
 

@@ -1,4 +1,4 @@
-"""Results as text: the table on the terminal, and the generated parts of docs/performance.md."""
+"""Results as text: the terminal table and the generated parts of the performance page."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from bench.cases import CASES, LABELS, METRICS, SYSTEMS, Metric
 from bench.results import Record, Results, Row, Summary
 
 ROOT: Final = Path(__file__).resolve().parents[1]
-PAGE: Final = ROOT / "docs" / "performance.md"
+PAGE: Final = ROOT / "docs" / "reference" / "performance.md"
 LABEL_OF: Final = {case.name: case.label for case in CASES}
 STALLS_SHOWN: Final = 20
 

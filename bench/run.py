@@ -1,6 +1,6 @@
 """Compares ZooKeeper, etcd and coord, three nodes each, in turn and repeatedly.
 
-    make bench                                       the whole comparison, and docs/performance.md
+    make bench                                       the whole comparison and the performance page
     python -m bench.run --quick                      one short round of everything
     python -m bench.run --case set-64x1 --system coord --system zookeeper
     python -m bench.run --case set-1x1 --renew --json bench/results/performance.json --docs
@@ -52,7 +52,7 @@ def parse() -> argparse.Namespace:
     add("--port", type=int, default=PORT, help="first of about thirty")
     add("--json", type=Path, metavar="FILE", help="keep every trial there")
     add("--renew", action="store_true", help="replace only what is measured in the --json file")
-    add("--docs", action="store_true", help="write docs/performance.md and its chart")
+    add("--docs", action="store_true", help="write docs/reference/performance.md and its chart")
     add("--write-docs", type=Path, metavar="RESULTS", help="the same, from earlier results")
     add("--strace", action="store_true", help="count system calls instead")
     add("--profile", type=Path, metavar="DIR", help="record profiles instead")

@@ -1,6 +1,6 @@
 """The top-level group: one table of commands, each loaded when it runs; errors become exit codes.
 
-Exit codes are listed in ``exits.py`` and in ``docs/operations.md``.
+Exit codes are listed in ``exits.py`` and in ``docs/reference/cli.md``.
 """
 
 from __future__ import annotations

@@ -21,5 +21,5 @@ class ForgottenEntryError(InvariantViolation):
             f"entry {index} of term {term} was committed here, and the leader, node {leader}, has"
             f" another one, of term {other_term}. Other members have forgotten what they had"
             " acknowledged, as one does whose directory was put back from a copy. This node keeps"
-            " what it has and does not follow them: see docs/operations.md, *Copied directories*",
+            " what it has and does not follow them: see docs/operations/recovery.md",
         )

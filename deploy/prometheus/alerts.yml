@@ -1,4 +1,4 @@
-# Alerts on what docs/metrics.md describes. Check: promtool check rules deploy/prometheus/alerts.yml
+# Alerts on what docs/reference/metrics.md describes. Check: promtool check rules deploy/prometheus/alerts.yml
 groups:
   - name: coord
     rules:

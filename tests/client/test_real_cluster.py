@@ -150,7 +150,7 @@ def test_locks_of_kazoo_and_ours_refuse_each_other(real: Cluster) -> None:
                 ):
                     with pytest.raises(ForeignPathError, match="lock or election of kazoo"):
                         recipe.acquire(PATIENCE_S)
-            # kazoo takes no notice of ours: docs/recipes.md says so.
+            # kazoo takes no notice of ours: docs/guide/recipes.md says so.
             with (
                 client.lock("/locks/ours"),
                 theirs.Lock("/locks/ours"),

@@ -544,8 +544,8 @@ async def test_run_works_while_leading_and_campaigns_again(cluster: FakeCluster)
 def _program_of_the_guide(
     cluster: FakeCluster, lead: Callable[[Hold], Awaitable[None]], folder: Path
 ) -> Callable[[], Coroutine[Any, Any, None]]:
-    """What docs/recipes.md shows first, against the fake."""
-    text = (Path(__file__).parents[2] / "docs" / "recipes.md").read_text(encoding="utf-8")
+    """What docs/guide/recipes.md shows first, against the fake."""
+    text = (Path(__file__).parents[2] / "docs" / "guide" / "recipes.md").read_text(encoding="utf-8")
     program = text.partition("```python\n")[2].partition("```")[0]
     assert "LeaderElection" in program
     path = folder / "guide.py"

@@ -117,7 +117,7 @@ def test_prometheus_takes_every_query_of_the_dashboard(tmp_path: Path) -> None:
 
 def test_the_dashboard_asks_for_metrics_that_exist() -> None:
     """A panel about a metric that nobody tells stays empty."""
-    page = (ROOT / "docs" / "metrics.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text(encoding="utf-8")
     asked = {name for query in queries() for name in re.findall(r"coord_[a-z_]+", query)}
     assert len(asked) > 20
     assert not {name for name in asked if f"`{name}`" not in page}
@@ -187,5 +187,5 @@ def test_the_unit_exposes_as_little_as_the_docs_say() -> None:
     told = accepted("systemd-analyze", "security", "--offline=yes", str(UNIT))
     exposure = re.search(r"exposure level for coord.service: ([0-9.]+)", told)
     assert exposure is not None
-    page = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "operations" / "deploy.md").read_text(encoding="utf-8")
     assert f"rates its exposure {exposure[1]}." in page

@@ -2,7 +2,7 @@
 
 ``sequence.py`` (standing in line) and ``hold.py`` (what is granted) carry ``lock.py`` and
 ``election.py``; ``group.py`` stands alone. The layout is ``coord.model.recipes``, the user's guide
-``docs/recipes.md``.
+``docs/guide/recipes.md``.
 """
 
 from __future__ import annotations

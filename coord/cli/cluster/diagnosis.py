@@ -285,7 +285,9 @@ def _waiting(waiting: Sequence[NodeView]) -> Diagnosis:
 _MEANWHILE: Final = (
     "nothing acknowledged is lost meanwhile, and reads at level stale still work here"
 )
-_GONE: Final = "begin a new cluster with what is left: `coord restore`, see docs/operations.md"
+_GONE: Final = (
+    "begin a new cluster with what is left: `coord restore`, see docs/operations/recovery.md"
+)
 
 
 def _leaderless(up: Sequence[NodeView], voters: Sequence[int], up_ids: set[int]) -> Diagnosis:

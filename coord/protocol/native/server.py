@@ -1,8 +1,8 @@
 """The native wire, server side: bytes → requests, replies and events → bytes. No I/O.
 
-``docs/protocol.md`` is the specification. This file is the hot path of the gateway: one pass over
-each socket read, one C call to unpack a frame, one to pack a reply; Get and Set are decoded in
-place, everything else through the tables of ``native_requests``.
+``docs/reference/protocol.md`` is the specification. This file is the hot path of the gateway: one
+pass over each socket read, one C call to unpack a frame, one to pack a reply; Get and Set are
+decoded in place, everything else through the tables of ``native_requests``.
 """
 
 from __future__ import annotations

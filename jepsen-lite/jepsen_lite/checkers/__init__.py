@@ -1,7 +1,8 @@
 """Judges of histories, by name, and which of them judge which model.
 
 Each takes a history and returns a ``Judgement``. None of them believes more than it must: all but
-``order`` look only at what clients saw. Their words for operations are in ``docs/jepsen-lite.md``.
+``order`` look only at what clients saw. Their words for operations are in
+``docs/operations/jepsen-lite.md``.
 """
 
 from __future__ import annotations

@@ -74,7 +74,7 @@ def _digest(node: Node) -> Check:
         return Check(
             "digest",
             False,
-            "the nodes' states differ and no majority agrees: see docs/operations.md",
+            "the nodes' states differ and no majority agrees: see docs/operations/recovery.md",
         )
     return Check("digest", True, "no other node has contradicted this one's state")
 

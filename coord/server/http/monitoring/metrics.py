@@ -1,8 +1,8 @@
 """What Prometheus is told: counters and gauges read off the node when it asks.
 
-``METRICS`` are the plain ones, ``labelled`` has the others; docs/metrics.md explains each line, and
-a test holds the two together. What is counted for metrics alone costs a request next to nothing
-(``bench/metrics_cost.py``).
+``METRICS`` are the plain ones, ``labelled`` has the others; docs/reference/metrics.md explains each
+line, and a test holds the two together. What is counted for metrics alone costs a request next to
+nothing (``bench/metrics_cost.py``).
 """
 
 from __future__ import annotations

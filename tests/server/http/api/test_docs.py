@@ -1,4 +1,4 @@
-"""docs/http.md lists the endpoints and the bounds that there are."""
+"""docs/reference/http.md lists the endpoints and the bounds that there are."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from coord.server.http.common import logins, waiting
 from coord.server.http.context import calls, services
 from coord.server.http.ui import feed_stream
 
-DOCS = Path(__file__).parents[4] / "docs" / "http.md"
+DOCS = Path(__file__).parents[4] / "docs" / "reference" / "http.md"
 BOUNDS = {
     "connections of a node": (doors.CONNECTIONS_MAX,),
     "a connection that asks nothing": (

@@ -13,7 +13,7 @@ from tests.node.single import Single, create
 from tests.server.http.conftest import House
 
 ROOT = Path(__file__).parents[4]
-DOCS = ROOT / "docs" / "metrics.md"
+DOCS = ROOT / "docs" / "reference" / "metrics.md"
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"
 
 
