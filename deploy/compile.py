@@ -89,7 +89,7 @@ def missing() -> list[str]:
     checks = {
         f"the C compiler {compiler} (apt-get install gcc libc6-dev)": shutil.which(compiler),
         f"{header} (apt-get install python3-dev)": header.exists(),
-        "mypy and setuptools (pip install 'coord[compile]')": (
+        "mypy and setuptools (in the checkout: pip install '.[compile]')": (
             importlib.util.find_spec("mypyc") and importlib.util.find_spec("setuptools")
         ),
     }

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from coord.cli.common import output
-from coord.cli.common import signals as waiting
+from coord.cli.common.signals import STOP_SIGNALS
 from coord.cli.locks import descendants, guardian, terminal
 
 _GUARDIAN: Final = (
@@ -39,7 +39,9 @@ class SignalState(NamedTuple):
     @classmethod
     def current(cls) -> SignalState:
         """Call this before installing any handler."""
-        known = guardian.CATCHABLE - _IGNORED_BY_PYTHON
+        # SIGINT and SIGTERM must stop the job even if the caller ignores them, as a script does
+        # with SIGINT for its background commands.
+        known = guardian.CATCHABLE - _IGNORED_BY_PYTHON - {signal.SIGINT, signal.SIGTERM}
         return cls(
             [number for number in known if signal.getsignal(number) is signal.SIG_IGN],
             list(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
@@ -52,7 +54,9 @@ def inherited_environment() -> dict[str, str]:
     with contextlib.suppress(OSError):
         original = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
         environment.pop("LC_CTYPE", None)
-        environment.update(each.split("=", 1) for each in original if each.startswith("LC_CTYPE="))
+        for each in original:
+            if each.startswith("LC_CTYPE="):
+                environment["LC_CTYPE"] = each.removeprefix("LC_CTYPE=")
     return environment
 
 
@@ -256,12 +260,12 @@ def _handling_signals(forward: Callable[[int], None]) -> Iterator[None]:
     loop = asyncio.get_running_loop()
     before = {
         number: handler
-        for number in guardian.CATCHABLE - _NOT_FORWARDED - set(waiting.STOP_SIGNALS)
+        for number in guardian.CATCHABLE - _NOT_FORWARDED - set(STOP_SIGNALS)
         if isinstance(handler := signal.getsignal(number), signal.Handlers)
     }
     for number in before:
         loop.add_signal_handler(number, forward, number)
-    mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, {*before, *waiting.STOP_SIGNALS})
+    mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, {*before, *STOP_SIGNALS})
     # Printing a message while the job has the terminal must not stop this process.
     on_output = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
     try:

@@ -182,7 +182,7 @@ def test_process_group_is_killed_on_other_systems(start, tmp_path):
     """The helpers run as they would without subreapers."""
     runner = tmp_path / "runner.py"
     runner.write_text(
-        "import runpy, sys; from coord.cli import job\n"
+        "import runpy, sys; from coord.cli.locks import job\n"
         "job._GUARDIAN = job._GUARDIAN.replace('main()', 'sys.platform = \"other\"; main()')\n"
         "sys.platform = 'other'; del sys.argv[:2]; runpy.run_path(sys.argv[0], None, '__main__')"
     )
@@ -203,6 +203,19 @@ def test_inherited_child_is_left_alone(start):
     assert _all_gone(process)
     assert is_running(bystander)
     os.kill(bystander, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_stop_signal_works_although_the_caller_ignores_it(start, number):
+    """A script starts ``coord lock ... &`` with SIGINT ignored."""
+    prefix = ["sh", "-c", 'trap "" INT TERM; exec "$@"', "sh"]
+    process = start("exec cat", prefix=prefix)
+    process.stdin.write(b"ready\n")
+    assert process.stdout.readline() == b"ready\n"
+    process.send_signal(number)
+
+    assert process.wait(20) == 128 + number
+    assert _all_gone(process)
 
 
 REPORT_SIGNALS = """
@@ -254,7 +267,7 @@ def test_job_inherits_the_same_state_as_without_coord(argv):
     """The caller has ignored and blocked signals, an extra descriptor and a closed one."""
 
     def prepare():
-        for number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGCHLD):
+        for number in (signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGCHLD):
             signal.signal(number, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR2})
         os.dup2(1, 99)
