@@ -7,6 +7,7 @@ from typing import Final
 from tests.broken.mutant import Edit, Mutant, one
 
 _LIVENESS = "coord.node.gateway.liveness"
+_LEADER = "coord.node.gateway.leader_expiry"
 _EXPIRY = "coord.session.expiry"
 _TRACKER = "coord.session.tracker"
 _BATCHES = "coord.session.heartbeats"
@@ -23,19 +24,20 @@ EXPIRY: Final = (
         (
             Edit(
                 _LIVENESS,
-                "        self._policy.deactivate()\n\n    def on_applied",
-                "\n    def on_applied",
+                "self.expiry.deactivate()\n\n    def on_control",
+                "self.expiry._unconfirmed.clear()\n\n    def on_control",
             ),
             Edit(
-                _LIVENESS,
+                _LEADER,
                 "self._driver.accepts_proposals:\n            return\n        ends",
-                "self.gateway:\n            return\n        ends",
+                "self._driver:\n            return\n        ends",
             ),
             Edit(
-                _LIVENESS,
+                _LEADER,
                 "        if not self._driver.propose(proposals):\n",
                 "        if not self._driver.is_leader:\n"
-                "            self.gateway._forwarder.commands.extend(proposals)\n"
+                "            gateway = self._acknowledge_local.__self__.gateway\n"
+                "            gateway._forwarder.commands.extend(proposals)\n"
                 "        elif not self._driver.propose(proposals):\n",
             ),
         ),
@@ -46,7 +48,7 @@ EXPIRY: Final = (
         "follower-contact-ignored",
         (45,),
         "contact through any node keeps a session alive",
-        _LIVENESS,
+        _LEADER,
         "pairs = [(session, ago_ms) for session, ago_ms in message.pairs]",
         "pairs: list[tuple[int, int]] = []",
         "sessions",
@@ -77,7 +79,7 @@ EXPIRY: Final = (
         " a grace after the deadline",
         (
             Edit(
-                _LIVENESS,
+                _LEADER,
                 "self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))",
                 "self._unconfirmed.append(_Unconfirmed(0, peer, batch, refused))\n"
                 "            self.on_round_confirmed()",
@@ -94,7 +96,7 @@ EXPIRY: Final = (
         "attach-is-no-contact",
         (45,),
         "an attach starts the session's time-out anew",
-        _LIVENESS,
+        _LEADER,
         "if applied.kind in (commands.OPEN_SESSION, commands.ATTACH_SESSION):",
         "if applied.kind == commands.OPEN_SESSION:",
         "sessions",

@@ -191,7 +191,7 @@ def test_a_client_that_is_not_read_shows_it(office: Office) -> None:
     """Bit 1: its requests are read; bit 4: it does not read its replies."""
     peer = Peer(office.single)
     office.single.node.gateway.congested(peer.conn)
-    peer.conn.hush()
+    peer.conn.stop_reading()
 
     assert office.ask("cons") == " /198.51.100.7:4000[4](queued=0,recved=0,sent=0)\n\n"
 

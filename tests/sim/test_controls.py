@@ -52,7 +52,7 @@ def _leader_is_impatient(cluster: Cluster) -> None:
 
     def sabotage(member: Member) -> None:
         assert member.node is not None
-        member.node.liveness._policy._grace_ms = -1_500
+        member.node.liveness.expiry._policy._grace_ms = -1_500
 
     cluster.sabotage = sabotage
 

@@ -16,6 +16,7 @@ from coord.model.limits import (
     RESULT_BYTES_KEPT_MAX,
     WRITES_IN_FLIGHT_MAX,
 )
+from coord.node.gateway.connection import Pause
 from coord.store.apply.quotas import has_counted
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ _STAT_BYTES: Final = 100
 class Admission:
     """Writes in flight on one node, in number and bytes, and who waits for room.
 
-    Invariant: every connection in line is held once (``Connection.holds``) and not read.
+    Invariant: every connection in line is paused (``Pause.ADMISSION``) and not read.
     """
 
     def __init__(self) -> None:
@@ -90,16 +91,16 @@ class Admission:
     def line_up(self, conn: Connection) -> None:
         """Hold a connection until there is room for its next write."""
         assert conn not in self._line, "who is in line is held: it asks for nothing"
-        conn.holds += 1
-        conn.hush()
+        conn.pause(Pause.ADMISSION)
+        conn.stop_reading()
         self._line[conn] = None
 
-    def admit(self, release: Callable[[Connection], None]) -> None:
+    def admit(self, release: Callable[[Connection, Pause], None]) -> None:
         """Let connections go on while there is room, first come first served."""
         while self._line and not self.is_full():
             conn = next(iter(self._line))
             del self._line[conn]
-            release(conn)
+            release(conn, Pause.ADMISSION)
 
     def in_line(self) -> Iterator[Connection]:
         """Who waits. Nobody hears them meanwhile, so their silence is not theirs."""

@@ -26,7 +26,7 @@ from coord.model.errors import (
 from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS, SESSIONS_MAX
 from coord.model.types import NO_SESSION, SessionId
 from coord.node.gateway import read_only
-from coord.node.gateway.connection import Phase
+from coord.node.gateway.connection import Pause, Phase
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -118,13 +118,13 @@ class Attachments:
                 conn, xid, BadArgumentsError("this connection has a session already")
             )
             return
-        conn.phase = Phase.ATTACHING
+        conn.begin_handshake()
         if conn.is_zookeeper:
             if self._gateway.is_cut_off:
                 self._without_quorum(conn, xid, request)
                 return
-            conn.holds += 1
-            conn.hush()
+            conn.pause(Pause.HANDSHAKE)
+            conn.stop_reading()
         conn.client = request.client
         conn.timeout_ms = self._clamp(request.timeout_ms or SESSION_TIMEOUT_MS)
         wanted = max(request.last_revision, request.session_id)
@@ -274,11 +274,7 @@ class Attachments:
 
     def _attach(self, pending: _Pending, applied: Applied, last_seq: int) -> None:
         conn = pending.conn
-        conn.handshake = b""
-        conn.phase = Phase.ATTACHED
-        conn.session = SessionId(applied.session)
-        conn.generation = applied.generation
-        conn.next_seq = last_seq + 1
+        conn.attach(SessionId(applied.session), applied.generation, last_seq)
         row = self._store.machine.sessions.get(conn.session)
         if row is not None:
             conn.acked = row.acked
@@ -295,11 +291,11 @@ class Attachments:
         )
         self._gateway.send(conn, conn.codec.reply(pending.xid, applied.index, body))
         if conn.is_zookeeper:
-            self._gateway.unhold(conn)
+            self._gateway.unpause(conn, Pause.HANDSHAKE)
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
         """A native client may try again on its connection; ZooKeeper's has the one attempt."""
-        conn.phase = Phase.NEW
+        conn.fail_handshake()
         revision = self._store.machine.applied_index
         frame = conn.codec.error(xid, revision, error)
         if frame:

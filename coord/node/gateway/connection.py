@@ -8,21 +8,46 @@ from typing import Any, Final, NamedTuple
 
 from coord.model.acl import Identity, identities_of_address
 from coord.model.limits import WAITING_BYTES_MAX
-from coord.model.types import NO_SESSION
+from coord.model.types import NO_SESSION, SessionId
 from coord.node.gateway.traffic import Traffic
 from coord.node.ports import ClientLink, Codec
 
 
 class Phase(IntEnum):
-    """NEW: no session yet. ATTACHING: its open or attach is in the log. ATTACHED: serving.
-    CLOSED: the link is gone or going; nothing is sent any more. READ_ONLY: served reads without
-    being attached, for want of a quorum."""
+    """The state of a connection's session. Every phase can lead to CLOSED."""
 
     NEW = 0
+    """No session yet, or the handshake failed."""
     ATTACHING = 1
+    """The handshake is in progress. Leads to ATTACHED, READ_ONLY or back to NEW."""
     ATTACHED = 2
     CLOSED = 3
+    """Nothing more is sent."""
     READ_ONLY = 4
+    """The server has no quorum and serves only reads; the session is not attached."""
+
+
+class Pause(IntEnum):
+    """Why a connection's requests are queued instead of served. Each reason is one bit.
+
+    A reason never applies twice at once, because a paused connection starts no new work.
+    """
+
+    RECONFIG = 1
+    """A ZooKeeper reconfig request has not taken effect yet."""
+    HANDSHAKE = 2
+    """A ZooKeeper session is not attached yet."""
+    CONGESTED = 4
+    """The socket's send buffer is full."""
+    ADMISSION = 8
+    """A ZooKeeper write waits because the server has too many writes in flight."""
+    REPLAY = 16
+    """A resumed watch stream is catching up."""
+    TIME_SLICES = 32
+    """A long request is running in time slices."""
+    DISPATCH = 64
+    """A request handler is running, and must not start the next request from within."""
+    CLOSED = 128
 
 
 InFlight = tuple[int, int, bytes]
@@ -52,7 +77,7 @@ def _bytes_of(value: Any) -> int:
 
 
 class Connection:
-    """State of one client connection. The gateway alone changes it.
+    """State of one client connection. Only its own methods change its phase and pause reasons.
 
     Invariant: ``waiting`` holds only requests that came after everything in ``in_flight``; a
     read in it therefore runs when ``in_flight`` is empty, and a write behind a read is not
@@ -73,7 +98,6 @@ class Connection:
         "identities",
         "identities_here",
         "in_flight",
-        "is_congested",
         "is_zookeeper",
         "link",
         "next_seq",
@@ -122,15 +146,55 @@ class Connection:
         self.events: list[tuple[int, bytes]] = []
         """(revision, frame) of events that leave with the next flush, before later replies."""
         self.dirty = False
-        self.is_congested = False
-        """The socket has not drained: counted in ``holds``."""
         self.holds = 0
-        """Reasons why nothing new is served: a congested socket, streams that catch up, a session
-        that is not attached yet (ZooKeeper), a node full of writes (ZooKeeper), the end."""
+        """Bit set of :class:`Pause` reasons. A plain int, because every request tests it."""
         self.paused = False
+        """Whether reading from the socket is stopped."""
         self.unweighed = 0
         """Bound on the bytes of what waits; put right when it is reached."""
         self.traffic = Traffic()
+
+    def begin_handshake(self) -> None:
+        """The client has asked to open or attach a session."""
+        self.phase = Phase.ATTACHING
+
+    def fail_handshake(self) -> None:
+        """The handshake was refused or timed out. A native client may try again."""
+        self.phase = Phase.NEW
+
+    def attach(self, session: SessionId, generation: int, last_seq: int) -> None:
+        """The handshake's log entry was applied. Writes continue after ``last_seq``."""
+        self.phase = Phase.ATTACHED
+        self.handshake = b""
+        self.session = session
+        self.generation = generation
+        self.next_seq = last_seq + 1
+
+    def enter_read_only(self, session: SessionId) -> None:
+        """Complete the handshake without a log entry."""
+        self.phase = Phase.READ_ONLY
+        self.session = session
+
+    def mark_closed(self) -> None:
+        """Stop serving permanently, and drop queued requests and output."""
+        self.phase = Phase.CLOSED
+        self.pause(Pause.CLOSED)
+        self.waiting.clear()
+        self.outbox.clear()
+        self.events.clear()
+
+    def pause(self, reason: Pause) -> None:
+        """Queue further requests until ``Gateway.release`` is called with the same reason."""
+        self.holds |= int(reason)
+
+    def unpause(self, reason: Pause) -> None:
+        """Clear one reason. The caller serves the queued requests if no other remains."""
+        self.holds &= ~int(reason)
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether the socket's send buffer is full."""
+        return bool(self.holds & int(Pause.CONGESTED))
 
     def launch(self, seq: int, xid: int, command: bytes) -> None:
         """A write is on its way."""
@@ -174,10 +238,16 @@ class Connection:
         if self.unweighed > WAITING_BYTES_MAX:
             self.unweighed = sum(map(_bytes_of, self.waiting))
             if self.unweighed > WAITING_BYTES_MAX // 2:
-                self.hush()
+                self.stop_reading()
 
-    def hush(self) -> None:
+    def stop_reading(self) -> None:
         """Read no more from this client for now."""
         if not self.paused:
             self.paused = True
             self.link.pause_reading()
+
+    def resume_reading(self, now_ms: int) -> None:
+        """Read from the socket again. The time it went unread does not count as client silence."""
+        self.paused = False
+        self.heard_ms = now_ms
+        self.link.resume_reading()

@@ -9,7 +9,7 @@ reply that reflects it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import commands
 from coord.model import requests as rq
@@ -33,7 +33,8 @@ from coord.model.types import NO_SESSION, ReadLevel
 from coord.node.gateway import read_only
 from coord.node.gateway.admission import Admission, result_bytes
 from coord.node.gateway.auth import with_acls_resolved
-from coord.node.gateway.connection import Connection, Phase, Waiting
+from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
+from coord.node.gateway.interfaces import Handshakes, Responder, Service
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.quota_writes import QuotaWrite, affects_quota, authorize
 from coord.node.gateway.repeats import answer_to, result_frame
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from coord.node.core.forwarding import Forwarder
-    from coord.node.gateway.attach import Attachments
     from coord.node.gateway.liveness import Liveness
     from coord.node.gateway.reads import ReadRounds, ReadServer
     from coord.node.gateway.streams import Streams
@@ -67,18 +67,7 @@ _DECIDES: Final = frozenset({rq.Auth, rq.HangUp})
 """What comes after them depends on them."""
 
 
-class Service(Protocol):
-    """Serves kinds of requests in their turn."""
-
-    KINDS: ClassVar[tuple[type, ...]]
-    gateway: Gateway
-
-    def serve(self, conn: Connection, xid: int, request: Any) -> None:
-        """Answer now, or hold the connection and answer later."""
-        ...
-
-
-class Gateway:
+class Gateway(Responder):
     """All client connections of one node."""
 
     def __init__(
@@ -99,7 +88,7 @@ class Gateway:
         self.connections: dict[Connection, None] = {}
         self.attached: dict[int, Connection] = {}
         """By session. Invariant: phase is ATTACHED and generation is the newest known here."""
-        self.attachments: Attachments
+        self.attachments: Handshakes
         self.admission = Admission()
         self.draining = False
         self.is_cut_off = False
@@ -137,7 +126,7 @@ class Gateway:
         conn = Connection(link, codec, address)
         conn.heard_ms = self._liveness.now_ms
         self.connections[conn] = None
-        self.traffic.opened(conn)
+        self.traffic.opened(conn.traffic)
         return conn
 
     def lost(self, conn: Connection) -> None:
@@ -147,16 +136,12 @@ class Gateway:
         self.admission.forget(conn)
         if conn.waiting and conn.phase is Phase.ATTACHED:
             self._hand_on(conn)
-        conn.phase = Phase.CLOSED
-        conn.holds += 1
-        conn.waiting.clear()
-        conn.outbox.clear()
-        conn.events.clear()
+        conn.mark_closed()
         self._waiting_reads.pop(conn, None)
         self._streams.drop(conn)
         self.attachments.lost(conn)
         self._admin.lost(conn)
-        self.traffic.left(conn)
+        self.traffic.left(conn.traffic)
         if self.attached.get(conn.session) is conn:
             del self.attached[conn.session]
 
@@ -207,28 +192,25 @@ class Gateway:
 
     def congested(self, conn: Connection) -> None:
         """The socket takes no more for now: nothing new is served until it has drained."""
-        if not conn.is_congested:
-            conn.is_congested = True
-            conn.holds += 1
+        conn.pause(Pause.CONGESTED)
 
     def drained(self, conn: Connection) -> None:
         """Go on where ``congested`` stopped."""
         if conn.is_congested:
-            conn.is_congested = False
             if conn.paused and conn.phase is Phase.ATTACHED:
                 # Its pings lie unread, but who reads replies is alive.
                 self._liveness.heard(conn.session)
-            self.release(conn)
+            self.release(conn, Pause.CONGESTED)
 
-    def release(self, conn: Connection) -> None:
-        """One reason to hold back is gone."""
-        self.unhold(conn)
+    def release(self, conn: Connection, reason: Pause = Pause.RECONFIG) -> None:
+        """Clear a pause reason, serve queued requests if no other remains, and flush."""
+        self.unpause(conn, reason)
         self.flush()
 
-    def unhold(self, conn: Connection) -> None:
-        """As ``release``, where a flush follows anyway."""
-        conn.holds -= 1
-        if conn.phase is not Phase.CLOSED and not conn.holds:
+    def unpause(self, conn: Connection, reason: Pause) -> None:
+        """Like ``release``, for callers that flush afterwards."""
+        conn.unpause(reason)
+        if not conn.holds:
             self._pump(conn)
             self._resume(conn)
 
@@ -276,7 +258,7 @@ class Gateway:
         traffic = conn.traffic
         traffic.received += len(items)
         if traffic.tick_ms != now_ms and items:
-            self.traffic.arrived(conn, type(items[-1][1]), now_ms)
+            self.traffic.arrived(traffic, type(items[-1][1]), now_ms)
         serve, outbox, burst = self._reads.serve, conn.outbox, 0
         asked = self.traffic.asked
         for xid, request, seq, acked in items:
@@ -310,7 +292,7 @@ class Gateway:
         if self._outboxes.dirty:
             self.flush()
         if conn.backlog > CONNECTION_REQUESTS_MAX:
-            conn.hush()
+            conn.stop_reading()
 
     def _other(
         self, conn: Connection, kind: type, xid: int, request: Any, seq: int, acked: int
@@ -385,9 +367,9 @@ class Gateway:
             waiting.popleft()
             special = self._special.get(kind)
             if special is not None:
-                conn.holds += 1  # What it releases is not served from within.
+                conn.pause(Pause.DISPATCH)
                 special(conn, xid, request)
-                conn.holds -= 1
+                conn.unpause(Pause.DISPATCH)
             elif isinstance(request, CoordError):
                 self.refuse(conn, xid, request)
             else:
@@ -541,7 +523,7 @@ class Gateway:
                 self._pump(conn)
             self._resume(conn)
         self.attachments.on_revision(batch.last)
-        self.admission.admit(self.unhold)
+        self.admission.admit(self.unpause)
         self.flush()
 
     def answer(self, conn: Connection, applied: Applied) -> bool:
@@ -606,6 +588,4 @@ class Gateway:
 
     def _resume(self, conn: Connection) -> None:
         if conn.paused and not conn.holds and conn.backlog <= CONNECTION_REQUESTS_MAX // 2:
-            conn.paused = False
-            conn.heard_ms = self._liveness.now_ms  # The silence was not its client's.
-            conn.link.resume_reading()
+            conn.resume_reading(self._liveness.now_ms)

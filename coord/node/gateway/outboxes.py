@@ -61,7 +61,7 @@ class Outboxes:
                 frames.clear()
                 if conn.phase is not Phase.CLOSED:
                     if traffic.awaited:
-                        self._traffic.answered(conn, self._reads.reader.revision)
+                        self._traffic.answered(traffic, conn.backlog, self._reads.reader.revision)
                     conn.link.write(data)
 
 

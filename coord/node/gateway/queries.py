@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from coord.node.gateway.connection import Connection
-    from coord.node.gateway.gateway import Gateway
+    from coord.node.gateway.interfaces import Responder
     from coord.node.gateway.listings import Listing
     from coord.node.gateway.reads import ReadServer
     from coord.node.gateway.time_slices import Job, Turns
@@ -58,7 +58,7 @@ class Questions:
     )
 
     def __init__(self, reads: ReadServer, turns: Turns, super_digest: str) -> None:
-        self.gateway: Gateway
+        self.gateway: Responder
         self._reads = reads
         self._turns = turns
         self._super_digest = super_digest

@@ -13,7 +13,6 @@ from coord.model import requests as rq
 from coord.model.errors import AuthFailedError, CoordError, NotReadOnlyError, SessionExpiredError
 from coord.model.limits import SECRET_BYTES
 from coord.model.types import NO_SESSION, SessionId
-from coord.node.gateway.connection import Phase
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -59,8 +58,7 @@ def admit(
         if not hmac.compare_digest(sha256(secret).digest(), row.secret_hash):
             raise AuthFailedError("the session's secret does not match")
     cast("_Codec", conn.codec).is_read_only = True
-    conn.phase = Phase.READ_ONLY
-    conn.session = session
+    conn.enter_read_only(session)
     return session, secret
 
 

@@ -25,7 +25,7 @@ from coord.model.errors import (
 from coord.model.limits import MIB
 from coord.model.paths import join
 from coord.model.znode import Stat
-from coord.node.gateway.connection import Phase
+from coord.node.gateway.connection import Pause, Phase
 from coord.node.gateway.watch_replay import REPLAY_CHANGES, Past
 from coord.watch.notify import Shared, idle_streams, pushes
 from coord.watch.registry import ONE_SHOT_ID, StreamMode
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from coord.model.events import Change, WatchEvent
     from coord.node.gateway.connection import Connection
-    from coord.node.gateway.gateway import Gateway
+    from coord.node.gateway.interfaces import Responder
     from coord.node.gateway.outboxes import Outboxes
     from coord.node.ports import Scheduler
     from coord.store.apply.applied import AppliedBatch
@@ -74,7 +74,7 @@ class Streams:
     def __init__(
         self, registry: WatchRegistry, reader: TreeReader, store: Store, scheduler: Scheduler
     ) -> None:
-        self.gateway: Gateway
+        self.gateway: Responder
         self._scheduler = scheduler
         self.registry = registry
         self.reader = reader
@@ -121,7 +121,7 @@ class Streams:
         if revision < self.reader.floor:
             raise CompactedError(f"history starts after revision {self.reader.floor}")
         self._accept(conn, xid)
-        conn.holds += 1
+        conn.pause(Pause.REPLAY)
         self._line_up(_Behind(conn, xid, request, revision))
 
     def _accept(self, conn: Connection, xid: int) -> None:
@@ -169,7 +169,7 @@ class Streams:
             is_done = True
             self.gateway.send(conn, conn.codec.cancelled(xid, self.reader.revision, error))
         if is_done:
-            self.gateway.release(conn)
+            self.gateway.release(conn, Pause.REPLAY)
         else:
             self.gateway.flush()
             self._line_up(_Behind(conn, xid, request, revision))

@@ -8,11 +8,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from coord.node.gateway.connection import Phase
+from coord.node.gateway.connection import Pause, Phase
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
-    from coord.node.gateway.gateway import Gateway
+    from coord.node.gateway.interfaces import Responder
     from coord.node.ports import Scheduler
 
 Job = Callable[[], bool]
@@ -27,13 +27,13 @@ class Turns:
     """
 
     def __init__(self, scheduler: Scheduler) -> None:
-        self.gateway: Gateway
+        self.gateway: Responder
         self._scheduler = scheduler
         self._jobs: deque[tuple[Connection, Job]] = deque()
 
     def add(self, conn: Connection, job: Job) -> None:
         """Begin in the next turn; the connection goes on when the job is done."""
-        conn.holds += 1
+        conn.pause(Pause.TIME_SLICES)
         self._jobs.append((conn, job))
         if len(self._jobs) == 1:
             self._scheduler.call_soon(self._turn)
@@ -47,4 +47,4 @@ class Turns:
         if self._jobs:
             self._scheduler.call_soon(self._turn)
         if is_done:
-            self.gateway.release(conn)
+            self.gateway.release(conn, Pause.TIME_SLICES)

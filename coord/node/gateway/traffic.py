@@ -9,14 +9,13 @@ thousand times a second however many requests there are.
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from coord.model.histogram import Histogram
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from coord.node.gateway.connection import Connection
     from coord.node.ports import Clock
 
 
@@ -94,6 +93,12 @@ class Traffic:
         self.latencies = Latencies()
 
 
+class Counted(Protocol):
+    """A connection with its counters."""
+
+    traffic: Traffic
+
+
 class NodeTraffic:
     """That of all connections, those gone included. ``_received`` and ``_sent`` hold what the
     connections' own counters no longer do, less what was reset."""
@@ -110,13 +115,12 @@ class NodeTraffic:
         self._received = 0
         self._sent = 0
 
-    def opened(self, conn: Connection) -> None:
+    def opened(self, traffic: Traffic) -> None:
         """A connection begins."""
-        conn.traffic.opened_wall_ms = self._clock.wall_ms()
+        traffic.opened_wall_ms = self._clock.wall_ms()
 
-    def arrived(self, conn: Connection, request: type, tick_ms: int) -> None:
+    def arrived(self, traffic: Traffic, request: type, tick_ms: int) -> None:
         """First read of a connection in this tick; ``request``: the kind of its last request."""
-        traffic = conn.traffic
         traffic.tick_ms = tick_ms
         traffic.last_request = request
         if not traffic.awaited:
@@ -124,10 +128,9 @@ class NodeTraffic:
             traffic.timed = request
             traffic.asked_ms = self._clock.monotonic_ms()
 
-    def answered(self, conn: Connection, revision: int) -> None:
+    def answered(self, traffic: Traffic, backlog: int, revision: int) -> None:
         """Something leaves for a connection of which a request is being timed."""
-        traffic = conn.traffic
-        if traffic.received - conn.backlog >= traffic.awaited:
+        if traffic.received - backlog >= traffic.awaited:
             now_ms = self._clock.monotonic_ms()
             traffic.awaited = 0
             traffic.last_sent_ms = now_ms
@@ -145,13 +148,13 @@ class NodeTraffic:
         if elapsed_ms > SLOW_MS:
             self.slow[kind] += 1
 
-    def left(self, conn: Connection) -> None:
+    def left(self, traffic: Traffic) -> None:
         """A connection has ended: what went through it did so all the same."""
-        self._received += conn.traffic.received
-        self._sent += conn.traffic.sent
-        conn.traffic.reset()
+        self._received += traffic.received
+        self._sent += traffic.sent
+        traffic.reset()
 
-    def totals(self, connections: Iterable[Connection]) -> tuple[int, int]:
+    def totals(self, connections: Iterable[Counted]) -> tuple[int, int]:
         """(requests received, replies and events sent); ``connections``: those that are open."""
         received, sent = self._received, self._sent
         for conn in connections:
@@ -159,12 +162,12 @@ class NodeTraffic:
             sent += conn.traffic.sent
         return received, sent
 
-    def reset_connections(self, connections: Iterable[Connection]) -> None:
+    def reset_connections(self, connections: Iterable[Counted]) -> None:
         """Each connection counts from here on; the node's totals go on."""
         for conn in connections:
-            self.left(conn)
+            self.left(conn.traffic)
 
-    def reset(self, connections: Iterable[Connection]) -> None:
+    def reset(self, connections: Iterable[Counted]) -> None:
         """The node's totals count from here on; those of connections go on."""
         received, sent = self.totals(connections)
         self._received -= received

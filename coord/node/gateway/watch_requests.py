@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from coord.node.gateway.connection import Connection
-    from coord.node.gateway.gateway import Gateway
+    from coord.node.gateway.interfaces import Responder
     from coord.node.gateway.reads import ReadServer
     from coord.node.gateway.time_slices import Turns
     from coord.watch.registry import WatchRegistry
@@ -39,7 +39,7 @@ class WatchRequests:
     )
 
     def __init__(self, registry: WatchRegistry, reads: ReadServer, turns: Turns) -> None:
-        self.gateway: Gateway
+        self.gateway: Responder
         self._registry = registry
         self._reads = reads
         self._turns = turns

@@ -1,0 +1,85 @@
+"""Interfaces between the gateway and its request handlers, which keep their imports one-way."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from coord.model.errors import CoordError
+    from coord.model.requests import Connect
+    from coord.node.gateway.admission import Admission
+    from coord.node.gateway.connection import Connection, Pause
+    from coord.store.apply.applied import Applied
+
+
+class Responder(ABC):
+    """The part of the gateway that request handlers use.
+
+    A base class rather than a protocol, so that mypyc compiles calls to it as native calls.
+    """
+
+    admission: Admission
+    flush: Callable[[], None]
+    """Write all queued frames to their sockets."""
+
+    @abstractmethod
+    def send(self, conn: Connection, frame: bytes) -> None:
+        """Queue a frame."""
+
+    @abstractmethod
+    def refuse(self, conn: Connection, xid: int, error: CoordError) -> None:
+        """Reply with an error, or close the connection if its protocol cannot express it."""
+
+    @abstractmethod
+    def release(self, conn: Connection, reason: Pause) -> None:
+        """Clear a pause reason, serve queued requests if no other remains, and flush."""
+
+    @abstractmethod
+    def close(self, conn: Connection) -> None:
+        """Flush, then close the connection."""
+
+    @abstractmethod
+    def set_cut_off(self, is_cut_off: bool) -> None:
+        """Record whether the leader has stopped acknowledging this server's heartbeats."""
+
+
+class Service(Protocol):
+    """Handles the request types in ``KINDS``. The gateway calls it in session order."""
+
+    KINDS: ClassVar[tuple[type, ...]]
+    gateway: Responder
+
+    def serve(self, conn: Connection, xid: int, request: Any) -> None:
+        """Reply now, or pause the connection and reply later."""
+        ...
+
+
+class Handshakes(Protocol):
+    """Opens and attaches sessions. Implemented by ``attach.Attachments``."""
+
+    def connect(self, conn: Connection, xid: int, request: Connect) -> None:
+        """Start a handshake."""
+        ...
+
+    def on_control(self, applied: Applied) -> None:
+        """Handle an applied entry that opens, attaches or ends a session."""
+        ...
+
+    def on_revision(self, revision: int) -> None:
+        """Continue the handshakes that waited for ``revision`` to be applied."""
+        ...
+
+    def expire(self) -> None:
+        """Fail the handshakes that have timed out."""
+        ...
+
+    def lost(self, conn: Connection) -> None:
+        """Abandon the handshake of a closed connection."""
+        ...
+
+    def unapplied(self) -> Iterable[bytes]:
+        """Return the commands to resend to a new leader."""
+        ...

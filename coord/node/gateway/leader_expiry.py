@@ -1,0 +1,128 @@
+"""Expires sessions while this server is the leader.
+
+Extends deadlines from the heartbeat batches of all servers, acknowledges each batch once a quorum
+has confirmed the leadership, and proposes a log entry for each session that has timed out
+(guarantee 4 in docs/guide/guarantees.md). The timing rules are in ``coord.session.expiry``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from coord.model import commands
+from coord.node.peers.messages import Touches, TouchesConfirmed
+from coord.raft.types import NodeId
+from coord.session.expiry import ExpiryPolicy
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from coord.node.core.driver import Driver
+    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.gateway.reads import ReadRounds
+    from coord.node.ports import Clock
+    from coord.store.apply.applied import Applied
+    from coord.store.datadir.open import Store
+
+
+class _Unconfirmed(NamedTuple):
+    """A batch of contacts whose sender (None: this node) waits for the acknowledgement."""
+
+    round: int
+    peer: NodeId | None
+    batch: int
+    refused: list[int]
+
+
+class LeaderExpiry:
+    """Connects the expiry policy to Raft. Inactive on a follower."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        store: Store,
+        clock: Clock,
+        own_id: NodeId,
+        rounds: ReadRounds,
+        spaces: SpaceBook,
+        grace_ms: int,
+        acknowledge_local: Callable[[int, list[int], bool], None],
+    ) -> None:
+        self._acknowledge_local = acknowledge_local
+        self._driver = driver
+        self._store = store
+        self._clock = clock
+        self._policy = ExpiryPolicy(own_id, grace_ms)
+        self._rounds = rounds
+        self._spaces = spaces
+        self._unconfirmed: list[_Unconfirmed] = []
+        """Batches counted, not yet acknowledged. Invariant: rounds do not fall."""
+
+    def on_touches(self, peer: NodeId, message: Touches) -> None:
+        """A gateway's batch; unanswered unless contact counts here."""
+        self._spaces.told(peer, has_space=message.has_space)
+        pairs = [(session, ago_ms) for session, ago_ms in message.pairs]
+        self.record(peer, message.batch, pairs, self._clock.monotonic_ms())
+
+    def record(
+        self, peer: NodeId | None, batch: int, pairs: list[tuple[int, int]], now_ms: int
+    ) -> None:
+        """Extend deadlines now, acknowledge after a read round that began after the batch came:
+        it proves that no newer leader had started its deadlines before."""
+        refused = self._policy.touch(pairs, now_ms)
+        if refused is not None:
+            self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))
+            self._driver.wake()
+
+    def on_round_confirmed(self) -> None:
+        """This node led when the rounds up to ``rounds.confirmed`` began."""
+        confirmed = self._rounds.confirmed
+        done = [entry for entry in self._unconfirmed if entry.round <= confirmed]
+        self._unconfirmed = [entry for entry in self._unconfirmed if entry.round > confirmed]
+        for _, peer, batch, refused in done:
+            has_space = self._spaces.is_enough()
+            if peer is None:
+                self._acknowledge_local(batch, refused, has_space)
+            else:
+                self._driver.post(peer, TouchesConfirmed(batch, refused, has_space))
+
+    def deadlines(self) -> Iterator[tuple[int, int]] | None:
+        """(session, when its timeout ends unless it is heard); None unless this node leads."""
+        return self._policy.deadlines()
+
+    def deactivate(self) -> None:
+        """Decide nothing until this server is known to lead again."""
+        self._unconfirmed.clear()
+        self._policy.deactivate()
+
+    def on_applied(self) -> None:
+        """After each batch: the moment this leader's own first entry is applied, contact counts,
+        and every session has its whole timeout again."""
+        if not self._policy.is_active and self._driver.accepts_proposals:
+            rows = self._store.machine.sessions
+            sessions = ((row.id, row.generation, row.timeout_ms) for row in rows)
+            self._policy.activate(sessions, self._clock.monotonic_ms())
+
+    def on_control(self, applied: Applied) -> None:
+        """A session was opened, attached or ended successfully."""
+        if applied.kind in (commands.OPEN_SESSION, commands.ATTACH_SESSION):
+            row = self._store.machine.sessions.get(applied.session)
+            if row is not None:
+                now_ms = self._clock.monotonic_ms()
+                self._policy.opened(row.id, row.generation, row.timeout_ms, now_ms)
+        elif applied.kind in (commands.CLOSE_SESSION, commands.EXPIRE_SESSION):
+            self._policy.closed(applied.session)
+
+    def check(self) -> None:
+        """Propose the end of sessions that were silent too long; called every CHECK_INTERVAL_MS."""
+        if not self._driver.accepts_proposals:
+            return
+        ends = self._policy.check(self._clock.monotonic_ms())
+        if not ends:
+            return
+        # Once queued, a proposal is in doubt until the log or a new term has decided: the policy
+        # refuses the session's contact until then.
+        proposals = [commands.expire_session(*end) for end in ends]
+        if not self._driver.propose(proposals):
+            for end in ends:
+                self._policy.withdrawn(end.session)
