@@ -1,11 +1,11 @@
-# A small image of coord: `make image` builds it. BASE is any image with Python 3.11 to 3.13 as
-# python3; pin it by digest with --build-arg BASE=python:3.12-slim-bookworm@sha256:….
+# The coord server image; build it with `make image`. BASE must provide Python 3.11 to 3.13 as
+# python3. Pin it by digest with --build-arg BASE=python:3.12-slim-bookworm@sha256:DIGEST.
 ARG BASE=python:3.12-slim-bookworm
 
 FROM ${BASE} AS build
 WORKDIR /src
 COPY . .
-# Wheels made beforehand (deploy/wheels.sh) need no network here; without them the index is asked.
+# Install offline if deploy/wheels.sh has built the wheels; otherwise download the dependencies.
 RUN python3 -m venv /opt/coord \
  && if [ -d build/wheels ]; then \
       /opt/coord/bin/pip install --no-cache-dir --no-index --find-links build/wheels 'coord[server]'; \

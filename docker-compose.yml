@@ -1,12 +1,12 @@
-# Three nodes on one machine:
+# A three-server coord cluster on one host:
 #
-#   docker-compose up --detach            clients on 2181 to 2183, the page on http://127.0.0.1:2381
-#   docker-compose --profile demo up      and three workers of which one leads, behind HAProxy:
-#                                         http://127.0.0.1:8000 asks the leader, :8001 all in turn,
-#                                         :8404 shows what HAProxy sees
+#   docker-compose up --detach            client ports 2181 to 2183, web UI at http://127.0.0.1:2381
+#   docker-compose --profile demo up      adds three workers that elect a leader, behind HAProxy:
+#                                         http://127.0.0.1:8000 routes to the leader, :8001 to all
+#                                         workers, and :8404 shows HAProxy's statistics
 #
-# Data lies in three volumes; a node whose volume is lost is replaced by the others. The nodes trust
-# the network that they share: nothing else should be attached to it.
+# A server that loses its volume copies the data from the others. Servers do not authenticate each
+# other, so do not attach untrusted containers to this network.
 
 x-node: &node
   image: ${COORD_IMAGE:-coord:local}
@@ -36,9 +36,9 @@ x-settings: &settings
     2=node2:2281/node2:2181/127.0.0.1:${COORD_HTTP_2:-2382},
     3=node3:2281/node3:2181/127.0.0.1:${COORD_HTTP_3:-2383}
   COORD_NODE_HTTP_NAMES: "node1,node2,node3"
-  # HTTP is published on loopback alone: what comes from this network comes from this machine.
+  # Accept passwords without TLS from Docker's networks: HTTP is published on loopback only.
   COORD_NODE_HTTP_TRUSTED: "172.16.0.0/12,192.168.0.0/16"
-  # Who may change the members from outside the containers: what `coord acl digest USER` prints.
+  # Superuser for administration from the host: the output of `coord acl digest USER`.
   COORD_ZOOKEEPER_SUPER_DIGEST: "${COORD_SUPER_DIGEST:-}"
 
 services:

@@ -22,7 +22,7 @@ from coord.config import load
 from coord.server.http.api.routes import ENDPOINTS
 
 ROOT: Final = Path(__file__).parents[1]
-PAGES: Final = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").glob("*.md")])
+PAGES: Final = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/**/*.md")])
 NAMES: Final = [str(page.relative_to(ROOT)) for page in PAGES]
 _FENCE: Final = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _INDENTED: Final = re.compile(r"^    (.+)$", re.MULTILINE)

@@ -1,9 +1,8 @@
-# Three nodes of coord: kubectl apply --namespace NAMESPACE -f deploy/kubernetes/coord.yaml
+# A three-server coord cluster: kubectl apply --namespace NAMESPACE -f deploy/kubernetes/coord.yaml
 #
-# Clients: coord:2181. HTTP (health, metrics, API, page): coord:2381, inside the cluster only. The nodes
-# trust whoever reaches their peer port: the NetworkPolicy below lets nobody there but themselves, and
-# needs a network plug-in that enforces policies. The number of replicas is that of the founders; nodes
-# beyond it are added with `coord member add`.
+# Inside Kubernetes, clients connect to coord:2181, and HTTP is at coord:2381. Servers do not
+# authenticate each other, so the network plugin must enforce the NetworkPolicy below.
+# After raising `replicas`, add and promote each new server: see docs/operations/membership.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -11,7 +10,7 @@ metadata:
   labels: {app.kubernetes.io/name: coord}
 automountServiceAccountToken: false
 ---
-# Names for the nodes among themselves, also while they are not ready: they become so together.
+# Peer DNS names include unready pods, because servers must connect before any can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,7 +25,7 @@ spec:
     - {name: client, port: 2181, targetPort: client}
     - {name: http, port: 2381, targetPort: http}
 ---
-# For clients: whichever nodes are ready.
+# Routes clients to ready servers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -38,7 +37,7 @@ spec:
     - {name: client, port: 2181, targetPort: client}
     - {name: http, port: 2381, targetPort: http}
 ---
-# One node at a time may be taken away: two of three are the quorum.
+# Evict one server at a time to keep a majority.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -76,9 +75,9 @@ metadata:
 spec:
   serviceName: coord-peers
   replicas: 3
-  # No node is ready before two are up, so none may wait for another to be ready at the first start.
+  # Bootstrap needs all three servers, so a pod cannot wait for the previous one to be ready.
   podManagementPolicy: Parallel
-  # An update goes from node to node, and waits until the one before is in quorum and caught up.
+  # Each updated server must rejoin and catch up before the next is restarted.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: 5
@@ -98,7 +97,7 @@ spec:
       serviceAccountName: coord
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Clients are sent to other nodes and leadership is handed over first.
+      # Allows time to transfer leadership and disconnect clients.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -125,7 +124,7 @@ spec:
         - name: coord
           image: coord:local
           imagePullPolicy: IfNotPresent
-          # Node k+1 is the pod whose name ends in -k.
+          # The server id is the pod ordinal plus one.
           command: ["/bin/sh", "-c"]
           args:
             - >-
