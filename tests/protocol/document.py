@@ -50,7 +50,7 @@ EXAMPLES: Final[dict[str, Example]] = {
     "example-connect": Example(
         encode_request(1, rq.Connect(0, b"", 10_000, 0, "demo")),
         ("xid", "op: connect", "session_id: a new one", "secret: none yet", "timeout_ms",
-         "last_revision: nothing seen", "client: for people"),
+         "last_revision: nothing seen", "client: display name"),
     ),
     "example-connected": Example(
         NativeCodec.reply(
@@ -66,7 +66,7 @@ EXAMPLES: Final[dict[str, Example]] = {
     ),
     "example-set": Example(
         encode_request(3, rq.Set("/a", b"up", 2), 2, 1),
-        ("xid", "op: set", "seq", "acked: the reply to 1 has come", "path", "data", "version"),
+        ("xid", "op: set", "seq", "acked: reply 1 was received", "path", "data", "version"),
     ),
     "example-stat": Example(
         NativeCodec.reply(3, 52, (STAT.pack(),)),
@@ -102,7 +102,7 @@ EXAMPLES: Final[dict[str, Example]] = {
     ),
     "example-ping": Example(encode_request(6, rq.Ping()), ("xid", "op: ping")),
     "example-notice": Example(
-        NativeCodec.notice(60, "draining", "this node is stopping"),
+        NativeCodec.notice(60, "draining", "this server is stopping"),
         ("a notice", "", "revision", "reason", "message"),
     ),
 }  # fmt: skip
@@ -139,31 +139,31 @@ def _limits() -> str:
     rows = [
         ("bytes of a request frame", limits.FRAME_BYTES_MAX),
         ("bytes of a frame from the server", REPLY_FRAME_BYTES_MAX),
-        ("bytes of a node's data", limits.DATA_BYTES_MAX),
+        ("bytes of a znode's data", limits.DATA_BYTES_MAX),
         ("bytes of a path", limits.PATH_BYTES_MAX),
         ("bytes of one name in a path", limits.NAME_BYTES_MAX),
         ("entries of an ACL", limits.ACL_ENTRIES_MAX),
         ("operations of a transaction", limits.TXN_OPERATIONS_MAX),
         ("bytes of a transaction (paths and data)", limits.TXN_BYTES_MAX),
-        ("bytes of a write in the log, with what `auth` stands for in its ACLs",
+        ("bytes of a write in the log, after `auth` ACL entries are expanded",
          limits.COMMAND_BYTES_MAX),
         ("ms that a connection without a session may be idle", limits.SESSIONLESS_IDLE_MS_MAX),
         ("shortest session timeout, ms", limits.SESSION_TIMEOUT_MS_MIN),
         ("longest session timeout, ms", limits.SESSION_TIMEOUT_MS_MAX),
         ("unacknowledged writes of a session", limits.WRITES_IN_FLIGHT_MAX),
-        ("ms that an ended session's results stay known", limits.RESULTS_AFTER_END_MS),
-        ("ephemeral nodes of a session", limits.EPHEMERALS_PER_SESSION_MAX),
-        ("unanswered requests of a connection before it is read no further",
+        ("ms that an ended session's results are retained", limits.RESULTS_AFTER_END_MS),
+        ("ephemeral znodes of a session", limits.EPHEMERALS_PER_SESSION_MAX),
+        ("unanswered requests of a connection before the server stops reading",
          limits.CONNECTION_REQUESTS_MAX),
-        ("unread bytes of a connection before the next message drops it",
+        ("unsent bytes of a connection before the next message closes it",
          limits.CONNECTION_OUTBOX_BYTES_MAX),
         ("watches of a connection", limits.WATCHES_PER_CONNECTION_MAX),
         ("names in a page of children", limits.PAGE_CHILDREN_MAX),
         ("ms that the pages of a listing may take", limits.PINNED_LISTING_MS_MAX),
-        ("bytes of a part of a revision, but for a single larger change", PART_BYTES_MAX),
+        ("bytes of a part of a revision, unless a single change is larger", PART_BYTES_MAX),
         ("ms between messages of an idle stream", BOOKMARK_MS),
     ]  # fmt: skip
-    lines = ["| what | most |", "|---|---|"]
+    lines = ["| limit | value |", "|---|---|"]
     lines += [f"| {what} | {value:,} |" for what, value in rows]
     return "\n".join(lines) + "\n"
 
