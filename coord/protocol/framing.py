@@ -1,7 +1,7 @@
-"""Length-prefixed frames: u32 big-endian length, then that many bytes. Same in both directions.
+"""Builds and splits frames: a big-endian u32 length followed by that many bytes.
 
-The server's codec reads frames in its own loop (``native.NativeCodec.feed``); this splitter is the
-client's, and the reference the tests compare that loop with.
+The client uses this splitter. The server has its own loop in ``NativeCodec.feed``, which the tests
+compare with it.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class FrameSplitter:
         while end - at >= LENGTH_BYTES:
             length: int = LENGTH.unpack_from(data, at)[0]
             if length > self._max:
-                raise ProtocolError(f"a frame of {length} bytes is above the {self._max} allowed")
+                raise ProtocolError(f"frame of {length} bytes exceeds the limit of {self._max}")
             stop = at + LENGTH_BYTES + length
             if stop > end:
                 self._needed = stop - at

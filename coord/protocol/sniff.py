@@ -1,8 +1,8 @@
-"""Which protocol a new connection on the client port speaks, from its first bytes.
+"""Detects the protocol of a new client connection from its first bytes.
 
-The native hello starts with a byte that is neither ASCII nor a plausible length, as PNG's does, and
-carries CR LF so that a transfer in text mode is noticed. A ZooKeeper handshake is a frame of some
-forty bytes, so its first byte is 0x00. A four-letter word is text. Anything else is closed.
+Like PNG's signature, the native hello starts with a byte that is neither ASCII nor a plausible
+length, and contains CR LF to reveal newline translation. A ZooKeeper handshake is a short frame, so
+its first byte is 0x00. A four-letter word is ASCII. Any other connection is closed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Who is alive. Pure rules with the time as an argument; the replicated session table is the
-store's.
+"""Rules for session heartbeats and expiry. Time is an argument; imports only ``coord.model``.
 
-On the leader: ``tracker`` orders sessions by deadline, ``expiry`` decides which are proposed to
-end, and when contact counts. On every node: ``heartbeats`` batches the contacts it saw for the
-leader and says which heartbeat replies may leave. Imports ``coord.model`` only.
+On the leader, ``tracker`` orders sessions by deadline and ``expiry`` decides which expire. On every
+server, ``heartbeats`` batches client activity for the leader and decides which pings can be
+answered. The replicated session table is in ``coord.store``.
 """

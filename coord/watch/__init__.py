@@ -1,10 +1,7 @@
-"""Who wants to know what changed. Pure: changes in, events for each watching connection out.
+"""Matches applied changes to watches. Performs no I/O and imports only ``coord.model``.
 
-``registry`` holds the watches of one node's connections and matches applied changes with them,
-``standing`` those of ZooKeeper's clients that stay armed, ``kinds`` how such a client names them;
-``replay`` applies the same rules to what a resuming stream missed; ``notify`` groups what matched
-into bounded messages in revision order, and decides when an idle stream gets a bookmark.
-
-Watches are per connection, so nothing here is replicated or durable. Called by the gateway after
-each applied batch; imports ``coord.model`` only.
+``registry`` holds a server's watches, ``standing`` ZooKeeper's persistent watches and ``kinds`` its
+watcher types. ``replay`` matches past changes for a resuming stream. ``notify`` groups events into
+bounded messages and schedules bookmarks. Watches belong to a connection, so they are neither
+replicated nor durable.
 """

@@ -150,10 +150,10 @@ class WatchRegistry:
 
     def _check_room(self, owner: Owner, path: str) -> None:
         if len(path) > PATH_BYTES_MAX:
-            raise LimitError(f"no path has more than {PATH_BYTES_MAX} bytes: nothing can happen")
+            raise LimitError(f"watch path is longer than {PATH_BYTES_MAX} bytes")
         if self.count_of(owner) >= self._watches_max:
             raise LimitError(
-                f"this connection has {self._watches_max} watches, the most allowed; close some"
+                f"this connection has reached the limit of {self._watches_max} watches; remove some"
             )
 
     def _room_for_one(self, owner: Owner, path: str) -> _Owned:
@@ -173,7 +173,7 @@ class WatchRegistry:
         owned = self._owned.get(owner)
         mine = None if owned is None else (owned.child if table == "child" else owned.data)
         if owned is None or mine is None or path not in mine:
-            raise NoWatcherError(f"there is no {table} watch on {path} here")
+            raise NoWatcherError(f"this connection has no {table} watch on {path}")
         del mine[path]
         _discard(self._child if table == "child" else self._data, path, owner)
         self._forget_if_empty(owner, owned)
@@ -183,7 +183,7 @@ class WatchRegistry:
         owned = self._owned.get(owner)
         stream = None if owned is None else owned.streams.pop(watch_id, None)
         if owned is None or stream is None:
-            raise NoWatcherError(f"there is no watch stream {watch_id} here")
+            raise NoWatcherError(f"this connection has no watch stream {watch_id}")
         _discard(self._table_of(stream), stream.path, stream)
         self._forget_if_empty(owner, owned)
 

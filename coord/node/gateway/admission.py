@@ -1,7 +1,7 @@
-"""Which writes this node takes on: bounds on what is in flight, and space on the disk.
+"""Decides whether this server accepts a write, from the writes in flight and free disk space.
 
-A native client is refused and told to pause. ZooKeeper's clients know no such answer: their
-connection waits in line, unread, until there is room.
+Under overload a native client gets an error and retries. ZooKeeper's protocol has no such error, so
+those connections are paused and queued until there is capacity.
 """
 
 from __future__ import annotations
@@ -57,25 +57,25 @@ class Admission:
         if type(request) is rq.Close:
             return None
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
-            return OverloadedError("this node has 20,000 writes in flight; retry after a pause")
+            return OverloadedError("this server has 20,000 writes in flight; retry later")
         if self.bytes_in_flight >= NODE_BYTES_IN_FLIGHT_MAX:
-            return OverloadedError("this node has 16 MiB of writes in flight; retry after a pause")
+            return OverloadedError("this server has 16 MiB of writes in flight; retry later")
         if seq - conn.acked > WRITES_IN_FLIGHT_MAX:
             return OverloadedError(
-                f"{WRITES_IN_FLIGHT_MAX} results of this session are not acknowledged"
+                f"this session has {WRITES_IN_FLIGHT_MAX} unacknowledged write results"
             )
         if type(request) is rq.Multi:
             if _counts_often(request):
                 return BadArgumentsError(
-                    "a transaction may create one zookeeper_stats node: it counts a whole subtree"
+                    "a transaction can create only one zookeeper_stats znode: each scans a subtree"
                 )
             conn.settle()
             if conn.owed_bytes >= RESULT_BYTES_KEPT_MAX:
-                return OverloadedError("4 MiB of results of this session are not acknowledged")
+                return OverloadedError("this session has 4 MiB of unacknowledged write results")
         if not (self.has_space and self.cluster_has_space) and not _frees(request):
             return NoSpaceError(
-                "disk space or the data quota is below its reserve, on this node or on too many"
-                " others; delete nodes or free space, writes resume by themselves"
+                "disk space or the data quota is nearly exhausted on this server or on too many"
+                " others; delete znodes or free disk space, and writes resume automatically"
             )
         return None
 
@@ -90,7 +90,7 @@ class Admission:
 
     def line_up(self, conn: Connection) -> None:
         """Hold a connection until there is room for its next write."""
-        assert conn not in self._line, "who is in line is held: it asks for nothing"
+        assert conn not in self._line, "a queued connection is paused and starts no write"
         conn.pause(Pause.ADMISSION)
         conn.stop_reading()
         self._line[conn] = None

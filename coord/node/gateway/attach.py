@@ -1,8 +1,9 @@
-"""Opens sessions and attaches them to connections of this node.
+"""Opens sessions and attaches them to this server's connections.
 
-Both are entries in the log, so that every node agrees on which attach is the newest. A handshake
-ahead of this node's applied index waits for it, bounded, and is then sent elsewhere. If it is ahead
-of the whole cluster, the cluster was restored or recreated, and the session has expired.
+Both are log entries, so all servers agree on the newest attach. A handshake that is ahead of this
+server's applied index waits for a bounded time and then fails, and the client tries another server.
+If it is ahead of the whole cluster, the cluster was restored or recreated and the session has
+expired.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ class Attachments:
         """A client's CONNECT request."""
         if conn.phase is not Phase.NEW:
             self._gateway.refuse(
-                conn, xid, BadArgumentsError("this connection has a session already")
+                conn, xid, BadArgumentsError("this connection already has a session")
             )
             return
         conn.begin_handshake()
@@ -161,7 +162,7 @@ class Attachments:
             return
         row = self._store.machine.sessions.get(SessionId(request.session_id))
         if row is None:
-            text = f"session {request.session_id:#x} has ended; `coord why-session` tells why"
+            text = f"session {request.session_id:#x} has ended; see `coord why-session`"
             self._fail(conn, xid, SessionExpiredError(text))
         elif not hmac.compare_digest(sha256(request.secret).digest(), row.secret_hash):
             self._fail(conn, xid, AuthFailedError("the session's secret does not match"))
@@ -181,7 +182,7 @@ class Attachments:
 
     def _open(self, conn: Connection, xid: int) -> None:
         if len(self._store.machine.sessions) >= SESSIONS_MAX:
-            self._fail(conn, xid, LimitError(f"{SESSIONS_MAX} sessions are open in this cluster"))
+            self._fail(conn, xid, LimitError(f"cluster limit of {SESSIONS_MAX} sessions reached"))
             return
         secret = self._random_bytes(SECRET_BYTES)
         digest = sha256(secret).digest()
@@ -258,7 +259,7 @@ class Attachments:
         pending = self._pending.pop(nonce, None)
         old = self._gateway.attached.get(applied.session)
         if old is not None and old.generation < applied.generation:
-            error = SessionMovedError(f"session {old.session:#x} is attached elsewhere")
+            error = SessionMovedError(f"session {old.session:#x} has moved to another connection")
             self._gateway.end(old, "moved", str(error))
         if pending is not None:
             self._forwarder.progress += 1
@@ -269,7 +270,7 @@ class Attachments:
         for key in [key for key, it in self._pending.items() if it.session == session]:
             pending = self._pending.pop(key)
             self._forwarder.progress += 1
-            text = f"session {session:#x} has ended; `coord why-session` tells why"
+            text = f"session {session:#x} has ended; see `coord why-session`"
             self._fail(pending.conn, pending.xid, SessionExpiredError(text))
 
     def _attach(self, pending: _Pending, applied: Applied, last_seq: int) -> None:
@@ -344,7 +345,7 @@ class Attachments:
     def _too_late(self, entry: _Behind) -> CoordError:
         if not self._is_foreign(entry):
             return NotReadyError(
-                f"this node has not applied revision {entry.revision} yet; try another node"
+                f"this server has not applied revision {entry.revision} yet; try another server"
             )
         return SessionExpiredError(
             f"session {entry.request.session_id:#x} has seen revision {entry.revision}, which this"

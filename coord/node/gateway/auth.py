@@ -1,4 +1,4 @@
-"""Who a connection is: what it has proven, and what its ACLs then stand for."""
+"""Records a connection's authenticated identities and resolves the ACLs in its writes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def authenticate(conn: Connection, request: rq.Auth, super_digest: str) -> None:
     proven = prove(request.scheme, request.credential, super_digest)
     identities = tuple(dict.fromkeys((*known, *proven)))
     if len(identities) > IDENTITIES_MAX:
-        raise AuthFailedError(f"a connection proves at most {IDENTITIES_MAX} identities")
+        raise AuthFailedError(f"a connection can have at most {IDENTITIES_MAX} identities")
     adopt(conn, identities)
 
 

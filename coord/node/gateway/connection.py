@@ -1,4 +1,4 @@
-"""One client's connection as the gateway sees it: what it asked, what it waits for."""
+"""The state of one client connection: phase, pause reasons, pending requests and output."""
 
 from __future__ import annotations
 

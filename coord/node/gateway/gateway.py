@@ -1,10 +1,9 @@
-"""The front half of a node: client connections, the order of their sessions, replies and events.
+"""Dispatches client requests in session order and delivers their replies and events.
 
-Batches go down (commands to the leader), batches come up (what was applied); a request costs no
-task, future or callback of its own. Order (guarantee 3 in docs/guide/guarantees.md): a session's
-writes are proposed in the order sent; a read runs when every earlier write of its session has been
-applied here, and holds back the later ones until served; events of a revision leave before any
-reply that reflects it.
+Commands go to the leader in batches and results return in batches, so a request needs no task,
+future or callback. Ordering (guarantee 3 in docs/guide/guarantees.md): a session's writes are
+proposed in the order sent. A read runs once the session's earlier writes are applied here, and
+delays later writes until it is served. A revision's events precede any reply that reflects it.
 """
 
 from __future__ import annotations
@@ -188,7 +187,7 @@ class Gateway(Responder):
         for conn in new:
             is_answered = conn.traffic.received <= conn.traffic.sent
             if conn.heard_ms <= since_ms and is_answered and not self._streams.has_any(conn):
-                self.end(conn, "idle", "without a session whoever asks nothing is sent away")
+                self.end(conn, "idle", "closing idle connection: no session was opened")
 
     def congested(self, conn: Connection) -> None:
         """The socket takes no more for now: nothing new is served until it has drained."""
@@ -319,7 +318,7 @@ class Gateway(Responder):
             error = (
                 request
                 if isinstance(request, CoordError)
-                else NotReadyError("connect (open or attach a session) before this request")
+                else NotReadyError("this request requires a session: send connect first")
             )
             self.refuse(conn, xid, error)
         else:
@@ -403,7 +402,7 @@ class Gateway(Responder):
             if conn.phase is Phase.READ_ONLY:
                 self._write_without_quorum(conn, xid, request)
                 return
-            assert conn.phase is Phase.ATTACHED, "held until then, and from its end on"
+            assert conn.phase is Phase.ATTACHED, "a ZooKeeper connection is paused until attached"
             seq = conn.next_seq
             acked = seq - 1
         if not is_checked and affects_quota(request):
@@ -426,7 +425,7 @@ class Gateway(Responder):
                 request, conn.session, conn.generation, seq, acked, conn.identities
             )
             if len(command) > COMMAND_BYTES_MAX:
-                text = f"the write takes {len(command)} bytes with its ACLs; split it"
+                text = f"write is too large: {len(command)} bytes including ACLs; split it"
                 self._answer_in_order(conn, xid, TooLargeError(text))
                 return
         conn.next_seq = seq + 1

@@ -1,7 +1,7 @@
-"""Who a caller is and what its ACLs stand for: ZooKeeper's schemes world, auth, digest, ip, super.
+"""Derives identities from credentials and validates ACLs (world, auth, digest, ip, super).
 
-The gateway proves identities and resolves ACLs before a command enters the log; apply compares
-only. Schemes that need another exchange (SASL) are refused.
+Both happen before a command enters the log; apply only compares identities. Schemes that need a
+further exchange, such as SASL, are refused.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ def prove(scheme: str, credential: bytes, super_digest: str) -> tuple[Identity, 
     if scheme == "ip":
         return ()
     if scheme != "digest":
-        raise AuthFailedError(f"scheme {scheme[:32]!r} is not known; use digest")
+        raise AuthFailedError(f"unknown authentication scheme {scheme[:32]!r}; use digest")
     text = credential.decode(errors="replace")
     if len(text.partition(":")[0].encode()) > USER_BYTES_MAX:
-        raise AuthFailedError(f"a user name has at most {USER_BYTES_MAX} bytes")
+        raise AuthFailedError(f"user name is longer than {USER_BYTES_MAX} bytes")
     digest = digest_of(text)
     is_super = bool(super_digest) and hmac.compare_digest(digest.encode(), super_digest.encode())
     return (*((SUPER,) if is_super else ()), ("digest", digest))
@@ -55,20 +55,20 @@ def resolve_acl(acl: tuple[Acl, ...], identities: Sequence[Identity]) -> tuple[A
     if acl == OPEN:
         return OPEN
     if not acl:
-        return "an ACL has at least one entry"
+        return "an ACL must have at least one entry"
     kept: dict[Acl, None] = {}
     for entry in acl:
         if entry.scheme == "auth":
             proven = [one for one in identities if one[0] in _EXPANDABLE]
             if not proven:
-                return "scheme auth stands for the identities proven before, and there are none"
+                return "ACL scheme auth requires an authenticated connection"
             kept.update(dict.fromkeys(Acl(entry.perms, *one) for one in proven))
         elif _is_valid(entry):
             kept[entry] = None
         else:
-            return f"{entry.scheme[:32]}:{entry.id[:64]} names nobody"
+            return f"{entry.scheme[:32]}:{entry.id[:64]} is not a valid ACL identity"
         if len(kept) > ACL_ENTRIES_MAX:
-            return f"an ACL has at most {ACL_ENTRIES_MAX} entries, with all that auth stands for"
+            return f"an ACL can have at most {ACL_ENTRIES_MAX} entries after auth is expanded"
     return tuple(kept)
 
 

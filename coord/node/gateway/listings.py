@@ -1,5 +1,6 @@
-"""The names in large directories: read a slice at a time, and once for all who ask. When such a
-directory changes, everybody who watches it lists it again at the same moment.
+"""Reads long child lists in slices and caches them for all connections.
+
+When a child list changes, all its watchers tend to request it at the same moment.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Listing:
         """
         if not self.is_complete:
             found = reader.children(self._path, self.names[-1] if self.names else "", limit)
-            assert found is not None, "its Stat was read a moment ago"
+            assert found is not None, "the znode's Stat was read at this revision"
             names, _, more = found
             self.names += names
             self.size += sum(map(len, names)) + _STR_BYTES * len(names)

@@ -1,7 +1,6 @@
-"""Heartbeats of sessions, both sides: this node's gateway tells the leader whom it has heard, and,
-while this node leads, its policy decides whose silence has lasted too long.
+"""Sends session heartbeats to the leader in batches and answers pings once it acknowledges them.
 
-Heartbeats do not go through the log; ends of sessions do (guarantee 4 in docs/guide/guarantees.md).
+Heartbeats bypass the log. ``leader_expiry`` receives them and decides which sessions expire.
 """
 
 from __future__ import annotations

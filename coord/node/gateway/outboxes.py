@@ -1,5 +1,6 @@
-"""What leaves: frames gathered per connection, events before the replies that reflect them, one
-socket write for each connection and flush.
+"""Buffers outgoing frames, so that a flush makes one socket write per connection.
+
+Events are sent before the replies that reflect them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What a client asks beside the reads of one node: several reads at once, what its session owns,
-how large a subtree is, who it is; and its credentials, which take effect in the session's order.
-What is in a large directory, too.
+"""Serves multiRead, ephemeral lists, descendant counts, long child lists, whoAmI and auth.
+
+Long requests run in time slices. Auth is handled here so that it takes effect in session order.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Questions:
 
     def _multi_read(self, conn: Connection, request: rq.MultiRead) -> tuple[Any, ...]:
         if len(request.reads) > TXN_OPERATIONS_MAX:
-            raise TooLargeError(f"at most {TXN_OPERATIONS_MAX} reads at once")
+            raise TooLargeError(f"a multiRead can have at most {TXN_OPERATIONS_MAX} reads")
         results: list[tuple[Any, ...]] = []
         size = 0
         for read in request.reads:
@@ -117,7 +117,7 @@ class Questions:
                 continue
             size += _bytes_of(read, body)
             if size > MULTI_READ_BYTES_MAX:
-                raise TooLargeError("the answers have more than 4 MiB together; ask for fewer")
+                raise TooLargeError("multiRead results exceed 4 MiB; request fewer znodes")
             results.append((OK, *body))
         return tuple(results)
 
@@ -147,7 +147,7 @@ class Questions:
                 begun += 1
             is_last = begun >= LISTINGS_BEGUN_MAX
             if is_last and stat.num_children > PAGE_CHILDREN_MAX and not conn.is_zookeeper:
-                raise TooLargeError(f"{request.path} is large and changes; list it in pages")
+                raise TooLargeError(f"{request.path} is large and keeps changing; list it in pages")
             limit = 0 if is_last else LISTED_AT_ONCE
             if not listing.read_on(self._reads.reader, limit):
                 return None

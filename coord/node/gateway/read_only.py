@@ -1,6 +1,7 @@
-"""ZooKeeper's read-only mode, off by default: without a quorum, clients that said in their
-handshake that they can do with less are served what this node applied last. Writes and barriers
-are refused.
+"""ZooKeeper's read-only mode, which is off by default.
+
+A server without a quorum serves its last applied state to clients that allowed this in their
+handshake. Writes and sync are refused.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def admit(
     else:
         row = store.machine.sessions.get(session)
         if row is None:
-            raise SessionExpiredError(f"session {session:#x} is not known here")
+            raise SessionExpiredError(f"session {session:#x} is unknown to this server")
         if not hmac.compare_digest(sha256(secret).digest(), row.secret_hash):
             raise AuthFailedError("the session's secret does not match")
     cast("_Codec", conn.codec).is_read_only = True
@@ -64,4 +65,4 @@ def admit(
 
 def refusal() -> CoordError:
     """What a write is answered with."""
-    return NotReadOnlyError("this node has no quorum and serves reads alone; try another node")
+    return NotReadOnlyError("this server has no quorum and is read-only; try another server")

@@ -1,8 +1,7 @@
-"""Serves reads from the applied tree, and counts the rounds of linearizable ones.
+"""Serves reads from the applied tree and tracks read rounds and paged listings.
 
-A linearizable read joins the round of the next flush, so that all reads of one turn of the loop
-share one ReadIndex. Rounds have growing ids; confirming one confirms every earlier one, because
-its read index was taken later.
+All linearizable reads of one event loop iteration join one round and share its ReadIndex. Round ids
+increase. Confirming a round confirms all earlier ones, because its read index was taken later.
 """
 
 from __future__ import annotations
@@ -144,7 +143,7 @@ class ReadServer:
         """The packed Stat. Raises NoNodeError, NoAuthError."""
         stat = self.reader.stat(path)
         if stat is None:
-            raise NoNodeError(f"node {path} does not exist")
+            raise NoNodeError(f"znode {path} does not exist")
         self._check(conn, self.reader, path, READ)
         return stat
 
@@ -174,7 +173,7 @@ class ReadServer:
     def _get(self, conn: Connection, request: rq.Get) -> tuple[Any, ...]:
         found = self.reader.get(request.path)
         if found is None:
-            raise NoNodeError(f"node {request.path} does not exist")
+            raise NoNodeError(f"znode {request.path} does not exist")
         self._check(conn, self.reader, request.path, READ)
         if request.watch:
             self._watches.add_once(conn, request.path, "data")
@@ -187,7 +186,7 @@ class ReadServer:
         if request.watch:
             self._watches.add_once(conn, request.path, "exist" if stat is None else "data")
         if stat is None:
-            raise NoNodeError(f"node {request.path} does not exist")
+            raise NoNodeError(f"znode {request.path} does not exist")
         return (stat,)
 
     def _children(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
@@ -203,7 +202,7 @@ class ReadServer:
             self._check(conn, reader, path, READ)  # Before thousands of names are read.
         found = reader.children(path, request.after, limit if paged else 0)
         if found is None:
-            raise NoNodeError(f"node {path} does not exist")
+            raise NoNodeError(f"znode {path} does not exist")
         self._check(conn, reader, path, READ)
         names, stat, more = found
         if paged and more and not request.revision:
@@ -224,7 +223,7 @@ class ReadServer:
     def _get_acl(self, conn: Connection, request: rq.GetAcl) -> tuple[Any, ...]:
         found = self.reader.acl(request.path)
         if found is None:
-            raise NoNodeError(f"node {request.path} does not exist")
+            raise NoNodeError(f"znode {request.path} does not exist")
         if self.reader.is_restricted:
             self._check(conn, self.reader, request.path, READ | ADMIN)
             who = conn.identities_here
@@ -240,5 +239,5 @@ class ReadServer:
         """Called right after ``reader`` found ``path``."""
         if reader.is_restricted:
             found = reader.acl(path)
-            assert found is not None, "found a moment ago in the same transaction"
+            assert found is not None, "the znode was found in the same transaction"
             authorization.require(path, found[0], wanted, conn.identities_here)

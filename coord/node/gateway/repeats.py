@@ -1,7 +1,7 @@
-"""Writes of native clients that do not carry the next number: repeats and gaps.
+"""Answers native writes with an unexpected sequence number, and encodes write results.
 
-A client that lost its connection sends again what was not answered: a repeat answers the result of
-the first time. One that follows a refused write is refused too, so that the order stays.
+A write resent after a reconnect gets its stored result. A write that follows a refused one is also
+refused, which preserves their order.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def answer_to(
     if conn.in_flight and seq >= conn.in_flight[0][0]:
         return BadArgumentsError(f"seq {seq} is already in flight on this connection")
     stored = store.machine.sessions.results_of(conn.session, seq)
-    return ResultUnknownError(f"result of seq {seq} is not kept") if stored is None else stored
+    return ResultUnknownError(f"result of seq {seq} was discarded") if stored is None else stored
 
 
 def visible_result(

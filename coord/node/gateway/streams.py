@@ -1,7 +1,7 @@
-"""Watches of this node's connections: arming, replaying what a stream missed, publishing.
+"""Opens watch streams, replays missed changes and publishes events to connections.
 
-Everything happens between two applies on one thread, so a stream opened at revision R hears
-exactly what changes after R, and a listing taken with it is the tree at R.
+This runs on the event loop between apply batches. A stream opened at revision R therefore receives
+exactly the changes after R, and a listing taken with it shows the tree at R.
 """
 
 from __future__ import annotations
@@ -115,9 +115,11 @@ class Streams:
             return
         history_id, revision = request.resume
         if history_id != self._store.machine.history_id:
-            raise CompactedError("the resume token is of another history (a restored cluster)")
+            raise CompactedError("the resume token is from another history (a restored cluster)")
         if revision > self.reader.revision:
-            raise NotReadyError(f"this node has not applied revision {revision}; try another")
+            raise NotReadyError(
+                f"this server has not applied revision {revision} yet; try another server"
+            )
         if revision < self.reader.floor:
             raise CompactedError(f"history starts after revision {self.reader.floor}")
         self._accept(conn, xid)
@@ -201,7 +203,7 @@ class Streams:
     def _list_watch(self, conn: Connection, xid: int, request: rq.ListWatch) -> tuple[Any, ...]:
         """(history id, complete, entries): the node first, then its subtree or children."""
         if self.reader.stat(request.path) is None:
-            raise NoNodeError(f"node {request.path} does not exist")
+            raise NoNodeError(f"znode {request.path} does not exist")
         if not self._readable(conn, request.path):
             raise NoAuthError(f"the ACL of {request.path} does not allow listing it")
         found, more = self._listing(conn, request)
@@ -212,7 +214,7 @@ class Streams:
             size += sum(Stat.unpack(stat).data_length for _, stat in found)
         if more or size > LIST_BYTES_MAX:
             raise TooLargeError(
-                f"{request.path} has more than {LIST_ENTRIES_MAX} nodes or 1 MiB below it; list"
+                f"{request.path} has more than {LIST_ENTRIES_MAX} znodes or 1 MiB below it; list"
                 " it in pages and open a watch from the listing's revision"
             )
         mode = 2 if request.recursive else 1
@@ -232,14 +234,14 @@ class Streams:
                 request.path, "", LIST_ENTRIES_MAX, partial(self._readable, conn)
             )
         listed = self.reader.children(request.path, "", LIST_ENTRIES_MAX)
-        assert listed is not None, "the caller has looked"
+        assert listed is not None, "the caller checked that the znode exists"
         names, _, more = listed
         paths = [request.path, *(join(request.path, name) for name in names)]
         return [(path, stat) for path in paths if (stat := self.reader.stat(path))], more
 
     def _data(self, path: str) -> bytes:
         found = self.reader.get(path)
-        assert found is not None, "it was listed a moment ago"
+        assert found is not None, "the znode was listed at this revision"
         return found[0]
 
     def _readable(self, conn: Connection, path: str) -> bool:

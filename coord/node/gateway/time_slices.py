@@ -1,6 +1,4 @@
-"""Work for a client that takes longer than others should wait: done a slice at a time, and no more
-than one slice, whoever's, in each turn of the loop.
-"""
+"""Runs long requests round-robin, one slice per event loop iteration."""
 
 from __future__ import annotations
 

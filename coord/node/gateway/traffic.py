@@ -1,9 +1,7 @@
-"""How much goes through a node's client connections, and how long answers take: what ``cons``,
-``stat`` and ``mntr`` tell.
+"""Counts client traffic and samples latency for metrics, ``cons``, ``stat`` and ``mntr``.
 
-Counted per socket read and write, not per request. Latency is a sample: at most one request of a
-connection is timed at a time, and at most one begins per tick, so that the clock is read a few
-thousand times a second however many requests there are.
+Counters are updated per socket read and write. A connection times one request at a time and starts
+at most one sample per tick, so the cost of reading the clock does not grow with the request rate.
 """
 
 from __future__ import annotations

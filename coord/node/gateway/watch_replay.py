@@ -1,5 +1,6 @@
-"""What streams that resume have missed: read a slice at a time, and once for all of them. After a
-failover every client comes back at the same moment, and has missed much the same.
+"""Reads history in slices and caches it for resuming watch streams.
+
+After a failover, many clients resume at once and need mostly the same changes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""ZooKeeper's requests about watches: arm one that stays, remove, look, and re-arm all of them
-after a reconnect.
-"""
+"""Serves ZooKeeper's addWatch, removeWatches, checkWatches and setWatches requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The native wire, client side: requests → bytes, bytes → replies and pushes. No I/O."""
+"""Client codec of the native protocol: encodes requests, decodes replies and events."""
 
 from __future__ import annotations
 
@@ -126,11 +126,11 @@ def encode_request(xid: int, request: requests.Request, seq: int = 0, acked: int
         payload = _payload(xid, request, seq, acked)
     except (TypeError, ValueError, OverflowError) as error:
         name = type(request).__name__.lower()
-        text = f"{name}: an argument cannot be sent, so nothing was: {error}"
+        text = f"{name}: cannot encode an argument; the request was not sent: {error}"
         raise BadArgumentsError(text) from error
     if len(payload) > FRAME_BYTES_MAX:
         raise TooLargeError(
-            f"a request of {len(payload)} bytes is above the {FRAME_BYTES_MAX} allowed"
+            f"a request of {len(payload)} bytes exceeds the limit of {FRAME_BYTES_MAX}"
         )
     return frame(payload)
 
@@ -179,7 +179,7 @@ def decode_message(payload: bytes) -> Incoming:
         fields = msgpack.unpackb(payload)
         return _message(fields)
     except (ValueError, TypeError, IndexError, OverflowError, RecursionError) as error:
-        raise ProtocolError(f"the server sent what cannot be read: {error}") from error
+        raise ProtocolError(f"the server sent a malformed frame: {error}") from error
 
 
 def _message(fields: Any) -> Incoming:

@@ -1,4 +1,4 @@
-"""Listing a directory in pages, as the node and the clients of its protocol agree on it."""
+"""Implements the client's side of a paged child listing."""
 
 from __future__ import annotations
 

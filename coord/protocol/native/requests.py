@@ -1,12 +1,10 @@
-"""Arguments of the native protocol → validated requests: one decoder per operation number.
+"""Validates native request arguments and builds request objects, with one decoder per opcode.
 
-Everything is checked here, once: types, ranges, paths, sizes. What leaves this module is
-well-formed, so that neither the gateway nor apply checks again. A decoder takes the frame's
-arguments (a list that msgpack made) and returns a request, or raises a RequestError that becomes
-the reply; any other exception is a defect, and harms nobody but who asked.
+Types, ranges, paths and sizes are checked here, so the gateway and apply need not check them again.
+A decoder raises a RequestError that becomes the reply. Any other exception is a bug, and affects
+only that client.
 
-A client's value is never formatted before its type is known: Python ends deep nesting with an
-exception.
+Check a value's type before formatting it: formatting a deeply nested value raises RecursionError.
 """
 
 from __future__ import annotations
@@ -81,7 +79,7 @@ def _fill(arguments: Arguments, names: tuple[str, ...], *defaults: Any) -> Argum
     if missing == 0:
         return arguments
     if missing < 0:
-        raise BadArgumentsError(f"{len(arguments)} arguments where {len(names)} are known")
+        raise BadArgumentsError(f"expected at most {len(names)} arguments, got {len(arguments)}")
     if missing > len(defaults):
         raise BadArgumentsError(f"argument {names[len(arguments)]!r} is missing")
     return [*arguments, *defaults[len(defaults) - missing :]]
@@ -119,7 +117,7 @@ def _data(value: Any) -> bytes:
     if type(value) is not bytes:
         raise BadArgumentsError("data must be binary")
     if len(value) > DATA_BYTES_MAX:
-        raise TooLargeError(f"data of {len(value)} bytes is above the {DATA_BYTES_MAX} allowed")
+        raise TooLargeError(f"data of {len(value)} bytes exceeds the limit of {DATA_BYTES_MAX}")
     return value
 
 
@@ -135,24 +133,24 @@ def _acl(value: Any) -> tuple[Acl, ...]:
     if value is None or value == _OPEN_ON_WIRE:
         return OPEN
     if type(value) is not list or not value:
-        raise InvalidAclError("an ACL is a non-empty list of [perms, scheme, id]")
+        raise InvalidAclError("an ACL must be a non-empty list of [perms, scheme, id]")
     if len(value) > ACL_ENTRIES_MAX:
-        raise InvalidAclError(f"an ACL has at most {ACL_ENTRIES_MAX} entries")
+        raise InvalidAclError(f"an ACL can have at most {ACL_ENTRIES_MAX} entries")
     return tuple(_acl_entry(entry) for entry in value)
 
 
 def _acl_entry(entry: Any) -> Acl:
     if type(entry) is not list or len(entry) != 3:
-        raise InvalidAclError("an ACL entry is [perms, scheme, id]")
+        raise InvalidAclError("an ACL entry must be [perms, scheme, id]")
     perms, scheme, who = entry
     if type(perms) is not int or not 0 < perms <= ALL:
-        raise InvalidAclError(f"ACL permissions are a bit set from 1 to {ALL}")
+        raise InvalidAclError(f"ACL permissions must be a bit set from 1 to {ALL}")
     if type(scheme) is not str or scheme not in SCHEMES:
-        raise InvalidAclError(f"the ACL scheme is one of {', '.join(sorted(SCHEMES))}")
+        raise InvalidAclError(f"the ACL scheme must be one of {', '.join(sorted(SCHEMES))}")
     if type(who) is not str or len(who.encode()) > ACL_ID_BYTES_MAX:
-        raise InvalidAclError(f"an ACL id is a string of at most {ACL_ID_BYTES_MAX} bytes")
+        raise InvalidAclError(f"an ACL id must be a string of at most {ACL_ID_BYTES_MAX} bytes")
     if scheme == "world" and who != "anyone":
-        raise InvalidAclError("the only id of scheme world is anyone")
+        raise InvalidAclError("ACL scheme world requires the id anyone")
     return Acl(perms, scheme, who)
 
 
@@ -171,10 +169,10 @@ def _create(arguments: Arguments) -> requests.Create:
     if is_sequential:
         longest = NAME_BYTES_MAX - SEQUENCE_SUFFIX_BYTES_MAX
         if len(name_of(path).encode()) > longest:
-            raise BadArgumentsError(f"a sequential node's name has at most {longest} bytes")
+            raise BadArgumentsError(f"a sequential znode's name can have at most {longest} bytes")
     _int(ttl_ms, "ttl_ms", 0, TTL_MS_MAX)
     if (ttl_ms > 0) is not (mode in _WITH_TTL):
-        raise BadArgumentsError("ttl_ms is above 0 for modes with a time to live, and only there")
+        raise BadArgumentsError("ttl_ms must be positive for TTL modes and 0 for other modes")
     return requests.Create(path, _data(data), _acl(acl), mode, ttl_ms)
 
 
@@ -201,14 +199,14 @@ def _check(arguments: Arguments) -> requests.Check:
 def _compare(arguments: Arguments) -> requests.Compare:
     path, field, relation, operand = _fill(arguments, ("path", "field", "relation", "operand"))
     if type(field) is not str or field not in _FIELD_OPERANDS:
-        raise BadArgumentsError(f"a compare's field is one of {', '.join(_FIELD_OPERANDS)}")
+        raise BadArgumentsError(f"compare field must be one of {', '.join(_FIELD_OPERANDS)}")
     if type(relation) is not str or relation not in _RELATIONS:
-        raise BadArgumentsError("a compare's relation is one of =, !=, <, >")
+        raise BadArgumentsError("compare relation must be one of =, !=, <, >")
     if type(operand) is not _FIELD_OPERANDS[field]:
         wanted = _FIELD_OPERANDS[field].__name__
-        raise BadArgumentsError(f"{field} is compared with a value of type {wanted}")
+        raise BadArgumentsError(f"{field} must be compared with a value of type {wanted}")
     if field == "exists" and relation not in {"=", "!="}:
-        raise BadArgumentsError("exists is compared with = or !=")
+        raise BadArgumentsError("exists must be compared with = or !=")
     if type(operand) is int:
         _int(operand, "operand", -INT64_MAX, INT64_MAX)
     if type(operand) is bytes:
@@ -237,20 +235,20 @@ def _multi(arguments: Arguments) -> requests.Multi:
     if type(operations) is not list:
         raise BadArgumentsError("operations must be a list")
     if len(operations) > TXN_OPERATIONS_MAX:
-        raise TooLargeError(f"a transaction has at most {TXN_OPERATIONS_MAX} operations")
+        raise TooLargeError(f"a transaction can have at most {TXN_OPERATIONS_MAX} operations")
     decoded = tuple(_operation(operation) for operation in operations)
     size = sum(operation_bytes(operation) for operation in decoded)
     if size > TXN_BYTES_MAX:
-        raise TooLargeError(f"a transaction of {size} bytes is above the {TXN_BYTES_MAX} allowed")
+        raise TooLargeError(f"a transaction of {size} bytes exceeds the limit of {TXN_BYTES_MAX}")
     return requests.Multi(decoded)
 
 
 def _operation(operation: Any) -> requests.Operation:
     if type(operation) is not list or not operation or type(operation[0]) is not int:
-        raise BadArgumentsError("an operation is [op, *arguments], op an integer")
+        raise BadArgumentsError("an operation must be [op, *arguments] with an integer op")
     decode = _OPERATIONS.get(operation[0])
     if decode is None:
-        raise BadArgumentsError(f"operation {operation[0]} cannot stand in a transaction")
+        raise BadArgumentsError(f"operation {operation[0]} is not allowed in a transaction")
     return decode(operation[1:])
 
 
@@ -336,7 +334,7 @@ def _watch(arguments: Arguments) -> requests.Watch:
     )
     if resume is not None:
         if type(resume) is not list or len(resume) != 2:
-            raise BadArgumentsError("resume is nil or [history id, revision]")
+            raise BadArgumentsError("resume must be nil or [history id, revision]")
         resume = (
             _int(resume[0], "history id", 0, 2**64 - 1),
             _int(resume[1], "revision", 0, REVISION_MAX),
@@ -370,7 +368,7 @@ def _connect(arguments: Arguments) -> requests.Connect:
     _int(session_id, "session_id", 0, REVISION_MAX)
     if type(secret) is not bytes or len(secret) != (SECRET_BYTES if session_id else 0):
         raise BadArgumentsError(
-            f"secret is empty for a new session, else the {SECRET_BYTES} bytes it was given"
+            f"secret must be empty for a new session and {SECRET_BYTES} bytes for an existing one"
         )
     return requests.Connect(
         session_id,
@@ -391,12 +389,14 @@ def _admin(op: int) -> Callable[[Arguments], requests.Admin]:
     def decode(arguments: Arguments) -> requests.Admin:
         (named,) = _fill(arguments, ("arguments",), {})
         if type(named) is not dict or len(named) > ADMIN_ARGUMENTS_MAX:
-            raise BadArgumentsError(f"arguments is a map of at most {ADMIN_ARGUMENTS_MAX} names")
+            raise BadArgumentsError(
+                f"arguments must be a map of at most {ADMIN_ARGUMENTS_MAX} names"
+            )
         if not all(type(name) is str for name in named):
-            raise BadArgumentsError("names of arguments are strings")
+            raise BadArgumentsError("argument names must be strings")
         if not all(_is_plain(value, ARGUMENT_DEPTH_MAX) for value in named.values()):
             raise BadArgumentsError(
-                "an argument is a string, binary, an integer, a bool or nil, or a list of such"
+                "an argument must be a string, binary, integer, bool, nil or a list of these"
             )
         if "path" in named:
             _path(named["path"])
@@ -446,7 +446,7 @@ def decode_request(fields: Arguments) -> tuple[requests.Request, int, int]:
     try:
         return _decode(fields)
     except UNFORESEEN as error:
-        raise BadArgumentsError(f"operation {fields[1]}: its arguments are malformed") from error
+        raise BadArgumentsError(f"operation {fields[1]} has malformed arguments") from error
 
 
 def _decode(fields: Arguments) -> tuple[requests.Request, int, int]:
@@ -455,10 +455,10 @@ def _decode(fields: Arguments) -> tuple[requests.Request, int, int]:
     if decode_write is None:
         decode = OTHERS.get(op)
         if decode is None:
-            raise UnimplementedError(f"operation {op} is not known here")
+            raise UnimplementedError(f"unknown operation {op}")
         return decode(fields[2:]), 0, 0
     if len(fields) < 4:
-        raise BadArgumentsError("a write carries seq and acked")
+        raise BadArgumentsError("a write must include seq and acked")
     seq = _int(fields[2], "seq", 1, SEQ_MAX)
     acked = _int(fields[3], "acked", 0, seq - 1)
     return decode_write(fields[4:]), seq, acked

@@ -1,8 +1,8 @@
-"""The native wire, server side: bytes → requests, replies and events → bytes. No I/O.
+"""Server codec of the native protocol: decodes requests, encodes replies and events.
 
-``docs/reference/protocol.md`` is the specification. This file is the hot path of the gateway: one
-pass over each socket read, one C call to unpack a frame, one to pack a reply; Get and Set are
-decoded in place, everything else through the tables of ``native_requests``.
+This is a hot path: it makes one pass over each socket read and one C call per frame. Get and Set
+are decoded inline, other operations by ``requests``. The specification is
+``docs/reference/protocol.md``.
 """
 
 from __future__ import annotations
@@ -111,12 +111,12 @@ class NativeCodec:
         self._rest += data
         head = bytes(self._rest)
         if head[: len(HELLO)] != HELLO[: len(head)]:
-            raise ProtocolError("the connection does not open with the native hello")
+            raise ProtocolError("the connection did not start with the native hello")
         if len(head) < HELLO_BYTES:
             return []
         if head[len(HELLO)] != VERSION:
             raise ProtocolError(
-                f"protocol version {head[len(HELLO)]} is not spoken here, only {VERSION}"
+                f"unsupported protocol version {head[len(HELLO)]}; this server supports {VERSION}"
             )
         self._rest.clear()
         self._last_xid = 0
@@ -149,7 +149,7 @@ class NativeCodec:
                 raise ProtocolError("a frame is not an array [xid, op, …]")
             xid, op = fields[0], fields[1]
             if type(xid) is not int or not last_xid < xid <= XID_MAX:
-                raise ProtocolError("an xid is not an integer above the one before")
+                raise ProtocolError("xid must be an integer greater than the previous xid")
             last_xid = xid
             if op == SET and len(fields) == 7 and length <= _SMALL_FRAME_BYTES:
                 _, _, seq, acked, path, value, version = fields
@@ -201,7 +201,7 @@ class NativeCodec:
         if size < len(_LENGTHS):
             return _LENGTHS[size] + payload
         if size > REPLY_FRAME_BYTES_MAX:
-            message = f"the answer would take {size} bytes; ask for it in pages"
+            message = f"reply of {size} bytes is too large; request it in pages"
             return NativeCodec.error(xid, revision, TooLargeError(message))
         return LENGTH.pack(size) + payload
 
@@ -266,7 +266,7 @@ def _unpack_large(data: bytes, at: int, length: int) -> Any:
     """A frame above the usual size. A few bytes may claim a huge array, which msgpack allocates
     before it fills it: hence the bounds."""
     if length > FRAME_BYTES_MAX:
-        raise ProtocolError(f"a frame of {length} bytes is above the {FRAME_BYTES_MAX} allowed")
+        raise ProtocolError(f"a frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")
     try:
         return _unpack(
             data[at : at + length], max_array_len=_ARRAY_ITEMS_MAX, max_map_len=_MAP_ITEMS_MAX

@@ -1,5 +1,7 @@
-"""Jute, ZooKeeper's serialisation: big-endian integers, strings, buffers and vectors with an int32
-length in front, −1 for null. Reading is bounds-checked, writing trusts the server's own values.
+"""Reads and writes Jute, ZooKeeper's serialization format.
+
+Integers are big-endian. Strings, buffers and vectors have an int32 length prefix, −1 for null.
+Reads are bounds-checked; writes trust the server's values.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ class Body:
         """Move past the next ``size`` bytes; returns where they start."""
         at = self._at
         if size > self._end - at:
-            raise ProtocolError("the record is cut short")
+            raise ProtocolError("the record is truncated")
         self._at = at + size
         return at
 
@@ -71,7 +73,7 @@ class Body:
         if size == NULL:
             return None
         if size < 0:
-            raise ProtocolError(f"a length of {size} bytes")
+            raise ProtocolError(f"invalid field length {size}")
         at = self._take(size)
         return self._data[at : at + size]
 
@@ -84,7 +86,7 @@ class Body:
         """A ustring; null is refused."""
         value = self.string_or_none()
         if value is None:
-            raise ProtocolError("null in place of a string")
+            raise ProtocolError("expected a string, got null")
         return value
 
     def vector(self, read: Callable[[], _Item]) -> list[_Item] | None:
@@ -97,7 +99,7 @@ class Body:
         """A vector of ustrings; null is refused, as vector and as item."""
         found = self.vector(self.string)
         if found is None:
-            raise ProtocolError("null in place of a vector")
+            raise ProtocolError("expected a vector, got null")
         return tuple(found)
 
     def acl(self) -> tuple[Acl, ...]:

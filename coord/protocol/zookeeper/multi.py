@@ -1,8 +1,8 @@
-"""ZooKeeper's multi and multiRead: (MultiHeader, record) … and a header that says done.
+"""Decodes multi and multiRead: (MultiHeader, record) pairs, ended by a header marked done.
 
-What cannot be read, and a read among the writes, spoils the request as a whole (−5); an operation
-that is well-formed but refused takes its place among the others as ``Refuse``, since what fails
-before it wins. The second value of each function says how the results are written, one byte each.
+A malformed record, or a read among writes, fails the whole request with code −5. A well-formed but
+invalid operation becomes a ``Refuse`` in its position, because an earlier failure takes precedence.
+Each decoder also returns the result formats, one byte per operation.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def _decode(
         if is_done:
             return found, bytes(kinds)
         if len(found) == TXN_OPERATIONS_MAX:
-            raise TooLargeError(f"a multi has at most {TXN_OPERATIONS_MAX} operations")
+            raise TooLargeError(f"a multi can have at most {TXN_OPERATIONS_MAX} operations")
         request, result_kind = read(kind, body)
         found.append(request)
         kinds.append(result_kind)
@@ -72,7 +72,7 @@ def _operation(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
         return _create(kind, body)
     read = _OTHERS.get(kind)
     if read is None:
-        raise ProtocolError(f"operation {kind} cannot stand in a multi")
+        raise ProtocolError(f"operation {kind} is not allowed in a multi")
     return _or_refuse(read, body), kind
 
 
@@ -88,13 +88,13 @@ def _create(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
     four operations it is; a time to live comes only with its own."""
     record = CreateRecord(body, has_ttl=kind == CREATE_TTL)
     if record.path is None:
-        raise ProtocolError("null in place of a path")
+        raise ProtocolError("expected a path, got null")
     try:
         mode = create_mode(record.flags)
     except RequestError as error:
         return rq.Refuse(error.code, str(error)), rq.CREATE
     if mode.has_ttl and kind != CREATE_TTL:
-        raise ProtocolError("a time to live without its operation")
+        raise ProtocolError("a TTL mode requires the createTTL operation")
     has_stat = mode.has_ttl or mode is CreateMode.CONTAINER
     return _or_refuse(_judged, record, mode), CREATE2 if has_stat else rq.CREATE
 
@@ -111,4 +111,4 @@ def _read(kind: int, body: Body) -> tuple[rq.Get | rq.Children, int]:
         return get(body)._replace(watch=False), kind
     if kind == GET_CHILDREN:
         return children(body)._replace(watch=False), kind
-    raise ProtocolError(f"operation {kind} cannot stand in a multiRead")
+    raise ProtocolError(f"operation {kind} is not allowed in a multiRead")

@@ -1,7 +1,7 @@
-"""ZooKeeper's operations that may stand alone or in a multi.
+"""Decodes the ZooKeeper operations that can appear both alone and in a multi.
 
-The checks that need no tree are made here, in ZooKeeper's order; those that come after a look into
-the tree are left to it.
+Checks that need no tree run here, in ZooKeeper's order. Checks that ZooKeeper makes after a tree
+lookup are left to apply.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def read_path(body: Body) -> str:
 
 def _findable(path: str) -> str:
     if len(path) * 4 > NAME_BYTES_MAX and len(name_of(path).encode()) > NAME_BYTES_MAX:
-        raise NoNodeError(f"node {path} does not exist: no name is that long")
+        raise NoNodeError(f"znode {path} does not exist: its name exceeds the length limit")
     return path
 
 
@@ -60,7 +60,7 @@ def _parent(path: str) -> str:
     """What stands before the last slash. Raises BadArgumentsError for a path without one."""
     cut = path.rfind("/")
     if cut < 0 or "\0" in path:
-        raise BadArgumentsError(f"path {path!r} is not valid: it has no parent, or has a NUL")
+        raise BadArgumentsError(f"invalid path {path!r}: no slash, or contains a NUL character")
     return _findable(path[:cut])
 
 
@@ -83,7 +83,7 @@ class CreateRecord:
         """The request. What makes the final path invalid must be found after what is wrong with
         the parent, so such a path is passed on as one that the tree refuses at that place."""
         if self.path is None:
-            raise ProtocolError("null in place of a path")
+            raise ProtocolError("expected a path, got null")
         parent = _parent(self.path)
         ttl_ms = self.ttl_ms if mode.has_ttl else 0
         if _is_storable(self.path, mode):
@@ -103,14 +103,14 @@ def _is_storable(path: str, mode: CreateMode) -> bool:
 def create_mode(flags: int) -> CreateMode:
     """The mode of these flags. Raises BadArgumentsError for flags that mean none."""
     if not 0 <= flags < len(_MODES):
-        raise BadArgumentsError(f"there is no create mode {flags}")
+        raise BadArgumentsError(f"unknown create mode {flags}")
     return _MODES[flags]
 
 
 def require_ttl(mode: CreateMode, ttl_ms: int) -> None:
     """Raises BadArgumentsError unless ``ttl_ms`` is a time to live for a mode that has one."""
     if not mode.has_ttl or not 0 < ttl_ms <= TTL_MS_MAX:
-        raise BadArgumentsError(f"mode {mode.name} with a time to live of {ttl_ms} ms")
+        raise BadArgumentsError(f"a TTL of {ttl_ms} ms is not valid for mode {mode.name}")
 
 
 # --- the others -----------------------------------------------------------------------------------

@@ -1,5 +1,7 @@
-"""How ZooKeeper's replies are written. A token names a request and carries the form of its reply:
-bits 0–31 the client's xid, 32–39 the shape, above them one byte for each result of a multi.
+"""Encodes ZooKeeper replies.
+
+A token identifies a request and its reply format: bits 0–31 hold the client's xid, bits 32–39 the
+shape, and each higher byte the format of one multi result.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""What each of ZooKeeper's requests decodes to: the table of operations and the rare ones.
+"""Maps ZooKeeper opcodes to decoders and decodes the less common requests.
 
-``coord.protocol.zookeeper.server`` decodes the plain forms of get, set, exists and create itself;
-everything else, and everything unusual, comes here.
+``server`` decodes the common forms of get, set, exists and create inline.
 """
 
 from __future__ import annotations
@@ -96,7 +95,7 @@ def _set_acl(body: Body) -> rq.SetAcl:
 def _exists(body: Body) -> rq.Exists:
     path, watch = read_path(body), body.boolean()
     if "\0" in path:
-        raise BadArgumentsError(f"path {path!r} is not valid: it has a NUL")
+        raise BadArgumentsError(f"invalid path {path!r}: contains a NUL character")
     return rq.Exists(path, watch, SESSION)
 
 
@@ -123,7 +122,7 @@ def _sync(body: Body) -> rq.Sync:
 def _add_watch(body: Body) -> rq.AddWatch:
     path, mode = body.string(), body.integer()
     if not 0 <= mode < _ADD_WATCH_MODES:
-        raise ProtocolError(f"there is no watch mode {mode}")
+        raise ProtocolError(f"unknown watch mode {mode}")
     return rq.AddWatch(path, mode)
 
 
@@ -138,7 +137,7 @@ def _check_watches(body: Body) -> rq.CheckWatches:
 def _watcher_kind(body: Body) -> int:
     kind = body.integer()
     if kind not in _WATCHER_KINDS:
-        raise ProtocolError(f"there is no kind of watch {kind}")
+        raise ProtocolError(f"unknown watcher type {kind}")
     return kind
 
 
@@ -159,7 +158,7 @@ def _auth(body: Body) -> rq.Auth | rq.HangUp:
     except ProtocolError as error:
         return rq.HangUp(error)
     if credential is None:
-        return rq.HangUp(AuthFailedError("there is no credential"))
+        return rq.HangUp(AuthFailedError("the credential is missing"))
     return rq.Auth(scheme, credential)
 
 
@@ -169,7 +168,7 @@ def _reconfig(body: Body) -> rq.Reconfig:
 
 
 def _refuse_sasl(_body: Body) -> rq.Request:
-    raise AuthFailedError("SASL is not offered here; authenticate with scheme digest")
+    raise AuthFailedError("SASL is not supported; authenticate with scheme digest")
 
 
 _Decode = Callable[[Body], rq.Request]
@@ -218,7 +217,7 @@ def decode(xid: int, operation: int, data: bytes, at: int, end: int) -> Item:
             return token_of(Shape.MULTI, kinds) | xid, rq.MultiRead(reads, SESSION)
         entry = OPERATIONS.get(operation)
         if entry is None:
-            error = UnimplementedError(f"operation {operation} is not known here")
+            error = UnimplementedError(f"unknown operation {operation}")
             return _ERROR_TOKEN | xid, rq.HangUp(error)
         token, read = entry
         return token | xid, read(body)

@@ -1,8 +1,7 @@
-"""ZooKeeper's wire, server side: bytes → requests, replies and events → bytes. No I/O.
+"""Server codec of the ZooKeeper protocol: decodes requests, encodes replies and events.
 
-This file is the hot path: one pass over each socket read, one C call for a frame's head, one for a
-reply's. The plain forms of get, set, exists and create are decoded in place, everything else
-through the tables of ``zookeeper_requests``.
+This is a hot path: it makes one pass over each socket read and one C call per header. The common
+forms of get, set, exists and create are decoded inline, other requests by ``requests``.
 """
 
 from __future__ import annotations
@@ -158,7 +157,7 @@ class ZooKeeperCodec:
         if len(data) >= _LENGTH_BYTES:
             length: int = _length_at(data)[0]
             if length > _HANDSHAKE_BYTES_MAX:
-                raise ProtocolError(f"a handshake of {length} bytes")
+                raise ProtocolError(f"handshake of {length} bytes is too large")
             stop = _LENGTH_BYTES + length
             if stop <= len(data):
                 decoded.append((HANDSHAKE, self._connect(Body(data, _LENGTH_BYTES, stop)), 0, 0))
@@ -217,7 +216,7 @@ class ZooKeeperCodec:
         if rest >= _LENGTH_BYTES:
             length: int = _length_at(data, at)[0]
             if not REQUEST_HEADER_BYTES <= length <= self._max:
-                raise ProtocolError(f"a request of {length} bytes; {self._max} are allowed")
+                raise ProtocolError(f"request of {length} bytes exceeds the limit of {self._max}")
             stop = at + _LENGTH_BYTES + length
             if stop <= len(data):
                 xid, operation = struct.unpack_from(">Ii", data, at + _LENGTH_BYTES)

@@ -54,7 +54,7 @@ def test_an_address_is_proven_by_connecting() -> None:
 def test_a_user_name_is_bounded() -> None:
     """It is stored with every write; the password may be as long as a frame allows."""
     assert prove("digest", b"u" * USER_BYTES_MAX + b":" + b"p" * 10_000, "")
-    with pytest.raises(AuthFailedError, match="at most"):
+    with pytest.raises(AuthFailedError, match="longer than"):
         prove("digest", b"u" * (USER_BYTES_MAX + 1) + b":p", "")
 
 
@@ -96,7 +96,7 @@ def test_what_an_entry_may_name(scheme: str, name: str, is_valid: bool) -> None:
 
     assert isinstance(found, tuple) is is_valid
     if not is_valid:
-        assert "names nobody" in found
+        assert "is not a valid ACL identity" in found
 
 
 def test_auth_stands_for_everything_proven_but_addresses_and_super() -> None:
@@ -115,7 +115,7 @@ def test_auth_stands_for_everything_proven_but_addresses_and_super() -> None:
 @pytest.mark.parametrize("who", [(), (("ip", "10.0.0.1"),), (SUPER,)])
 def test_auth_of_nobody_is_invalid(who: tuple[tuple[str, str], ...]) -> None:
     """An address is not an identity of this kind."""
-    assert "there are none" in resolve_acl((Acl(ALL, "auth", ""),), who)
+    assert "requires an authenticated" in resolve_acl((Acl(ALL, "auth", ""),), who)
 
 
 def test_doubles_go_and_order_stays() -> None:

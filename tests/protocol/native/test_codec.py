@@ -202,7 +202,7 @@ def test_broken_framing(broken: bytes) -> None:
 def test_an_oversized_length_is_refused_before_its_bytes_come() -> None:
     """Four bytes are enough to refuse; nothing is kept for a frame that may never be read."""
     codec = greeted()
-    with pytest.raises(ProtocolError, match="bytes is above"):
+    with pytest.raises(ProtocolError, match="bytes exceeds the limit"):
         codec.feed(LENGTH.pack(FRAME_BYTES_MAX + 1))
 
 
