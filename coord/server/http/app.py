@@ -14,10 +14,11 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from coord.model.limits import KIB, PATH_BYTES_MAX
+from coord.node.access import NodeAccess
 from coord.server.http.api.routes import add_routes
 from coord.server.http.common import waiting
+from coord.server.http.common.errors import problem
 from coord.server.http.common.guards import HEADERS, Handler, make_guard, put_headers
-from coord.server.http.common.problems import problem
 from coord.server.http.context.calls import BODY_BYTES_MAX
 from coord.server.http.context.services import SERVICES, Services
 from coord.server.http.monitoring import metrics
@@ -207,7 +208,7 @@ class HttpDoor:
     ) -> None:
         """``names``: what the node may be called. ``trusted``: networks from which passwords are
         taken without TLS."""
-        self.services = Services(node, trusted)
+        self.services = Services(NodeAccess(node), trusted)
         self._runner = web.AppRunner(
             make_application(self.services, names),
             handle_signals=False,

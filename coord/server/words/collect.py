@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from coord.model import authorization
 from coord.model.acl import identities_of_address
 from coord.model.paths import CONFIG
+from coord.node.access import NodeAccess
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server.words import machine, render
 from coord.server.words.facts import (
@@ -29,7 +30,6 @@ from coord.server.words.facts import (
     Watching,
 )
 from coord.server.words.operations import name_of
-from coord.store.query.counts import tree_counts
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -57,7 +57,7 @@ class Collector:
         directory: Path,
         settings: SettingsFacts,
     ) -> None:
-        self._node = node
+        self._node = NodeAccess(node)
         self._listener = listener
         self._version = version
         self._directory = directory
@@ -81,35 +81,34 @@ class Collector:
         """In quorum and caught up, as far as this node knows, or content to be read: what a
         ZooKeeper server is before it answers at all. Not while it sends all clients away."""
         is_of_use = self._has_quorum() or self._node.gateway.is_read_only
-        return is_of_use and not self._node.is_stuck
+        return is_of_use and not self._node.condition().is_stuck
 
     def _has_quorum(self) -> bool:
-        node = self._node
+        state = self._node.condition()
         return (
-            node.raft.leader != NO_NODE
-            and node.store.machine.applied_term == node.raft.term
-            and not node.gateway.is_cut_off
+            state.leader != NO_NODE
+            and state.applied_term == state.term
+            and not self._node.gateway.is_cut_off
         )
 
     def mode(self) -> str:
         """What part a serving node plays, by ZooKeeper's names."""
-        raft = self._node.raft
-        members = raft.membership.members
+        members = self._node.members
         if self._node.gateway.is_read_only:
             return render.READ_ONLY
         if len(members) == 1:
             return render.STANDALONE
-        if raft.leader == self._node.id:
+        if self._node.condition().leader == self._node.id:
             return render.LEADER
         return render.OBSERVER if self._is_observer() else render.FOLLOWER
 
     def _is_observer(self) -> bool:
-        members = self._node.raft.membership.members
+        members = self._node.members
         return any(it.id == self._node.id and it.role is not MemberRole.VOTER for it in members)
 
     def server(self) -> ServerFacts:
         """For ``srvr`` and ``stat``."""
-        return self._server(tree_counts(self._node.store.tree).nodes)
+        return self._server(self._node.tree_counts().nodes)
 
     def _server(self, nodes: int) -> ServerFacts:
         gateway = self._node.gateway
@@ -129,29 +128,28 @@ class Collector:
     def monitor(self) -> MonitorFacts:
         """For ``mntr``."""
         node = self._node
-        counts = tree_counts(node.store.tree)
-        voters = [m for m in node.raft.membership.members if m.role is MemberRole.VOTER]
+        counts, status = node.tree_counts(), node.statistics()
+        voters = [m for m in node.members if m.role is MemberRole.VOTER]
         return MonitorFacts(
             server=self._server(counts.nodes),
             ephemerals=counts.ephemerals,
-            sessions=len(node.store.machine.sessions),
+            sessions=len(node.sessions),
             watches=self._watches(),
             data_bytes=counts.data_bytes,
             open_descriptors=machine.open_descriptors(),
             max_descriptors=machine.descriptors_max(),
-            uptime_ms=node.clock.monotonic_ms() - node.started_ms,
+            uptime_ms=status.uptime_ms,
             voters=len(voters),
-            snapshots=node.housekeeping.snapshots_taken,
-            entries_applied=node.driver.applied_entries,
+            snapshots=status.snapshots_taken,
+            entries_applied=node.applied_entries,
             connections_refused=self._listener.refused,
             quorum=self._quorum(),
         )
 
     def _quorum(self) -> QuorumFacts | None:
-        raft = self._node.raft
-        if raft.leader != self._node.id or self.mode() != render.LEADER:
+        if self._node.condition().leader != self._node.id or self.mode() != render.LEADER:
             return None
-        others = [it for it in raft.statistics().progress if it.id != self._node.id]
+        others = self._node.followers()
         synced = [it for it in others if it.recently_active and it.caught_up]
         return QuorumFacts(
             learners=sum(it.recently_active for it in others),
@@ -186,8 +184,8 @@ class Collector:
 
     def sessions(self) -> SessionsFacts:
         """For ``dump``."""
-        sessions, open_now = self._node.store.machine.sessions, self._node.gateway.connections
-        rows = list(islice(sessions, LISTED_MAX))
+        sessions, open_now = self._node.sessions, self._node.gateway.connections
+        rows = list(islice(sessions.values(), LISTED_MAX))
         connections = list(islice(open_now, LISTED_MAX))
         now_ms = self._node.clock.wall_ms()
         return SessionsFacts(
@@ -208,7 +206,7 @@ class Collector:
         """Of sessions, in Unix time; None unless this node leads."""
         clock = self._node.clock
         skew_ms = clock.wall_ms() - clock.monotonic_ms()
-        due = self._node.liveness.deadlines()
+        due = self._node.session_deadlines()
         if due is None:
             return None
         return tuple(

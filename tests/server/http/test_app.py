@@ -9,7 +9,7 @@ import socket
 
 import pytest
 
-from coord.server.http import app as doors
+from coord.server.http import app
 from coord.server.http.common import guards, waiting
 from tests.node.single import Single
 from tests.server.http.conftest import House
@@ -101,8 +101,8 @@ async def test_names_of_this_node_are_served(house: House, host: str) -> None:
 
 async def test_connections_are_bounded(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     """One too many is closed; those that are open are served on."""
-    monkeypatch.setattr(doors, "CONNECTIONS_MAX", 2)
-    monkeypatch.setattr(doors, "SPARE_CONNECTIONS", 0)
+    monkeypatch.setattr(app, "CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(app, "SPARE_CONNECTIONS", 0)
     held = [await asyncio.open_connection("127.0.0.1", house.port) for _ in range(2)]
     for reader, writer in held:
         writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -120,7 +120,7 @@ async def test_a_full_node_still_says_how_it_is(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A supervisor that hears nothing would end it, though only its pages are many."""
-    monkeypatch.setattr(doors, "CONNECTIONS_MAX", 0)
+    monkeypatch.setattr(app, "CONNECTIONS_MAX", 0)
     for path, status in (("/livez", 200), ("/readyz", 200), ("/metrics", 200), ("/", 503)):
         async with house.client.get(house.url(path)) as answer:
             assert (answer.status, answer.headers["Connection"]) == (status, "close")
@@ -130,9 +130,9 @@ async def test_silent_connections_keep_no_supervisor_out(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The oldest gives way to whoever comes, and none waits long for its first word."""
-    monkeypatch.setattr(doors, "CONNECTIONS_MAX", 0)
-    monkeypatch.setattr(doors, "SPARE_CONNECTIONS", 2)
-    monkeypatch.setattr(doors, "SPARE_S", 0.2)
+    monkeypatch.setattr(app, "CONNECTIONS_MAX", 0)
+    monkeypatch.setattr(app, "SPARE_CONNECTIONS", 2)
+    monkeypatch.setattr(app, "SPARE_S", 0.2)
     silent = []
     for _ in range(4):
         silent.append(await asyncio.open_connection("127.0.0.1", house.port))
@@ -147,8 +147,8 @@ async def test_who_reads_no_answer_is_dropped(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With what was kept for it, and its place is another's."""
-    monkeypatch.setattr(doors, "CONNECTIONS_MAX", 1)
-    monkeypatch.setattr(doors, "SPARE_CONNECTIONS", 0)
+    monkeypatch.setattr(app, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(app, "SPARE_CONNECTIONS", 0)
     monkeypatch.setattr(waiting, "STALLED_S", 0.2)
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
@@ -203,8 +203,8 @@ async def test_what_is_no_http_is_told_so(house: House, line: bytes) -> None:
 
 async def test_who_asks_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither without a word nor within one: such connections would take the place of others."""
-    monkeypatch.setattr(doors, "KEEP_ALIVE_S", 0.1)
-    door = doors.HttpDoor(Single().node)
+    monkeypatch.setattr(app, "KEEP_ALIVE_S", 0.1)
+    door = app.HttpDoor(Single().node)
     with socket.create_server(("127.0.0.1", 0)) as sock:
         await door.start(sock)
         for begun in (b"", b"GET /livez HTTP/1.1\r\nHost: loc"):

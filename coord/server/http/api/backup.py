@@ -39,7 +39,7 @@ async def _taken(call: Call) -> SnapshotMeta:
         if not done.done():
             done.set_result(outcome)
 
-    if not call.node.housekeeping.take_snapshot(tell):
+    if not call.node.take_snapshot(tell):
         raise LimitError("a snapshot is being taken or installed already")
     try:
         async with asyncio.timeout(TAKEN_S):
@@ -54,7 +54,7 @@ async def _taken(call: Call) -> SnapshotMeta:
 
 
 async def _sent(call: Call, meta: SnapshotMeta) -> web.StreamResponse:
-    name = f"coord-{call.node.store.machine.cluster_id.hex()}-{meta.index}.snapshot"
+    name = f"coord-{call.node.cluster_id.hex()}-{meta.index}.snapshot"
     response = web.StreamResponse(
         headers={
             "Content-Type": BYTES,
@@ -65,10 +65,10 @@ async def _sent(call: Call, meta: SnapshotMeta) -> web.StreamResponse:
         }
     )
     await response.prepare(call.request)
-    snapshots, offset = call.node.store.snapshots, 0
+    offset = 0
     try:
         while offset < meta.length:
-            data = snapshots.read_chunk(meta.checksum, offset, CHUNK_BYTES)
+            data = call.node.read_snapshot(meta.checksum, offset, CHUNK_BYTES)
             if not data:
                 break
             offset += len(data)

@@ -13,7 +13,7 @@ from coord.model import fault_tolerance
 from coord.model import requests as rq
 from coord.model.errors import MembershipError
 from coord.model.fault_tolerance import Effect, Seat, Strength
-from coord.node.core.leaders import REASONS
+from coord.node.access import ELECTION_REASONS
 from coord.raft.types import Member, MemberRole
 from coord.server.http.common.params import member
 from coord.server.http.common.schemas import (
@@ -53,7 +53,7 @@ async def cluster(call: Call) -> web.StreamResponse:
     node = call.node
     own = statuses[int(node.id)]
     strength = fault_tolerance.strength(_seats(call))
-    today = {int(it.id): it for it in node.raft.membership.members}
+    today = {int(it.id): it for it in node.members}
     return answer({
         "node": int(node.id),
         "cluster": own["cluster"],
@@ -67,7 +67,7 @@ async def cluster(call: Call) -> web.StreamResponse:
             for seat in own["members"]
             if seat["id"] in today  # What was gathered a moment ago may tell of others.
         ],
-        "waiting": [{"id": int(it.id), "peer": it.peer} for it in node.keeper.candidates],
+        "waiting": [{"id": int(it.id), "peer": it.peer} for it in node.waiting_to_join()],
         "fault_tolerance": _strength_fields(strength),
         "digests_agree": _digests_agree(list(statuses.values())),
         "leaders": _leaders(list(statuses.values())),
@@ -127,7 +127,10 @@ def _leaders(statuses: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 def _rank(told: dict[str, Any]) -> tuple[int, int]:
     reason = told["reason"]
-    return (REASONS.index(reason) if reason in REASONS else len(REASONS), told["since_ms"])
+    return (
+        ELECTION_REASONS.index(reason) if reason in ELECTION_REASONS else len(ELECTION_REASONS),
+        told["since_ms"],
+    )
 
 
 def _seats(call: Call) -> list[Seat]:
@@ -138,9 +141,9 @@ def _seats(call: Call) -> list[Seat]:
             int(it.id),
             it.role is MemberRole.VOTER,
             it.id == node.id or node.is_linked(it.id),
-            it.id == node.raft.leader,
+            it.id == node.condition().leader,
         )
-        for it in node.raft.membership.members
+        for it in node.members
     ]
 
 

@@ -70,7 +70,7 @@ async def _rows(
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
         who = caller.conn.identities_here
-        found, before = call.node.admin.history(path, before or None, wanted, who)
+        found, before = call.node.history(path, before or None, wanted, who)
         rows += found
         size += sum(len(row["data"] or b"") for row in found)
         if not before or len(rows) >= limit or size > VALUES_BYTES_MAX:

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from coord.model.limits import REVISION_MAX
+from coord.server.http.common.errors import CONTENT_TYPE
 from coord.server.http.common.logins import COOKIE, CSRF
 from coord.server.http.common.params import SEQUENCE, SESSION
-from coord.server.http.common.problems import CONTENT_TYPE
 from coord.server.http.common.schemas import COMPONENTS, REVISION, TEXT, Schema, number
 from coord.server.http.context.calls import JSON, Endpoint
 

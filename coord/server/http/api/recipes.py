@@ -132,7 +132,7 @@ class _Look:
         if found is None:
             return None
         data, stat = found
-        row = self._node.store.machine.sessions.get(stat.ephemeral_owner)
+        row = self._node.sessions.get(stat.ephemeral_owner)
         return {
             "session": stat.ephemeral_owner,
             "address": row.address if row else "",

@@ -21,9 +21,8 @@ from coord.server.http.api import (
     watch,
 )
 from coord.server.http.api.openapi import document
-from coord.server.http.common.errors import refusal
+from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.params import SESSION, Asked, address_of, session_of
-from coord.server.http.common.problems import problem
 from coord.server.http.context.calls import JSON, Call, Endpoint
 
 if TYPE_CHECKING:

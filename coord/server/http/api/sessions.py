@@ -31,8 +31,8 @@ from coord.server.http.context import rights
 from coord.server.http.context.calls import Call, Endpoint, answer
 
 if TYPE_CHECKING:
+    from coord.node.access import SessionRow
     from coord.node.gateway.connection import Connection
-    from coord.store.tables.sessions import SessionRow
 
 LISTED_MAX: Final = 1_000
 CLIENT_BYTES_MAX: Final = 256
@@ -47,9 +47,9 @@ async def listed(call: Call) -> web.StreamResponse:
     """A page of the open sessions, by id."""
     after = call.query.number("after", 0)
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
-    table = call.node.store.machine.sessions
-    ids = nsmallest(limit + 1, (session for session in table.rows if session > after))
-    page = [_open_fields(call, table.rows[session]) for session in ids[:limit]]
+    table = call.node.sessions
+    ids = nsmallest(limit + 1, (session for session in table if session > after))
+    page = [_open_fields(call, table[session]) for session in ids[:limit]]
     return answer({
         "revision": call.node.reader.revision,
         "sessions": page,
@@ -75,13 +75,12 @@ def _open_fields(call: Call, row: SessionRow) -> dict[str, Any]:
 async def ended(call: Call) -> web.StreamResponse:
     """Sessions that ended within the last ten minutes, newest first."""
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
-    machine = call.node.store.machine
     ids: list[int] = []
     for window_ms in _WINDOWS_MS:
-        ids = machine.ended_since(machine.log_ms - window_ms, _ENDED_READ_MAX)
+        ids = call.node.sessions_ended(window_ms, _ENDED_READ_MAX)
         if len(ids) >= limit:
             break
-    found = [machine.ended_session(session) for session in reversed(ids[-limit:])]
+    found = [call.node.ended_session(session) for session in reversed(ids[-limit:])]
     return answer({"sessions": [_ended_briefly(it) for it in found if it is not None]})
 
 
@@ -100,11 +99,10 @@ def _ended_briefly(found: dict[str, Any]) -> dict[str, Any]:
 async def explained(call: Call) -> web.StreamResponse:
     """An open session with what it owns and watches, or why it ended and what went with it."""
     session = _session_of(call)
-    machine = call.node.store.machine
-    row = machine.sessions.get(session)
+    row = call.node.sessions.get(session)
     if row is not None:
         return answer({"state": "open", **_open_in_full(call, row)})
-    found = machine.ended_session(session)
+    found = call.node.ended_session(session)
     if found is None:
         raise NoNodeError(f"session {session:#x} is not known (post-mortems are kept 10 minutes)")
     return answer({"state": "ended", **_ended_in_full(call, found)})
@@ -142,7 +140,7 @@ def _leaders_since(call: Call, opened_ms: int, ended_ms: int | None = None) -> l
     session's timeout anew."""
     return [
         asdict(it)
-        for it in call.node.leaders.kept
+        for it in call.node.leader_history()
         if opened_ms < it.since_ms and (ended_ms is None or it.since_ms <= ended_ms)
     ]
 

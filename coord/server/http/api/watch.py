@@ -26,7 +26,6 @@ from coord.protocol.native.client import StreamPush
 from coord.server.http.backend.local_client import SHARED_BYTES_MAX, SHARED_MAX
 from coord.server.http.backend.watch_feed import Feed
 from coord.server.http.common.errors import word_of
-from coord.server.http.common.event_ids import event_history
 from coord.server.http.common.forms import KINDS, stat_or_none, value_fields
 from coord.server.http.common.schemas import FLAG, TEXT
 from coord.server.http.common.waiting import send, wait_applied
@@ -67,14 +66,14 @@ async def watch(call: Call) -> web.StreamResponse:
     services = call.services
     if len(services.feeds) >= WATCHES_MAX:
         raise LimitError(f"{WATCHES_MAX} watches are open over HTTP on this node; ask another")
-    if wanted.resume is not None and wanted.resume[0] == call.node.store.machine.history_id:
+    if wanted.resume is not None and wanted.resume[0] == call.node.history_id:
         await wait_applied(call.node, wanted.resume[1])
     feed = Feed()
     services.feeds.add(feed)
     try:
         async with services.callers.of_its_own(call.asked, "http watch") as caller:
             caller.on_end = feed.end
-            history = event_history(call.node)
+            history = call.node.event_history
             first = await _establish(caller, feed, wanted, history)
             return await _tell(call, caller, feed, _Teller(wanted, history), first)
     finally:
@@ -87,8 +86,8 @@ def _wanted(call: Call) -> Wanted:
     token = call.request.headers.get("Last-Event-ID") or query.text("resume")
     resume = _resume_of(token) if token else None
     # Ids from the first release carry the stored history id and need no translation.
-    if resume is not None and resume[0] == event_history(call.node):
-        resume = call.node.store.machine.history_id, resume[1]
+    if resume is not None and resume[0] == call.node.event_history:
+        resume = call.node.history_id, resume[1]
     return Wanted(call.path, mode, query.is_set("values"), resume)
 
 

@@ -15,7 +15,7 @@ from coord.model.znode import Stat
 from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
     from coord.store.query.history import Touched
 
 KEPT_MAX: Final = 4
@@ -49,7 +49,7 @@ class Names(NamedTuple):
 class Past:
     """One revision. ``caught_up`` first, and then look without letting others run."""
 
-    def __init__(self, node: Node, revision: int) -> None:
+    def __init__(self, node: NodeAccess, revision: int) -> None:
         self.revision = revision
         self.used_s = monotonic()
         self._node = node
@@ -178,7 +178,7 @@ class Past:
 class Pasts:
     """The revisions that were asked for last."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._kept: dict[int, Past] = {}
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.model import requests as rq
 from coord.model.errors import CoordError, LimitError
 
 if TYPE_CHECKING:
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
     from coord.raft.types import NodeId
     from coord.server.http.backend.local_client import Caller
 
@@ -21,7 +20,7 @@ FRESH_S: Final = 0.5
 class Gathering:
     """The newest answers, asked for once for all who want them at the same time."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._found: dict[int, dict[str, Any]] = {}
         self._found_s = -FRESH_S
@@ -40,7 +39,7 @@ class Gathering:
         node = self._node
         others = [
             member.id
-            for member in node.raft.membership.members
+            for member in node.members
             if member.id != node.id and node.is_linked(member.id)
         ]
         answers = await asyncio.gather(*(self._ask(caller, other) for other in others))
@@ -60,7 +59,7 @@ class Gathering:
                 answer.set_result(None if isinstance(outcome, CoordError) else outcome[0])
 
         try:
-            self._node.admin.ask_member(caller.conn, member, rq.Admin(rq.STATUS, {}), done)
+            self._node.ask_status(caller.conn, member, done)
             async with asyncio.timeout(ANSWER_S):
                 return await answer
         except (LimitError, TimeoutError):

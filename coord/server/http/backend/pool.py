@@ -21,7 +21,7 @@ from coord.server.http.backend.local_client import Caller
 
 if TYPE_CHECKING:
     from coord.model.acl import Identity
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
     from coord.server.http.common.params import Asked
 
 CALLERS_MAX: Final = 1_000
@@ -43,7 +43,7 @@ class Callers:
     that has ended is replaced by the next request.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._shared: dict[_Key, Caller] = {}
         self._leases: dict[int, Caller] = {}
@@ -106,7 +106,7 @@ class Callers:
             if caller.identities != asked.identities:
                 raise NoAuthError("this session was opened or attached by another user")
             return caller
-        row = self._node.store.machine.sessions.get(session)
+        row = self._node.sessions.get(session)
         timeout_ms = SESSION_TIMEOUT_MS if row is None else row.timeout_ms
         caller = self._open_lease(asked, CLIENT, timeout_ms, (session, secret))
         self._keep_lease(session, caller)

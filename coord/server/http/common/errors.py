@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from http import HTTPStatus
 from typing import Any, Final
@@ -10,7 +11,6 @@ from aiohttp import web
 
 from coord.model import errors
 from coord.model.errors import BY_CODE, CoordError, NoAuthError, TransactionError
-from coord.server.http.common.problems import problem
 
 
 class NotSecureError(NoAuthError):
@@ -20,6 +20,7 @@ class NotSecureError(NoAuthError):
         super().__init__("passwords are taken over TLS or from this machine alone")
 
 
+CONTENT_TYPE: Final = "application/problem+json"
 RETRY_AFTER_S: Final = 1
 
 _STATUS: Final[dict[type, HTTPStatus]] = {
@@ -56,6 +57,27 @@ _STATUS: Final[dict[type, HTTPStatus]] = {
 }
 _LATER: Final = frozenset({HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS})
 _WORDS: Final = re.compile(r"(?<!^)(?=[A-Z])")
+
+
+def problem(status: int, detail: str, **more: Any) -> web.Response:
+    """``detail`` says what happened and what to do. ``more``: members of the problem's own."""
+    phrase = HTTPStatus(status).phrase
+    body = {"type": "about:blank", "title": phrase, "status": status, "detail": detail, **more}
+    return web.Response(
+        status=status, text=json.dumps(body) + "\n", content_type=CONTENT_TYPE, charset="utf-8"
+    )
+
+
+def of_exception(error: web.HTTPException, method: str, path: str) -> web.Response:
+    """What aiohttp itself refuses: unknown paths, methods that a path does not have."""
+    if error.status == HTTPStatus.NOT_FOUND:
+        return problem(error.status, f"there is nothing at {path}")
+    if isinstance(error, web.HTTPMethodNotAllowed):
+        allowed = ", ".join(sorted(error.allowed_methods))
+        answer = problem(error.status, f"{path} does not take {method}, only {allowed}")
+        answer.headers["Allow"] = allowed
+        return answer
+    return problem(error.status, error.text or error.reason)
 
 
 def word_of(kind: type[CoordError]) -> str:

@@ -10,7 +10,7 @@ from typing import Final
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from coord.server.http.common.problems import of_exception, problem
+from coord.server.http.common.errors import of_exception, problem
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

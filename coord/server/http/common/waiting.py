@@ -12,7 +12,7 @@ from coord.model.errors import NotReadyError
 from coord.model.limits import KIB
 
 if TYPE_CHECKING:
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
 
 APPLIED_S: Final = 5.0
 LOOK_S: Final = 0.01
@@ -24,7 +24,7 @@ REST: Final = 6.0
 """Long work rests this many times as long as it worked: it takes a seventh of the loop's time."""
 
 
-async def wait_applied(node: Node, revision: int) -> None:
+async def wait_applied(node: NodeAccess, revision: int) -> None:
     """Until this node has applied ``revision``. Raises NotReadyError."""
     if node.reader.revision >= revision:
         return

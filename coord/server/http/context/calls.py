@@ -15,15 +15,13 @@ from coord.model.limits import KIB, MIB
 from coord.server.http.common.params import Asked, Parameters, path_of
 
 if TYPE_CHECKING:
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
     from coord.server.http.backend.local_client import Caller
     from coord.server.http.context.services import Services
 
 BODY_BYTES_MAX: Final = 2 * MIB
 """A value of a megabyte in base64 with what surrounds it."""
 LARGE_BODY_BYTES: Final = 64 * KIB
-LARGE_BODIES_MAX: Final = 16
-"""Large bodies read at the same time; others wait."""
 BODY_S: Final = 30.0
 """How long a body may take to arrive."""
 JSON: Final = "application/json"
@@ -73,7 +71,7 @@ class Call:
         self.query = Parameters(request.query, frozenset(endpoint.query))
 
     @property
-    def node(self) -> Node:
+    def node(self) -> NodeAccess:
         """The node whose door this is."""
         return self.services.node
 

@@ -17,14 +17,15 @@ from coord.server.http.common.errors import NotSecureError
 from coord.server.http.common.logins import Logins
 from coord.server.http.common.params import basic_of
 from coord.server.http.common.trust import Trust
-from coord.server.http.context.calls import LARGE_BODIES_MAX
 from coord.server.http.monitoring.samples import Samples
 
 if TYPE_CHECKING:
     from coord.model.acl import Identity
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
     from coord.server.http.backend.watch_feed import Feed
 
+LARGE_BODIES_MAX: Final = 16
+"""Large bodies read at the same time; others wait."""
 LONG_WORK_MAX: Final = 2
 """Searches and looks at the past at the same time; others wait."""
 
@@ -32,7 +33,7 @@ LONG_WORK_MAX: Final = 2
 class Services:
     """One per door."""
 
-    def __init__(self, node: Node, trusted: Collection[str] = ()) -> None:
+    def __init__(self, node: NodeAccess, trusted: Collection[str] = ()) -> None:
         """``trusted``: networks from which passwords are taken without TLS."""
         self.node = node
         self.trust = Trust(trusted)

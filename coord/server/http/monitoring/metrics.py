@@ -7,29 +7,47 @@ nothing (``bench/metrics_cost.py``).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector, CollectorRegistry
 
+from coord.model import commands
+from coord.model.errors import CoordError
+from coord.model.histogram import Histogram
 from coord.node.status import NodeStatus
-from coord.raft import Role
-from coord.server.http.monitoring.labelled import labelled
+from coord.server.http.monitoring.health import readiness
 
 if TYPE_CHECKING:
-    from coord.node.node import Node
+    from coord.node.access import Measurements, NodeAccess
 
 CONTENT_TYPE: Final = CONTENT_TYPE_LATEST
+MALFORMED: Final = "malformed"
+_SESSION_CHANGES: Final = {
+    commands.OPEN_SESSION: "opened",
+    commands.ATTACH_SESSION: "attached",
+    commands.CLOSE_SESSION: "closed",
+    commands.EXPIRE_SESSION: "expired",
+}
+_WORDS: Final = re.compile(r"(?<!^)(?=[A-Z])")
 
 
 class Facts(NamedTuple):
     """One look at the node, shared by all metrics of a scrape."""
 
-    node: Node
+    node: NodeAccess
     status: NodeStatus
+    measured: Measurements
     received: int
     sent: int
 
@@ -58,7 +76,7 @@ METRICS: Final = (
     _gauge(
         "is_leader",
         "1 on the node that leads, else 0",
-        lambda it: float(it.status.role == Role.LEADER.value),
+        lambda it: float(it.node.condition().is_leader),
     ),
     _gauge("has_leader", "1 if the node knows a leader", lambda it: float(it.status.leader != 0)),
     _gauge("term", "Raft term", lambda it: it.status.term),
@@ -104,11 +122,9 @@ METRICS: Final = (
     _gauge(
         "replicated_bytes",
         "Records that count against the quota, as of the last fold",
-        lambda it: it.node.store.machine.data_bytes,
+        lambda it: it.measured.replicated_bytes,
     ),
-    _gauge(
-        "tree_file_bytes", "Used in the tree's file", lambda it: it.node.store.tree.used_bytes()
-    ),
+    _gauge("tree_file_bytes", "Used in the tree's file", lambda it: it.measured.tree_file_bytes),
     _gauge(
         "log_bytes",
         "Written to the log since the newest snapshot",
@@ -137,7 +153,7 @@ METRICS: Final = (
     _counter(
         "proposed_entries",
         "Commands that this node, as leader, put into the log",
-        lambda it: it.node.driver.proposed,
+        lambda it: it.measured.proposed,
     ),
     _counter("requests", "Requests received from clients", lambda it: it.received),
     _counter("replies", "Replies and events sent to clients", lambda it: it.sent),
@@ -147,7 +163,7 @@ METRICS: Final = (
     _counter(
         "folds",
         "Times the tree's changes were written to its file",
-        lambda it: it.node.store.tree.folds,
+        lambda it: it.measured.flushes,
     ),
     _counter("snapshots", "Snapshots taken since start", lambda it: it.status.snapshots_taken),
     _counter(
@@ -156,6 +172,129 @@ METRICS: Final = (
         lambda it: it.status.stalls,
     ),
 )
+
+
+def operation_of(kind: type) -> str:
+    """``SetAcl`` is "set_acl"; what could not be read is "malformed"."""
+    if issubclass(kind, CoordError):
+        return MALFORMED
+    return _WORDS.sub("_", kind.__name__).lower()
+
+
+def _by_operation(counts: Mapping[type, int]) -> Iterator[tuple[Sequence[str], float]]:
+    found: dict[str, int] = {}
+    for kind, count in counts.items():
+        name = operation_of(kind)
+        found[name] = found.get(name, 0) + count
+    for name in sorted(found):
+        yield [name], found[name]
+
+
+def _counter_family(
+    name: str, text: str, labels: Sequence[str], rows: Iterable[tuple[Sequence[str], float]]
+) -> Metric:
+    family = CounterMetricFamily(f"coord_{name}", text, labels=labels)
+    for values, count in rows:
+        family.add_metric(values, count)
+    return family
+
+
+def _gauge_family(
+    name: str, text: str, label: str, rows: Iterable[tuple[str, float]]
+) -> GaugeMetricFamily:
+    family = GaugeMetricFamily(f"coord_{name}", text, labels=[label])
+    for value, count in rows:
+        family.add_metric([value], count)
+    return family
+
+
+def _histogram_family(
+    name: str, text: str, rows: Iterable[tuple[Sequence[str], Histogram]], scale: float,
+    labels: Sequence[str] = (),
+) -> Metric:  # fmt: skip
+    """``scale``: seconds in what was observed."""
+    family = HistogramMetricFamily(f"coord_{name}", text, labels=labels)
+    for values, histogram in rows:
+        bounds = [str(bound * scale) for bound in histogram.bounds]
+        counts = accumulate(list(histogram.counts))
+        buckets = list(zip([*bounds, "+Inf"], counts, strict=True))
+        family.add_metric(values, buckets, histogram.total * scale)
+    return family
+
+
+def _labelled(facts: Facts, http: Mapping[tuple[str, int], int]) -> Iterator[Metric]:
+    """Metrics with labels, and histograms. ``http``: responses by method and status."""
+    node, measured = facts.node, facts.measured
+    traffic = node.gateway.traffic
+    yield _counter_family(
+        "operations", "Requests by operation", ["operation"], _by_operation(traffic.asked)
+    )
+    yield _counter_family(
+        "slow_operations",
+        "Timed requests that took longer than 0.5 s",
+        ["operation"],
+        _by_operation(traffic.slow),
+    )
+    timed = sorted((operation_of(kind), it) for kind, it in traffic.by_kind.items())
+    yield _histogram_family(
+        "operation_seconds",
+        "From a request's arrival to its answer, of a sample of requests",
+        (([name], histogram) for name, histogram in timed if name != MALFORMED),
+        0.001,
+        ["operation"],
+    )
+    if measured.log_writes is not None:
+        yield _histogram_family(
+            "log_write_seconds",
+            "Until a write of the log was durable, its sync included",
+            [((), measured.log_writes)],
+            1.0,
+        )
+    yield _counter_family(
+        "elections",
+        "Changes of the leader as this node saw them",
+        ["reason"],
+        (([reason], count) for reason, count in sorted(measured.elections.items())),
+    )
+    controls = measured.session_commands
+    yield _counter_family(
+        "session_changes",
+        "Sessions of the cluster, since this node started",
+        ["change"],
+        (([change], controls.get(kind, 0)) for kind, change in _SESSION_CHANGES.items()),
+    )
+    yield _gauge_family(
+        "queue_length", "What waits in this node", "queue", sorted(measured.queues.items())
+    )
+    yield _counter_family(
+        "http_answers",
+        "Answers over HTTP",
+        ["method", "status"],
+        (([method, str(status)], count) for (method, status), count in sorted(http.items())),
+    )
+    yield from _peers(facts.status)
+    yield _gauge_family(
+        "ready",
+        "1 for each condition of readiness that holds",
+        "check",
+        ((check.name, float(check.is_ok)) for check in readiness(node)),
+    )
+
+
+def _peers(status: NodeStatus) -> Iterator[Metric]:
+    others = [it for it in status.members if it.id != status.node]
+    yield _gauge_family(
+        "peer_reachable",
+        "1 if this node is linked with the peer",
+        "peer",
+        ((str(it.id), float(it.reachable)) for it in others),
+    )
+    yield _gauge_family(
+        "peer_lag_entries",
+        "On the leader: entries the peer lacks",
+        "peer",
+        ((str(it.id), it.lag) for it in others if it.lag is not None),
+    )
 
 
 def _info(facts: Facts) -> Iterator[Metric]:
@@ -170,7 +309,7 @@ def _info(facts: Facts) -> Iterator[Metric]:
 class NodeCollector(Collector):
     """All metrics of one node."""
 
-    def __init__(self, node: Node, http: Mapping[tuple[str, int], int]) -> None:
+    def __init__(self, node: NodeAccess, http: Mapping[tuple[str, int], int]) -> None:
         self._node = node
         self._http = http
 
@@ -178,16 +317,16 @@ class NodeCollector(Collector):
         """Look once, tell everything."""
         gateway = self._node.gateway
         totals = gateway.traffic.totals(gateway.connections)
-        facts = Facts(self._node, self._node.statistics(), *totals)
+        facts = Facts(self._node, self._node.statistics(), self._node.measurements(), *totals)
         for metric in METRICS:
             family = CounterMetricFamily if metric.is_counter else GaugeMetricFamily
             yield family(metric.name, metric.help, value=metric.read(facts))
-        yield from labelled(self._node, self._http)
+        yield from _labelled(facts, self._http)
         yield from _info(facts)
 
 
 def make_exposition(
-    node: Node, http: Mapping[tuple[str, int], int] = MappingProxyType({})
+    node: NodeAccess, http: Mapping[tuple[str, int], int] = MappingProxyType({})
 ) -> Callable[[], bytes]:
     """A function that renders everything in Prometheus's text format. ``http``: answers so far, by
     method and status."""

@@ -11,7 +11,7 @@ from coord.node.gateway.gateway import READS, WRITES
 from coord.node.gateway.traffic import LATENCY_BOUNDS_MS
 
 if TYPE_CHECKING:
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
 
 INTERVAL_MS: Final = 1_000
 KEPT: Final = 300
@@ -35,7 +35,7 @@ class Counts(NamedTuple):
 class Samples:
     """A ring of ``KEPT`` samples; each is what grew since the one before."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._last: Counts | None = None
         self._kept: deque[dict[str, Any]] = deque(maxlen=KEPT)
@@ -75,7 +75,7 @@ class Samples:
         timed = [it for kind, it in traffic.by_kind.items() if kind in READS or kind in WRITES]
         return Counts(
             *traffic.totals(gateway.connections),
-            self._node.driver.applied_entries,
+            self._node.applied_entries,
             sum(traffic.asked[kind] for kind in WRITES),
             sum(traffic.asked[kind] for kind in READS),
             sum(it.total for it in timed),

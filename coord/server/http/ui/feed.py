@@ -21,12 +21,10 @@ from coord.model.authorization import HistoryAccess, may_read
 from coord.model.errors import CompactedError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.znode import Stat
-from coord.raft import Role
-from coord.server.http.common.event_ids import event_history
 from coord.server.http.monitoring.health import readiness
 
 if TYPE_CHECKING:
-    from coord.node.node import Node
+    from coord.node.access import NodeAccess
     from coord.store.query.reader import TreeReader
 
 TICK_S: Final = 0.5
@@ -109,7 +107,7 @@ class Listener:
 class Feed:
     """All pages of one node. It looks at the tree only while there are any."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._listeners: dict[Listener, None] = {}
         self._task: asyncio.Task[None] | None = None
@@ -150,7 +148,7 @@ class Feed:
         return len(self._listeners)
 
     def _now(self) -> Token:
-        return Token(event_history(self._node), self._node.reader.revision)
+        return Token(self._node.event_history, self._node.reader.revision)
 
     def _catch_up(self, listener: Listener, since: Token, now: Token) -> None:
         touched = None
@@ -391,15 +389,15 @@ def _stat(packed: bytes | None) -> Stat | None:
     return None if packed is None else Stat.unpack(packed)
 
 
-def pulse_of(node: Node) -> dict[str, Any]:
+def pulse_of(node: NodeAccess) -> dict[str, Any]:
     """How this node sees its cluster."""
-    raft = node.raft
+    state = node.condition()
     failing = [check.says for check in readiness(node) if not check.is_ok]
     return {
         "node": int(node.id),
-        "leader": int(raft.leader) or None,
-        "leads": raft.role is Role.LEADER,
-        "term": int(raft.term),
+        "leader": int(state.leader) or None,
+        "leads": state.is_leader,
+        "term": int(state.term),
         "revision": node.reader.revision,
         "ready": not failing,
         "why": failing[0] if failing else "",
@@ -410,7 +408,7 @@ def pulse_of(node: Node) -> dict[str, Any]:
                 "http": member.http,
                 "reachable": member.id == node.id or node.is_linked(member.id),
             }
-            for member in raft.membership.members
+            for member in node.members
         ],
     }
 

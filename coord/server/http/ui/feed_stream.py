@@ -11,9 +11,8 @@ from aiohttp import web
 from coord.model.acl import identities_of_address
 from coord.model.errors import BadArgumentsError, CoordError
 from coord.model.paths import check_path
-from coord.server.http.common.errors import refusal
+from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.params import address_of
-from coord.server.http.common.problems import problem
 from coord.server.http.common.waiting import send
 from coord.server.http.ui.feed import Feed, Listener, Token
 

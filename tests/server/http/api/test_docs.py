@@ -6,36 +6,33 @@ import re
 from pathlib import Path
 
 from coord.model.limits import KIB, MIB
-from coord.server.http import app as doors
+from coord.server.http import app
 from coord.server.http.api import deletes, history, listings, recipes, sessions, walk, watch
 from coord.server.http.api.routes import ENDPOINTS
-from coord.server.http.backend import as_of as past
-from coord.server.http.backend import local_client as caller
-from coord.server.http.backend import parents, watch_feed
-from coord.server.http.backend import pool as callers
+from coord.server.http.backend import as_of, local_client, parents, pool, watch_feed
 from coord.server.http.common import logins, waiting
 from coord.server.http.context import calls, services
 from coord.server.http.ui import feed_stream
 
 DOCS = Path(__file__).parents[4] / "docs" / "reference" / "http.md"
 BOUNDS = {
-    "connections of a node": (doors.CONNECTIONS_MAX,),
+    "connections of a node": (app.CONNECTIONS_MAX,),
     "a connection that asks nothing": (
-        f"{doors.KEEP_ALIVE_S:.0f} s",
-        f"{doors.SPARE_CONNECTIONS} more {doors.SPARE_S:.0f} s",
+        f"{app.KEEP_ALIVE_S:.0f} s",
+        f"{app.SPARE_CONNECTIONS} more {app.SPARE_S:.0f} s",
     ),
     "an answer of which nothing is taken": (f"{waiting.STALLED_S:.0f} s",),
-    "request line, header": (f"{doors.LINE_BYTES_MAX // KIB} KiB",),
+    "request line, header": (f"{app.LINE_BYTES_MAX // KIB} KiB",),
     "body": (
         f"{calls.BODY_BYTES_MAX // MIB} MiB",
-        calls.LARGE_BODIES_MAX,
+        services.LARGE_BODIES_MAX,
         f"{calls.LARGE_BODY_BYTES // KIB} KiB",
         f"{calls.BODY_S:.0f} s",
     ),
-    "an answer from the cluster": (f"{caller.ANSWER_S:.0f} s",),
+    "an answer from the cluster": (f"{local_client.ANSWER_S:.0f} s",),
     "waiting in line": (f"{recipes.WAIT_MS_MAX // 1000} s",),
-    "callers, by address and user": (callers.CALLERS_MAX,),
-    "sessions opened over HTTP, on one node": (callers.LEASES_MAX,),
+    "callers, by address and user": (pool.CALLERS_MAX,),
+    "sessions opened over HTTP, on one node": (pool.LEASES_MAX,),
     "sign-ins": (logins.LOGINS_MAX, f"{logins.LOGIN_S // 3600} hours"),
     "a page of a list": (
         listings.CHILDREN_MAX,
@@ -45,7 +42,7 @@ BOUNDS = {
     ),
     "waiters that are told of one line": (recipes.WAITERS_TOLD_MAX,),
     "search, past, lists of recipes": (services.LONG_WORK_MAX, walk.LOOKED_MAX),
-    "nodes changed since a `revision` that is read": (past.PATHS_MAX,),
+    "nodes changed since a `revision` that is read": (as_of.PATHS_MAX,),
     "nodes deleted with `recursive`, parents made": (deletes.DELETED_MAX, parents.PARENTS_MAX),
     "watches": (
         watch.WATCHES_MAX,

@@ -9,7 +9,7 @@ import io
 
 import pytest
 
-from coord.server.http.backend import as_of as past
+from coord.server.http.backend import as_of
 from tests.server.http.api.conftest import ANN, BOB, Api
 
 BINARY = bytes(range(256))
@@ -306,13 +306,13 @@ async def test_without_a_quorum_stale_reads_are_served(
 
 async def test_little_of_the_past_is_kept(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """As much as one look may need, and nothing that nobody looks at."""
-    monkeypatch.setattr(past, "PATHS_MAX", 4)
+    monkeypatch.setattr(as_of, "PATHS_MAX", 4)
     pasts = api.door.services.pasts
     revisions = [(await api.post(f"/v1/nodes/{name}", {}))["revision"] for name in "abcd"]
     for revision in revisions[:3]:
         await api.get(f"/v1/nodes/a?revision={revision}")
     assert list(pasts._kept) == revisions[1:3]
 
-    pasts._kept[revisions[1]].used_s -= past.KEPT_S
+    pasts._kept[revisions[1]].used_s -= as_of.KEPT_S
     pasts.tick()
     assert list(pasts._kept) == revisions[2:3]

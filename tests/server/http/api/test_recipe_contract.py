@@ -19,7 +19,7 @@ from coord.model.errors import (
 )
 from coord.model.recipe_steps import RecipeSteps
 from coord.protocol.native import requests as native_requests
-from coord.server.http.backend import lock_queue as line
+from coord.server.http.backend import lock_queue
 from coord.server.http.common.forms import acl_fields
 from coord.server.listener import ClientListener
 from coord_client import Acl, Group, LeaderElection, Lock, connect, digest_id, sync
@@ -109,7 +109,7 @@ async def root(client):
 @pytest.fixture(params=["library", "http"])
 def user(request, api, client, monkeypatch):
     """Makes participants that use the library or HTTP."""
-    monkeypatch.setattr(line, "LOOK_AGAIN_S", 0.05)
+    monkeypatch.setattr(lock_queue, "LOOK_AGAIN_S", 0.05)
 
     async def make(name=None, via=request.param):
         if via == "library":

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from coord.server.http.backend import lock_queue as line
+from coord.server.http.backend import lock_queue
 from tests.server.http.api.conftest import Api
 
 LOCK = "/v1/locks/locks/report"
@@ -52,7 +52,7 @@ async def test_waiting_keeps_the_session_alive_and_nothing_longer(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Who hangs up while it waits is gone when its session is."""
-    monkeypatch.setattr(line, "LOOK_AGAIN_S", 0.02)
+    monkeypatch.setattr(lock_queue, "LOOK_AGAIN_S", 0.02)
     first, second = await api.lease(60_000), await api.lease(1_000)
     session = second["Coord-Session"].partition(".")[0]
     await api.post(LOCK, {}, headers=first)

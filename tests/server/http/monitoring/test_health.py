@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coord.model.errors import StorageError
+from coord.node.access import NodeAccess
 from coord.node.core.driver import APPLY_RETRY_MS
 from coord.raft.types import NO_NODE, MemberRole, Membership, Term
 from coord.server.http.monitoring.health import readiness
@@ -18,14 +19,16 @@ from tests.node.single import Single, create
 
 def not_ok(single: Single) -> dict[str, str]:
     """Failed checks and what they say."""
-    return {check.name: check.says for check in readiness(single.node) if not check.is_ok}
+    return {
+        check.name: check.says for check in readiness(NodeAccess(single.node)) if not check.is_ok
+    }
 
 
 def test_a_leader_that_serves_is_ready() -> None:
     """Five conditions, in the order in which to look at them."""
     single = Single()
 
-    assert [check.name for check in readiness(single.node)] == [
+    assert [check.name for check in readiness(NodeAccess(single.node))] == [
         "serving", "quorum", "caught-up", "digest", "disk",
     ]  # fmt: skip
     assert not not_ok(single)
@@ -109,7 +112,7 @@ def test_a_full_disk_is_a_remark(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(type(single.store), "writes_allowed", lambda _: False)
 
     assert not not_ok(single)
-    assert "make room" in readiness(single.node)[-1].says
+    assert "make room" in readiness(NodeAccess(single.node))[-1].says
 
 
 def test_a_plain_learner_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 from prometheus_client.parser import text_string_to_metric_families
 
 from coord.model import requests as rq
+from coord.node.access import NodeAccess
 from coord.server.http.monitoring.metrics import METRICS, make_exposition
 from tests.node.single import Single, create
 from tests.server.http.conftest import House
@@ -19,7 +20,7 @@ ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"
 
 def samples(single: Single) -> dict[tuple[str, ...], float]:
     """(name, label values…) → value."""
-    text = make_exposition(single.node)().decode()
+    text = make_exposition(NodeAccess(single.node))().decode()
     return {
         (sample.name, *sample.labels.values()): sample.value
         for family in text_string_to_metric_families(text)
@@ -45,7 +46,7 @@ def test_what_is_documented_is_told() -> None:
         for row in rows
         for name in re.findall(r"`(coord_\w+)`", row)
     }
-    text = make_exposition(Single().node)().decode()
+    text = make_exposition(NodeAccess(Single().node))().decode()
     told = set(re.findall(r"^# HELP (coord_\w+) ", text, re.MULTILINE))
     assert documented == told | {"coord_log_write_seconds"}
 

@@ -11,7 +11,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.znode import Stat
-from coord.server.http.common.event_ids import event_history
+from coord.node.access import NodeAccess
 from coord.server.http.ui import feed as feeds
 from coord.server.http.ui.feed import Feed, Listener, Token, gather
 from tests.node.single import Peer, Single, create
@@ -75,7 +75,7 @@ def client(single: Single) -> Peer:
 @pytest.fixture
 async def feed(single: Single) -> Feed:
     """Ticks by hand."""
-    return Feed(single.node)
+    return Feed(NodeAccess(single.node))
 
 
 async def test_a_page_hears_of_what_it_follows(feed: Feed, client: Peer) -> None:
@@ -169,7 +169,7 @@ async def test_a_page_that_comes_back_hears_what_it_missed(
     feed: Feed, single: Single, client: Peer
 ) -> None:
     """Everything after its token, at once."""
-    seen = Token(event_history(single.node), single.node.reader.revision)
+    seen = Token(NodeAccess(single.node).event_history, single.node.reader.revision)
     client.call(rq.Set("/a/x", b"missed", -1))
     page = Page(feed, "/a", since=seen)
     told = page.hear()
@@ -181,7 +181,7 @@ async def test_a_page_that_comes_back_hears_what_it_missed(
 @pytest.mark.parametrize(("history", "revision"), [(99, 1), (1, 1), (None, 10**12)])
 async def test_a_token_of_another_life_starts_the_page_over(feed, single, history, revision):
     """From before a restore, from any other bootstrap, or ahead of this cluster."""
-    since = Token(history or event_history(single.node), revision)
+    since = Token(history or NodeAccess(single.node).event_history, revision)
     page = Page(feed, "/a", since=since)
     assert [kind for kind, _ in page.hear()] == ["open", "reset"]
     feed.close()

@@ -1,0 +1,219 @@
+"""The interface through which ``coord.server`` uses a running node.
+
+Client requests go to the gateway. Everything else that the HTTP API, the web UI, metrics and
+four-letter words need is here, so they do not depend on how Raft, the store and the driver are
+arranged. Call it on the event loop's thread.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from coord.model import requests as rq
+from coord.node.core.leaders import REASONS as ELECTION_REASONS
+from coord.raft import Role
+from coord.store.log.log_writer import MeasuredLogWriter
+from coord.store.query.counts import TreeCounts, tree_counts
+from coord.store.tables.sessions import SessionRow
+from coord.store.tables.tree_metadata import FIRST_HISTORY
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+
+    from coord.model.acl import Identity
+    from coord.model.errors import CoordError
+    from coord.model.histogram import Histogram
+    from coord.node.core.leaders import Leadership
+    from coord.node.gateway.connection import Connection
+    from coord.node.node import Node
+    from coord.node.settings import NodeSettings
+    from coord.node.status import NodeStatus
+    from coord.raft.node import ProgressStatistics
+    from coord.raft.types import Member, NodeId, SnapshotMeta
+    from coord.store.query.reader import TreeReader
+
+__all__ = ["ELECTION_REASONS", "Condition", "Measurements", "NodeAccess", "SessionRow"]
+
+
+class Condition(NamedTuple):
+    """The state that decides readiness. Much cheaper to take than a ``NodeStatus``."""
+
+    leader: NodeId
+    is_leader: bool
+    term: int
+    commit: int
+    applied_index: int
+    applied_term: int
+    has_joined: bool
+    digest_alarm: bool
+    is_stuck: bool
+
+
+class Measurements(NamedTuple):
+    """The figures that metrics report in addition to those of ``NodeStatus``."""
+
+    replicated_bytes: int
+    tree_file_bytes: int
+    flushes: int
+    proposed: int
+    queues: Mapping[str, int]
+    elections: Mapping[str, int]
+    session_commands: Mapping[int, int]
+    log_writes: Histogram | None
+
+
+class NodeAccess:
+    """A node's client-facing parts, read access to its state, and backups."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.id = node.id
+        self.clock = node.clock
+        self.gateway = node.gateway
+        self.reads = node.reads
+        self.registry = node.registry
+
+    @property
+    def settings(self) -> NodeSettings:
+        """This server's settings."""
+        return self._node.settings
+
+    # --- cluster --------------------------------------------------------------------------------
+
+    @property
+    def cluster_id(self) -> bytes:
+        """Chosen at bootstrap or restore."""
+        return self._node.store.machine.cluster_id
+
+    @property
+    def members(self) -> Sequence[Member]:
+        """The servers of the current Raft configuration."""
+        return self._node.raft.membership.members
+
+    def waiting_to_join(self) -> Sequence[Member]:
+        """Connected servers that could be added."""
+        return self._node.keeper.candidates
+
+    def is_linked(self, peer: NodeId) -> bool:
+        """Whether the connection to a peer is up."""
+        return self._node.is_linked(peer)
+
+    def followers(self) -> list[ProgressStatistics]:
+        """On the leader, the replication progress of every other server."""
+        return [it for it in self._node.raft.statistics().progress if it.id != self.id]
+
+    def leader_history(self) -> Sequence[Leadership]:
+        """Recent leaders as seen from this server."""
+        return self._node.leaders.kept
+
+    def ask_status(
+        self, conn: Connection, peer: NodeId, done: Callable[[list[Any] | CoordError], None]
+    ) -> None:
+        """Request a peer's status on behalf of a connection. Raises LimitError."""
+        self._node.admin.ask_member(conn, peer, rq.Admin(rq.STATUS, {}), done)
+
+    # --- tree and sessions ----------------------------------------------------------------------
+
+    @property
+    def reader(self) -> TreeReader:
+        """Installing a snapshot replaces the reader: do not keep it across an await."""
+        return self._node.reader
+
+    @property
+    def history_id(self) -> int:
+        """The history that a resumed watch must name."""
+        return self._node.store.machine.history_id
+
+    @property
+    def event_history(self) -> int:
+        """The part of an HTTP event id that differs after a cluster is restored or recreated.
+
+        A restore draws a random history id, but every bootstrap stores FIRST_HISTORY, so there the
+        cluster id stands in for it.
+        """
+        if self.history_id != FIRST_HISTORY:
+            return self.history_id
+        return int.from_bytes(self.cluster_id[:8], "big")
+
+    def history(
+        self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
+    ) -> tuple[list[dict[str, Any]], int]:
+        """A znode's changes visible to ``who``, and the next ``before`` (0 at the end)."""
+        return self._node.admin.history(path, before, limit, who)
+
+    @property
+    def sessions(self) -> Mapping[int, SessionRow]:
+        """The cluster's open sessions by id."""
+        return self._node.store.machine.sessions.rows
+
+    def sessions_ended(self, within_ms: int, limit: int) -> list[int]:
+        """Ids of recently ended sessions, oldest first."""
+        machine = self._node.store.machine
+        return machine.ended_since(machine.log_ms - within_ms, limit)
+
+    def ended_session(self, session: int) -> dict[str, Any] | None:
+        """A session's post-mortem, while it is retained."""
+        return self._node.store.machine.ended_session(session)
+
+    def session_deadlines(self) -> Iterator[tuple[int, int]] | None:
+        """(session, expiry time on the monotonic clock); None unless this server leads."""
+        return self._node.liveness.deadlines()
+
+    # --- monitoring -----------------------------------------------------------------------------
+
+    def statistics(self) -> NodeStatus:
+        """The full status, as ``coord status`` shows it."""
+        return self._node.statistics()
+
+    def condition(self) -> Condition:
+        """Leadership, log position and alarms."""
+        node = self._node
+        raft, machine = node.raft, node.store.machine
+        return Condition(
+            leader=raft.leader,
+            is_leader=raft.role is Role.LEADER,
+            term=raft.term,
+            commit=raft.commit,
+            applied_index=machine.applied_index,
+            applied_term=machine.applied_term,
+            has_joined=node.has_joined,
+            digest_alarm=node.digest_alarm,
+            is_stuck=node.is_stuck,
+        )
+
+    def writes_allowed(self) -> bool:
+        """Whether disk space and the storage quota leave room for writes."""
+        return self._node.store.writes_allowed()
+
+    @property
+    def applied_entries(self) -> int:
+        """Log entries applied since the process started."""
+        return self._node.driver.applied_entries
+
+    def measurements(self) -> Measurements:
+        """Sizes, counters and queue lengths."""
+        node, writer = self._node, self._node.log_writer
+        return Measurements(
+            replicated_bytes=node.store.machine.data_bytes,
+            tree_file_bytes=node.store.tree.used_bytes(),
+            flushes=node.store.tree.folds,
+            proposed=node.driver.proposed,
+            queues={**node.driver.queues(), "forward": len(node.forwarder.commands)},
+            elections=node.leaders.elections,
+            session_commands=node.liveness.controls,
+            log_writes=writer.durations if isinstance(writer, MeasuredLogWriter) else None,
+        )
+
+    def tree_counts(self) -> TreeCounts:
+        """Numbers of znodes and bytes. Flushes the tree first."""
+        return tree_counts(self._node.store.tree)
+
+    # --- backups --------------------------------------------------------------------------------
+
+    def take_snapshot(self, on_done: Callable[[SnapshotMeta | BaseException], None]) -> bool:
+        """Start a snapshot; False if one is in progress."""
+        return self._node.housekeeping.take_snapshot(on_done)
+
+    def read_snapshot(self, checksum: bytes, offset: int, size: int) -> bytes | None:
+        """Part of a verified snapshot; None if it has been deleted."""
+        return self._node.store.snapshots.read_chunk(checksum, offset, size)

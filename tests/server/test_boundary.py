@@ -1,0 +1,24 @@
+"""coord.server reaches the node's core only through NodeAccess.
+
+The import contracts in pyproject.toml cannot see attribute chains such as ``gateway.store``.
+"""
+
+import ast
+from pathlib import Path
+
+import coord.server
+
+INTERNALS = {"admin", "driver", "forwarder", "housekeeping", "liveness", "raft", "store"}
+
+
+def test_no_module_reaches_into_the_core():
+    """Add a method to NodeAccess instead."""
+    sources = list(Path(coord.server.__file__).parent.rglob("*.py"))
+    assert sources
+    assert not [
+        f"{path.name}:{it.lineno}: {ast.unparse(it)}"
+        for path in sources
+        for it in ast.walk(ast.parse(path.read_text("utf-8")))
+        if isinstance(it, ast.Attribute)
+        and (it.attr in INTERNALS or (it.attr == "_node" and ast.unparse(it.value) != "self"))
+    ]
