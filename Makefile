@@ -27,8 +27,8 @@
 #   make compile        build/compiled: a copy whose hot modules are compiled, a quarter faster; needs
 #                       gcc and Python's headers. PYTHONPATH=build/compiled .venv/bin/coord … runs it
 #   make test-compiled  the fast tests against that copy, but for the simulator, which needs the sources
-#   make bench          ZooKeeper, etcd and coord (compiled) compared, 35 minutes; writes docs/reference/performance.md
-#                       BENCH='--quick' or other options of bench/run.py: shows only what they say
+#   make bench          compare both builds with ZooKeeper and etcd, 40 minutes; writes docs/reference/performance.md
+#                       BENCH='--quick' or other options of bench/run.py: print the results only
 #   make bench-deps     Debian, root: ZooKeeper, etcd and what their load generators need
 #   make image          the container image coord:local (BASE=python:3.12-slim-bookworm)
 #   make base-image     Debian, root: a base for it where none can be pulled (coord-base:bookworm)
@@ -198,8 +198,8 @@ jepsen-campaign: $(VENV)/.has-test
 zk-differential: $(VENV)/.has-test
 	@$(BIN)/python -m tests.differential --sequences $(SEQUENCES) $(if $(SEED),--seed $(SEED))
 
-bench: $(VENV)/.has-compiler
-	@$(BIN)/python -m bench.run --compiled $(or $(BENCH),--json bench/results/performance.json --docs)
+bench: compile
+	@$(BIN)/python -m bench.run $(or $(BENCH),--docs)
 
 BASE ?= python:3.12-slim-bookworm
 IMAGE ?= coord:local

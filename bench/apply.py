@@ -1,9 +1,9 @@
-"""What applying one write costs a node, without network, log or clients.
+"""Measure the CPU time to apply one write, without network, log or clients.
 
-    python -m bench.apply                              sets of 100 bytes over 1,000 nodes
-    python -m bench.apply --what create --batch 200    creates, 200 to a batch
+    python -m bench.apply                              100-byte sets on 1,000 znodes
+    python -m bench.apply --what create --batch 200    creates, 200 per batch
 
-Prints processor time for each write. Equal digests show that two builds did the same.
+Equal digests show that two builds produced the same tree.
 """
 
 from __future__ import annotations

@@ -1,25 +1,26 @@
-"""What is measured: the work, the systems that do it, and the floors that we have set ourselves."""
+"""The systems, workloads and metrics of the comparison."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
 
-SYSTEMS: Final = ("zookeeper", "etcd", "coord", "coord-native")
-"""coord is our nodes on ZooKeeper's wire; coord-native the same nodes on their own."""
+BUILDS: Final = {"coord": "default", "coord-compiled": "compiled"}
+"""The systems that get a ratio to ZooKeeper. They are driven over its protocol."""
 LABELS: Final = {
     "zookeeper": "ZooKeeper",
+    "coord": "coord default",
+    "coord-compiled": "coord compiled",
+    "coord-native": "coord default, native protocol",
     "etcd": "etcd",
-    "coord": "coord",
-    "coord-native": "coord, native wire",
 }
+SYSTEMS: Final = tuple(LABELS)
+ON_ZOOKEEPERS_WIRE: Final = ("zookeeper", *BUILDS)
 WIRES: Final = {
-    "zookeeper": "zookeeper",
-    "etcd": "etcd",
-    "coord": "zookeeper",
+    **dict.fromkeys(ON_ZOOKEEPERS_WIRE, "zookeeper"),
     "coord-native": "native",
+    "etcd": "etcd",
 }
-ON_ZOOKEEPERS_WIRE: Final = ("zookeeper", "coord")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +41,6 @@ LOADS: Final = (
     _load("set-64x1", "set, 64 × 1", "-o set -c 64 -d 1"),
     _load("set-256x1", "set, 256 × 1", "-o set -c 256 -d 1"),
     _load("set-16x16", "set, 16 × 16", "-o set -c 16 -d 16"),
-    _load("create-64x1", "create, 64 × 1", "-o create -c 64 -d 1"),
     _load("get-64x1", "get, 64 × 1", "-o get -c 64 -d 1"),
     _load("get-16x16", "get, 16 × 16", "-o get -c 16 -d 16"),
     _load("mixed-64x1", "90 % get, 10 % set, 64 × 1", "-o mixed -c 64 -d 1"),
@@ -51,12 +51,14 @@ LOADS: Final = (
         "-o get -l linearizable -c 64 -d 1",
         ("coord-native",),
     ),
+    # Last, so that the other loads see a tree of the same size on every system.
+    _load("create-64x1", "create, 64 × 1", "-o create -c 64 -d 1"),
 )
 PROBES: Final = (
     Case("idle", "5,000 idle sessions", systems=ON_ZOOKEEPERS_WIRE),
     Case("sessions", "5,000 sessions", systems=ON_ZOOKEEPERS_WIRE),
-    Case("fanout", "5,000 watchers of one node", systems=("zookeeper", "coord", "coord-native")),
-    Case("memory", "200,000 nodes of 100 bytes", systems=("zookeeper", "etcd", "coord")),
+    Case("fanout", "5,000 watchers of one znode", systems=(*ON_ZOOKEEPERS_WIRE, "coord-native")),
+    Case("memory", "200,000 znodes of 100 bytes", systems=(*ON_ZOOKEEPERS_WIRE, "etcd")),
 )
 FAILOVERS: Final = (
     Case("failover-kill", "kill -9 of the leader", systems=ON_ZOOKEEPERS_WIRE),
@@ -68,16 +70,16 @@ NAMES: Final = tuple(case.name for case in CASES)
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """One line of the table: a figure of a case, and how far from ZooKeeper's it should be.
+    """One row of the table: a figure of a case, with the compiled build's target.
 
-    ``floor`` is a ratio to ZooKeeper's median, unless ``is_absolute``: then a value in ``unit``.
+    ``target`` is a ratio to ZooKeeper's median, unless ``is_absolute``: then a value in ``unit``.
     """
 
     case: str
     figure: str
     label: str
     unit: str
-    floor: float = 0.0
+    target: float = 0.0
     more_is_better: bool = True
     is_absolute: bool = False
     scale: float = 1.0
@@ -88,15 +90,15 @@ class Metric:
         return f"{self.case}.{self.figure}"
 
     def is_met(self, value: float, ratio: float | None) -> bool | None:
-        """Whether the floor is met; None if there is none, or nothing to compare with."""
+        """Whether the target is met; None if there is none, or nothing to compare with."""
         found = value if self.is_absolute else ratio
-        if not self.floor or found is None:
+        if not self.target or found is None:
             return None
-        return found >= self.floor if self.more_is_better else found <= self.floor
+        return found >= self.target if self.more_is_better else found <= self.target
 
 
-def _rate(case: str, label: str, floor: float) -> Metric:
-    return Metric(case, "ops_s", label, "ops/s", floor)
+def _rate(case: str, label: str, target: float) -> Metric:
+    return Metric(case, "ops_s", label, "ops/s", target)
 
 
 METRICS: Final = (
@@ -111,11 +113,11 @@ METRICS: Final = (
     Metric("set-1x1", "p50_us", "set, 1 × 1: p50", "ms", 1.15, False, scale=1e-3),
     Metric("failover-kill", "write_gap_max_ms", "write gap, leader killed", "ms", 250, False, True),
     Metric(
-        "failover-stop", "write_gap_max_ms", "write gap, leader frozen", "ms", 1000, False, True
+        "failover-stop", "write_gap_max_ms", "write gap, leader paused", "ms", 1000, False, True
     ),
-    Metric("fanout", "last_ms", "5,000 watchers: last one told", "ms", 0.6, False),
+    Metric("fanout", "last_ms", "notify 5,000 watchers", "ms", 0.6, False),
     Metric("idle", "kib_per_session", "memory per idle session", "KiB", 0.5, False),
-    Metric("memory", "anonymous_mib", "anonymous memory, 200,000 nodes", "MiB", 0.15, False),
+    Metric("memory", "anonymous_mib", "anonymous memory, 200,000 znodes", "MiB", 0.15, False),
     Metric("sessions", "opens_s", "open 5,000 sessions", "sessions/s", 1.0),
     _rate("get-linearizable-64x1", "linearizable get, 64 × 1", 0.0),
 )

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 from xml.sax.saxutils import escape
 
+from bench.cases import BUILDS, LABELS
 from bench.results import Row
 
 FONT: Final = "font-family:system-ui,-apple-system,'Segoe UI',sans-serif"
@@ -18,10 +19,6 @@ text {{ fill: #1f2328; }}
 .faint {{ fill: #59636e; font-size: 12px; }}
 .grid {{ stroke: #d1d9e0; stroke-width: 1; }}
 .one {{ stroke: #59636e; stroke-width: 1.5; }}
-.floor {{ stroke: #9a6700; stroke-width: 2; }}
-.good {{ fill: #1a7f64; }}
-.bad {{ fill: #cf222e; }}
-.plain {{ fill: #57799c; }}
 .line0 {{ stroke: #1a7f64; }} .dot0 {{ fill: #1a7f64; }}
 .line1 {{ stroke: #8250df; }} .dot1 {{ fill: #8250df; }}
 .line2 {{ stroke: #bc4c00; }} .dot2 {{ fill: #bc4c00; }}
@@ -32,10 +29,6 @@ text {{ fill: #e6edf3; }}
 .faint {{ fill: #9198a1; }}
 .grid {{ stroke: #3d444d; }}
 .one {{ stroke: #9198a1; }}
-.floor {{ stroke: #d29922; }}
-.good {{ fill: #3fb68b; }}
-.bad {{ fill: #f85149; }}
-.plain {{ fill: #7fa6cc; }}
 .line0 {{ stroke: #3fb68b; }} .dot0 {{ fill: #3fb68b; }}
 .line1 {{ stroke: #ab7df8; }} .dot1 {{ fill: #ab7df8; }}
 .line2 {{ stroke: #f0883e; }} .dot2 {{ fill: #f0883e; }}
@@ -44,10 +37,11 @@ text {{ fill: #e6edf3; }}
 
 WIDTH: Final = 860
 LEFT: Final = 280
-RIGHT: Final = 90
-BAR: Final = 18
-STEP: Final = 28
+RIGHT: Final = 40
+BAR: Final = 10
+STEP: Final = 32
 TOP: Final = 64
+RATIOS_TITLE: Final = "Medians relative to ZooKeeper"
 
 
 def _text(x: float, y: float, text: str, anchor: str = "start", kind: str = "") -> str:
@@ -71,27 +65,19 @@ def document(width: float, height: float, title: str, parts: Sequence[str]) -> s
 # --- bars of ratios -----------------------------------------------------------------------------
 
 
-def _advantage(row: Row) -> float | None:
-    """How many times better than ZooKeeper: its inverse where less is better."""
-    if not row.ratio:
-        return None
-    return row.ratio if row.metric.more_is_better else 1 / row.ratio
-
-
-def _wanted(row: Row) -> float | None:
-    """The floor on the same scale; None for one that is no ratio."""
-    metric = row.metric
-    if not metric.floor or metric.is_absolute:
-        return None
-    return metric.floor if metric.more_is_better else 1 / metric.floor
+def _advantages(row: Row) -> dict[str, float]:
+    """The ratios that a logarithmic axis can show, inverted where lower is better."""
+    return {
+        build: ratio if row.metric.more_is_better else 1 / ratio
+        for build, ratio in row.ratios.items()
+        if ratio > 0
+    }
 
 
 def ratios(rows: Sequence[Row]) -> str:
-    """One bar a metric: how many times better than ZooKeeper, on a logarithmic scale."""
-    bars = [(row, advantage) for row in rows if (advantage := _advantage(row)) is not None]
-    title = "How many times better than ZooKeeper 3.8"
-    values = [advantage for _, advantage in bars]
-    values += [wanted for row, _ in bars if (wanted := _wanted(row)) is not None]
+    """One bar per metric and build, on a logarithmic axis with ZooKeeper at 1."""
+    bars = [row for row in rows if _advantages(row)]
+    values = [value for row in bars for value in _advantages(row).values()]
     least = 2.0 ** math.floor(math.log2(min([*values, 1.0])))
     most = 2.0 ** math.ceil(math.log2(max([*values, 2.0]) * 1.02))
     span = math.log2(most / least)
@@ -100,36 +86,33 @@ def ratios(rows: Sequence[Row]) -> str:
     def place(value: float) -> float:
         return LEFT + math.log2(value / least) / span * (WIDTH - LEFT - RIGHT)
 
-    parts = [_text(16, 28, title, kind="title"), _legend()]
+    parts = [_text(16, 28, RATIOS_TITLE, kind="title"), *_legend(bars)]
     for power in range(round(span) + 1):
         value = least * 2**power
         kind = "one" if value == 1 else "grid"
         parts.append(_line(place(value), TOP - 6, place(value), bottom, kind))
         parts.append(_text(place(value), bottom + 18, f"{value:g}×", "middle", "faint"))
-    for at, (row, advantage) in enumerate(bars):
-        parts += _bar(row, advantage, TOP + STEP * at, place)
-    return document(WIDTH, bottom + 34, title, parts)
+    for at, row in enumerate(bars):
+        parts += _bars(row, TOP + STEP * at, place)
+    return document(WIDTH, bottom + 34, RATIOS_TITLE, parts)
 
 
-def _legend() -> str:
-    return _text(
-        16, 46, "Right of 1× is better. The short line is the floor, where that is a ratio.",
-        kind="faint",
-    )  # fmt: skip
-
-
-def _bar(row: Row, advantage: float, y: float, place: Callable[[float], float]) -> list[str]:
-    kind = {True: "good", False: "bad", None: "plain"}[row.is_met]
-    start, end = sorted((place(1.0), place(advantage)))
-    box = f'x="{start:.1f}" y="{y:.1f}" width="{max(end - start, 1):.1f}" height="{BAR}"'
-    parts = [
-        _text(LEFT - 10, y + BAR - 4, row.metric.label, "end"),
-        f'<rect {box} rx="2" class="{kind}"/>',
-        _text(WIDTH - 16, y + BAR - 4, f"{advantage:.2f}×", "end"),
+def _legend(rows: Sequence[Row]) -> list[str]:
+    hint = "Right of 1× is better than ZooKeeper. Ratios of time and memory are inverted."
+    return [_text(16, 46, hint, kind="faint")] + [
+        _text(WIDTH - 270 + 125 * at, 28, f"■ {LABELS[build]}", kind=f"dot{at}")
+        for at, build in enumerate(BUILDS)
+        if any(build in row.ratios for row in rows)
     ]
-    wanted = _wanted(row)
-    if wanted is not None:
-        parts.append(_line(place(wanted), y - 3, place(wanted), y + BAR + 3, "floor"))
+
+
+def _bars(row: Row, top: float, place: Callable[[float], float]) -> list[str]:
+    parts = [_text(LEFT - 10, top + BAR + 5, row.metric.label, "end")]
+    for build, advantage in _advantages(row).items():
+        at = list(BUILDS).index(build)
+        start, end = sorted((place(1.0), place(advantage)))
+        box = f'x="{start:.1f}" y="{top + at * (BAR + 2):.1f}" width="{max(end - start, 1):.1f}"'
+        parts.append(f'<rect {box} height="{BAR}" rx="2" class="dot{at}"/>')
     return parts
 
 

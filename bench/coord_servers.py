@@ -1,9 +1,11 @@
-"""Our own nodes, started as an operator would: one `coord serve` each, default settings."""
+"""coord clusters of either build: one `coord serve` per server, with default settings."""
 
 from __future__ import annotations
 
+import filecmp
 import os
 import sys
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import ClassVar, Final
 
@@ -17,7 +19,6 @@ class Coord(Servers):
     """Nodes of coord; they speak both wires on the client port."""
 
     name = "coord"
-    warmup_s: ClassVar[float] = 3.0
     packages: ClassVar[tuple[Path, ...]] = (ROOT, ROOT / "client")
     """Where the nodes find coord: this checkout, or what was compiled of it."""
 
@@ -40,7 +41,28 @@ class Coord(Servers):
         return self.has_quorum_view()
 
 
+class CompiledCoord(Coord):
+    """Servers that run the output of `make compile`."""
+
+    name = "coord-compiled"
+    packages: ClassVar[tuple[Path, ...]] = (compiling.PRODUCT.folder,)
+
+    @staticmethod
+    def missing() -> str:
+        """The command that makes the build; empty if this interpreter can load it."""
+        # Without matching extension modules, Python would silently run the sources beside them.
+        modules = CompiledCoord.packages[0].rglob(f"*{EXTENSION_SUFFIXES[0]}")
+        return "" if any(modules) else "make compile"
+
+    @classmethod
+    def is_stale(cls) -> bool:
+        """Whether the server's sources have changed since the build was made."""
+        sources = [str(path.relative_to(ROOT)) for path in (ROOT / "coord").rglob("*.py")]
+        _, changed, absent = filecmp.cmpfiles(ROOT, cls.packages[0], sources, shallow=False)
+        return bool(changed or absent)
+
+
 def serve_compiled() -> None:
-    """Nodes run a compiled copy from now on; it is made anew if the sources changed."""
+    """Make ``Coord`` run the compiled build, compiling first if the sources changed."""
     compiling.make(compiling.PRODUCT)
-    Coord.packages = (compiling.PRODUCT.folder,)
+    Coord.packages = CompiledCoord.packages

@@ -112,7 +112,7 @@ def tree_size(bench: Bench, points: tuple[int, ...]) -> list[Point]:
     found = []
     with bench.nodes() as servers:
         for size in points:
-            bench.note(f"{size:,} nodes")
+            bench.note(f"{size:,} znodes")
             where = ("-p", "/bench-tree", "-f", str(NODES_A_DIRECTORY), "-k", str(size))
             load(WIRE, servers.hosts, "-F", *where)
             work = _gets_and_sets(bench, servers, "-c", "64", *where)
@@ -180,7 +180,7 @@ def _restart_s(servers: Coord) -> float:
     since_s = time.monotonic()
     servers.spawn(follower)
     address = servers.address(follower)
-    wait_until(lambda: mode_of(address) == "follower", "a node is back", RESTART_S)
+    wait_until(lambda: mode_of(address) == "follower", "the server has restarted", RESTART_S)
     return time.monotonic() - since_s
 
 
@@ -188,7 +188,7 @@ def nodes(bench: Bench, points: tuple[int, ...]) -> list[Point]:
     """The same work on more nodes, all on the same processors."""
     found = []
     for count in points:
-        bench.note(f"{count} nodes")
+        bench.note(f"{count} servers")
         with bench.nodes(count) as servers:
             work = _gets_and_sets(bench, servers, "-c", "64", "-k", str(KEYS))
             found.append({"x": count, **work})
@@ -200,18 +200,18 @@ GETS_AND_SETS: Final = (("set_cpu_us", "set"), ("get_cpu_us", "get"))
 CURVES: Final = (
     Curve("connections", "Connections", "connections, one request in flight on each",
           (1, 4, 16, 64, 256, 1_000, 4_000), (1, 64, 1_000), connections, GETS_AND_SETS),
-    Curve("value-size", "Value size", "bytes of a value",
+    Curve("value-size", "Value size", "bytes per value",
           (10, 100, 1_000, 10_000, 100_000, 900_000), (100, 10_000, 900_000), value_size,
           GETS_AND_SETS),
-    Curve("tree-size", "Tree size", "nodes in the tree",
+    Curve("tree-size", "Tree size", "znodes",
           (1_000, 10_000, 100_000, 1_000_000), (1_000, 20_000), tree_size, GETS_AND_SETS),
-    Curve("children", "Children of one directory", "children",
+    Curve("children", "Children of one znode", "children",
           (100, 1_000, 10_000, 100_000), (100, 10_000), children,
           (("create_cpu_us", "create"), ("set_cpu_us", "set"))),
-    Curve("watches", "Watches of other nodes", "one-shot watches",
+    Curve("watches", "Watches of other znodes", "one-shot watches",
           (100, 1_000, 10_000, 100_000), (100, 10_000), watches, (("set_cpu_us", "set"),)),
-    Curve("log-length", "Log length", "writes since the cluster was founded",
+    Curve("log-length", "Log length", "writes since bootstrap",
           (10_000, 100_000, 300_000, 1_000_000), (10_000, 50_000), log_length,
           (("set_cpu_us", "set"),)),
-    Curve("nodes", "Nodes of the cluster", "nodes", (1, 3, 5), (1, 3), nodes, GETS_AND_SETS),
+    Curve("nodes", "Cluster size", "servers", (1, 3, 5), (1, 3), nodes, GETS_AND_SETS),
 )  # fmt: skip

@@ -1,13 +1,10 @@
-"""How the cost of our nodes grows with what they are given.
+"""Measure how the cost of an operation grows with the load, the data and the cluster.
 
-    python -m bench.growth                            all curves, and their part of the page
-    python -m bench.growth --quick --json FILE        few points, shown and kept
-    python -m bench.growth --curve watches            one curve
-    python -m bench.growth --write-docs RESULTS       the page and its chart from earlier results
+    python -m bench.growth --chart growth.svg     all curves, printed and drawn
+    python -m bench.growth --curve watches        one curve
 
-Each point states what one operation costs one server in processor time. That is steadier than a
-rate, and shows what grows: a cost that does not is a level line, one that grows in proportion rises
-by a decade in every decade.
+Each point is one trial. It reports CPU time per operation and server, which varies less than
+throughput. "grows as" is the best-fitting power of x: 0 is constant and 1 is linear.
 """
 
 from __future__ import annotations
@@ -31,14 +28,13 @@ from bench.servers import ServersError
 
 PORT: Final = 23_181
 FORMAT: Final = 1
-CHART: Final = report.PAGE.with_name("growth.svg")
 LABELS: Final = {
     "ops_s": "/s",
     "p50_ms": " p50 ms",
     "cpu_us": " CPU µs",
     "anonymous_mib": "memory MiB",
-    "arms_s": "armed/s",
-    "bytes_per_watch": "bytes a watch",
+    "arms_s": "watches set/s",
+    "bytes_per_watch": "bytes per watch",
     "restart_s": "restart s",
 }
 
@@ -50,14 +46,13 @@ def parse() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--curve", action="append", choices=names, help="only this one (repeatable)")
+    add("--curve", action="append", choices=names, help="measure only this curve (repeatable)")
     add("--quick", action="store_true", help="few points, one second each")
-    add("--compiled", action="store_true", help="our nodes run what `make compile` makes")
-    add("--seconds", type=int, help="measured, per point and operation")
-    add("--port", type=int, default=PORT, help="first of about thirty")
-    add("--json", type=Path, metavar="FILE", help="keep every point there")
-    add("--docs", action="store_true", help="write docs/reference/performance.md and its chart")
-    add("--write-docs", type=Path, metavar="RESULTS", help="the same, from earlier results")
+    add("--compiled", action="store_true", help="measure the compiled build")
+    add("--seconds", type=int, help="measured seconds per point and operation")
+    add("--port", type=int, default=PORT, help="first of 30 consecutive ports")
+    add("--json", type=Path, metavar="FILE", help="save every point to FILE")
+    add("--chart", type=Path, metavar="FILE", help="draw the curves as SVG")
     return parser.parse_args()
 
 
@@ -129,7 +124,7 @@ def panels(curves: dict[str, list[Point]]) -> list[Panel]:
         found.append(Panel(curve.title, curve.x_label, curve.y_label, series))
         if "restart_s" in points[0]:
             series = (_series(points, "restart_s", "restart"),)
-            y_label = "time until a killed node serves again, s"
+            y_label = "time until a killed server serves again, s"
             found.append(Panel("Restart", curve.x_label, y_label, series))
     return found
 
@@ -145,32 +140,15 @@ def show(results: dict[str, Any]) -> None:
             print(f"\n{curve.title}\n\n{report.aligned(table(curve, points))}")
 
 
-def write_docs(results: dict[str, Any]) -> None:
-    """The page's part on growth, and its chart."""
-    date, commit = results["machine"]["date"], results["machine"]["commit"]
-    how = "coord compiled" if results["compiled"] else "coord as it is"
-    parts = [f"Measured on {date}, commit {commit}, {how}."]
-    for curve in CURVES:
-        if points := results["curves"].get(curve.name):
-            parts += [f"**{curve.title}**", report.markdown(table(curve, points))]
-    report.replace_between(report.PAGE, "growth", "\n\n".join(parts))
-    title = "What one operation costs one server"
-    CHART.write_text(charts.small_multiples(panels(results["curves"]), title), encoding="utf-8")
-
-
 def main() -> int:
-    """Write the page from earlier results, or measure."""
+    """Measure, save and print."""
     options = parse()
-    if options.write_docs:
-        results = json.loads(options.write_docs.read_text(encoding="utf-8"))
-        write_docs(results)
-        return 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     raise_descriptor_limit()
     tools.build()
     if options.compiled:
         serve_compiled()
-    results = {
+    results: dict[str, Any] = {
         "format": FORMAT,
         "machine": machine.describe(),
         "compiled": options.compiled,
@@ -179,8 +157,9 @@ def main() -> int:
     if options.json:
         options.json.write_text(json.dumps(results, indent=1) + "\n", encoding="utf-8")
     show(results)
-    if options.docs:
-        write_docs(results)
+    if options.chart:
+        chart = charts.small_multiples(panels(results["curves"]), "Cost per operation and server")
+        options.chart.write_text(chart, encoding="utf-8")
     return 0
 
 

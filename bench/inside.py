@@ -40,14 +40,14 @@ def count_calls(servers: Servers, scale: Scale) -> None:
         watcher.send_signal(signal.SIGINT)
         watcher.wait(STOP_S)
         text = report.read()
-    print(f"\nsystem calls of one node under set-64x1 ({result['ops_s']:,.0f} writes/s)\n")
+    print(f"\nsystem calls of one server under set-64x1 ({result['ops_s']:,.0f} writes/s)\n")
     print("\n".join(text.splitlines()[:CALLS_SHOWN]))
     # Columns: % time, seconds, usecs/call, calls, (errors), name.
     lines = [line.split() for line in text.splitlines()]
     syncs = sum(int(line[3]) for line in lines if line and line[-1] in {"fsync", "fdatasync"})
     writes = result["ops_s"] * (scale.seconds + scale.warmup)
     if syncs:
-        print(f"\n{syncs} syncs for about {writes:,.0f} writes: {writes / syncs:.1f} a sync")
+        print(f"\n{syncs} syncs for about {writes:,.0f} writes: {writes / syncs:.1f} per sync")
 
 
 def profile(servers: Servers, folder: Path, scale: Scale) -> None:

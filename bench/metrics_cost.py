@@ -1,13 +1,11 @@
-"""What counting for /metrics costs a request: instructions of a node that serves the same requests
-with and without, counted by callgrind.
+"""Count the instructions per request spent on metrics, using callgrind.
 
-    python -m bench.metrics_cost                     sets and gets in turn, 10,000 of them
-    python -m bench.metrics_cost --requests 2000     quicker
+    python -m bench.metrics_cost                     10,000 alternating sets and gets
+    python -m bench.metrics_cost --requests 2000     a shorter run
 
-A node on a simulated disk answers a client of the native wire, from bytes to bytes, in one process.
-Without: the same from a copy of the sources in which the lines that only count are left out. What
-a process needs to start and to make the requests is subtracted. Prints instructions for each
-request and the share that counting has; ends with 1 if that is more than 2 %.
+One server on a simulated disk answers native-protocol requests in one process. The baseline is a
+copy of the sources without the lines that update metrics. The cost of startup and of generating
+requests is subtracted. Exits with 1 if metrics add more than 2 %.
 """
 
 from __future__ import annotations

@@ -1,13 +1,11 @@
-"""What open pages cost the programs that use a cluster.
+"""Measure the effect of open web UI pages on other clients.
 
-    python -m bench.pages                   50 pages on a directory of 100,000 nodes, four rounds
+    python -m bench.pages                   50 pages on a znode with 100,000 children
     python -m bench.pages --pages 200 --rounds 2 --seconds 5
 
-Sets go to nodes of that directory, in a closed loop of 1 and of 64 connections, by turns with and
-without the pages (A B B A …), all of them on the node that leads: the dearest place. The pages are
-what a browser asks of a node (``page_readers``), since the browsers themselves would take the
-processors away from what is measured; they run at the lowest priority, as people's browsers run on
-other machines.
+Clients set those children over 1 and 64 connections, alternately with and without the pages. All
+pages use the leader, which is the worst case. A low-priority process sends the requests that the
+pages would send, because real browsers would take CPU time from the servers.
 """
 
 from __future__ import annotations
@@ -73,7 +71,7 @@ def open_pages(servers: CoordWithPages, count: int) -> Iterator[None]:
             yield
         finally:
             readers.stdin.close()
-            print(f"  pages heard {readers.stdout.readline().strip()}", file=sys.stderr)
+            print(f"  pages received {readers.stdout.readline().strip()}", file=sys.stderr)
 
 
 def measure(
@@ -115,10 +113,10 @@ def parse() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--pages", type=int, default=50)
-    add("--nodes", type=int, default=100_000, help="in the directory")
-    add("--rounds", type=int, default=4, help="of each kind")
-    add("--seconds", type=int, default=10, help="measured, each")
-    add("--port", type=int, default=PORT, help="first of about thirty")
+    add("--nodes", type=int, default=100_000, help="number of children")
+    add("--rounds", type=int, default=4, help="trials with and without pages")
+    add("--seconds", type=int, default=10, help="measured seconds per trial")
+    add("--port", type=int, default=PORT, help="first of 30 consecutive ports")
     return parser.parse_args()
 
 

@@ -1,6 +1,6 @@
-"""The systems we are compared with: ZooKeeper and etcd from Debian's packages, fsync on.
+"""Run a local ZooKeeper or etcd cluster from Debian's packages until interrupted.
 
-    python -m bench.peers zookeeper           runs three until interrupted, with hosts and pids
+    python -m bench.peers zookeeper           print the addresses and process ids
     python -m bench.peers etcd --port 30000
 
 apt-get install zookeeper default-jre-headless etcd-server
@@ -17,7 +17,7 @@ import tempfile
 import urllib.error
 import urllib.request
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Final
 
 from bench.servers import HOST, Servers
 
@@ -30,8 +30,6 @@ class ZooKeeper(Servers):
     """Servers of ZooKeeper with the heap that its documentation's examples have, 1 GB."""
 
     name = "zookeeper"
-    warmup_s: ClassVar[float] = 12.0
-    """The JVM compiles what is hot; after ten seconds its rates no longer rise."""
 
     @staticmethod
     def missing() -> str:
@@ -77,7 +75,6 @@ class Etcd(Servers):
     """Servers of etcd."""
 
     name = "etcd"
-    warmup_s: ClassVar[float] = 3.0
 
     @staticmethod
     def missing() -> str:
@@ -120,7 +117,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("system", choices=["zookeeper", "etcd"])
-    parser.add_argument("--port", type=int, default=PORT, help="first of about thirty")
+    parser.add_argument("--port", type=int, default=PORT, help="first of 30 consecutive ports")
     parser.add_argument("--count", type=int, default=3)
     options = parser.parse_args()
     kind = ZooKeeper if options.system == "zookeeper" else Etcd

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from bench import probes
-from bench.cases import CASES, LOADS, WIRES, Case
-from bench.coord_servers import Coord
+from bench.cases import CASES, FAILOVERS, LOADS, WIRES, Case
+from bench.coord_servers import CompiledCoord, Coord
 from bench.peers import Etcd, ZooKeeper
 from bench.servers import Servers, cpu_s
 from bench.tools import Figures, load
@@ -18,16 +18,14 @@ KINDS: Final[dict[str, type[Servers]]] = {
     "zookeeper": ZooKeeper,
     "etcd": Etcd,
     "coord": Coord,
+    "coord-compiled": CompiledCoord,
     "coord-native": Coord,
 }
-START_S: Final = {"zookeeper": 5.0, "etcd": 2.0, "coord": 2.0}
+START_S: Final = 4.0
+WARMUP_S: Final = 3
 LIMIT_S: Final = {"failover-kill": 10.0, "failover-stop": 30.0}
-FAILOVER_S: Final = {
-    ("zookeeper", "failover-kill"): 8.0,
-    ("zookeeper", "failover-stop"): 17.0,
-    ("coord", "failover-kill"): 5.0,
-    ("coord", "failover-stop"): 5.0,
-}
+FAILOVER_S: Final = 5.0
+ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
 PROBE_S: Final = {"idle": 6.0, "sessions": 4.0, "fanout": 8.0, "memory": 22.0}
 
 
@@ -38,98 +36,92 @@ class Scale:
     rounds: int = 3
     seconds: int = 5
     warmup: int = 2
+    jvm_warmup: int = 30
     keys: int = 10_000
     sessions: int = 5_000
     fan_out_rounds: int = 7
     nodes: int = 200_000
-    kills: int = 30
-    freezes: int = 30
-    zookeeper_freezes: int = 12
-    """ZooKeeper needs eleven seconds for each, and no floor depends on it."""
-
-    def failovers(self, case: str, system: str) -> int:
-        """Failovers of a kind in all rounds together."""
-        if case == "failover-kill":
-            return self.kills
-        return min(self.freezes, self.zookeeper_freezes) if system == "zookeeper" else self.freezes
+    failovers: int = 12
+    """Per kind and system, over all rounds."""
 
 
-QUICK: Final = Scale(rounds=1, seconds=2, warmup=1, kills=3, freezes=3, zookeeper_freezes=2)
+QUICK: Final = Scale(rounds=1, seconds=2, warmup=1, jvm_warmup=5, failovers=1)
 
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """One measurement on running servers. ``run`` may be repeated iff ``is_repeatable``."""
+    """One measurement on a running cluster."""
 
     case: str
-    system: str
     estimate_s: float
     run: Callable[[Servers], Figures]
-    is_repeatable: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Trials on one start of the servers."""
+    """The trials that share one cluster."""
 
     round: int
-    kind: type[Servers]
+    system: str
     trials: tuple[Trial, ...]
-    is_warm: bool = True
-    """The servers work for a while before the first trial."""
+    warmup_s: int
+
+    @property
+    def setup_s(self) -> float:
+        """Estimated time to start and warm up the cluster."""
+        return START_S + self.warmup_s
 
     @property
     def estimate_s(self) -> float:
-        """How long starting, warming up and all trials will take."""
-        start_s = START_S[self.kind.name] + (self.kind.warmup_s if self.is_warm else 0) + 1
-        return start_s + sum(trial.estimate_s for trial in self.trials)
+        """Estimated time for the setup and all trials."""
+        return self.setup_s + sum(trial.estimate_s for trial in self.trials)
 
 
 def plan(scale: Scale, systems: list[str], names: list[str]) -> list[Block]:
-    """All blocks in their order."""
-    cases = [case for case in CASES if case.name in names]
-    found = []
-    for number in range(scale.rounds):
-        for kind in dict.fromkeys(KINDS[system] for system in systems):
-            mine = [system for system in systems if KINDS[system] is kind]
-            for group in _groups(cases):
-                trials = tuple(_trials(scale, number, mine, group))
-                if trials:
-                    # What a session takes is hidden by a heap that has been filled before.
-                    is_warm = [trial.case for trial in trials] != ["idle"]
-                    found.append(Block(number, kind, trials, is_warm))
-    return found
+    """All blocks in order. The systems alternate within each group of cases."""
+    groups: dict[str, list[Case]] = {}
+    for case in CASES:
+        if case.name in names:
+            groups.setdefault(_group(case), []).append(case)
+    return [
+        Block(number, system, trials, _warmup_s(scale, group, system))
+        for number in range(scale.rounds)
+        for group, cases in groups.items()
+        for system in systems
+        if (trials := tuple(_trials(scale, number, system, cases)))
+    ]
 
 
-def _groups(cases: list[Case]) -> list[list[Case]]:
-    """Loads, probes and failovers begin on servers of their own each; so does what is measured in
-    bytes."""
-    loads = [case for case in cases if case in LOADS]
-    probing = [case for case in cases if case.name in ("sessions", "fanout")]
-    idling = [case for case in cases if case.name == "idle"]
-    filling = [case for case in cases if case.name == "memory"]
-    failing = [case for case in cases if case.name.startswith("failover")]
-    return [loads, idling, probing, filling, failing]
+def _group(case: Case) -> str:
+    """Memory use and failover time depend on earlier work, so they get new clusters."""
+    if case in FAILOVERS:
+        return "failover"
+    return case.name if case.name in ("idle", "memory") else "speed"
 
 
-def _trials(scale: Scale, number: int, systems: list[str], cases: list[Case]) -> Iterator[Trial]:
+def _warmup_s(scale: Scale, group: str, system: str) -> int:
+    if group == "idle":
+        return 0  # a heap that has already grown hides the cost of a session
+    return scale.jvm_warmup if (group, system) == ("speed", "zookeeper") else WARMUP_S
+
+
+def _trials(scale: Scale, number: int, system: str, cases: list[Case]) -> Iterator[Trial]:
     for case in cases:
-        for system in systems:
-            if system not in case.systems:
-                continue
-            if case in LOADS:
-                yield _load_trial(scale, case, system)
-            elif case.name in PROBE_S:
-                yield _probe_trial(scale, case, system)
-            else:
-                yield from _failover_trials(scale, number, case, system)
+        if system not in case.systems:
+            continue
+        if case in LOADS:
+            yield _load_trial(scale, case, system)
+        elif case in FAILOVERS:
+            yield from _failover_trials(scale, number, case, system)
+        else:
+            yield _probe_trial(scale, case, system)
 
 
 def _load_trial(scale: Scale, case: Case, system: str) -> Trial:
     def run(servers: Servers) -> Figures:
         return measure_load(servers, WIRES[system], case.arguments, scale)
 
-    return Trial(case.name, system, scale.seconds + scale.warmup + 0.6, run)
+    return Trial(case.name, scale.seconds + scale.warmup + 0.3, run)
 
 
 def measure_load(servers: Servers, wire: str, arguments: tuple[str, ...], scale: Scale) -> Figures:
@@ -161,9 +153,7 @@ def _probe_trial(scale: Scale, case: Case, system: str) -> Trial:
             return probes.fan_out(servers, wire, scale.sessions, scale.fan_out_rounds)
         return probes.memory(servers, wire, scale.nodes)
 
-    # A second try would find the memory of the first.
-    is_repeatable = case.name == "fanout"
-    return Trial(case.name, system, PROBE_S[case.name], run, is_repeatable)
+    return Trial(case.name, PROBE_S[case.name], run)
 
 
 def _failover_trials(scale: Scale, number: int, case: Case, system: str) -> Iterator[Trial]:
@@ -173,7 +163,8 @@ def _failover_trials(scale: Scale, number: int, case: Case, system: str) -> Iter
     def run(servers: Servers) -> Figures:
         return probes.failover(servers, wire, how, limit_s)
 
-    total = scale.failovers(case.name, system)
+    total = scale.failovers
+    estimate_s = ZOOKEEPER_FAILOVER_S[case.name] if system == "zookeeper" else FAILOVER_S
     share = total // scale.rounds + (number < total % scale.rounds)
     for _ in range(share):
-        yield Trial(case.name, system, FAILOVER_S[system, case.name], run)
+        yield Trial(case.name, estimate_s, run)

@@ -66,7 +66,7 @@ def failover(servers: Servers, wire: str, how: signal.Signals, limit_s: float) -
     """
     leader = servers.leader()
     if leader is None:
-        raise ServersError("no single leader to take away")
+        raise ServersError("the cluster has no single leader")
     longest_s = int(limit_s + 2 * BEFORE_S)
     argv = command(wire, servers.hosts, "-o", "set", "-c", str(CLIENTS), "-n", "-w", str(WARMUP_S))
     argv += ["-t", str(longest_s), "-i", str(PROGRESS_MS)]
@@ -85,7 +85,7 @@ def failover(servers: Servers, wire: str, how: signal.Signals, limit_s: float) -
     if not said:
         raise ServersError(f"the writers failed: {complaints}")
     figures: Figures = json.loads(said)
-    wait_until(servers.is_ready, f"{servers.name} has healed", HEALED_WITHIN_S)
+    wait_until(servers.is_ready, f"{servers.name} has recovered", HEALED_WITHIN_S)
     return {**figures, "leader": leader}
 
 

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
+import textwrap
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from bench import charts
 from bench import results as found
-from bench.cases import CASES, LABELS, METRICS, SYSTEMS, Metric
-from bench.results import Record, Results, Row, Summary
+from bench.cases import BUILDS, LABELS, LOADS, SYSTEMS, Metric
+from bench.plan import WARMUP_S
+from bench.results import Record, Results, Row
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 PAGE: Final = ROOT / "docs" / "reference" / "performance.md"
-LABEL_OF: Final = {case.name: case.label for case in CASES}
-STALLS_SHOWN: Final = 20
 
 
 def number(value: float, unit: str) -> str:
@@ -23,153 +23,110 @@ def number(value: float, unit: str) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-def floor_of(metric: Metric) -> str:
-    """What the issue asks for, as text."""
-    if not metric.floor:
-        return "–"
-    bound = "at least" if metric.more_is_better else "at most"
-    if metric.is_absolute:
-        return f"{bound} {metric.floor:,.0f} {metric.unit}"
-    return f"{bound} {metric.floor:g}×"
-
-
-def verdict(row: Row) -> str:
-    """Whether the floor is met."""
-    return "–" if row.is_met is None else "meets" if row.is_met else "MISSES"
-
-
 def _cell(row: Row, system: str) -> str:
     one = row.found.get(system)
     if one is None:
         return "–"
-    text = number(one.median, row.metric.unit)
-    if row.metric.case.startswith("failover"):
-        text += f" (worst {number(one.most, row.metric.unit)})"
-    return text
+    median, least, most = (number(x, row.metric.unit) for x in (one.median, one.least, one.most))
+    return f"{median} ({least}–{most})" if one.count > 1 else median
 
 
 def table(results: Results) -> list[list[str]]:
-    """Head and body of the comparison."""
-    shown = [
-        system for system in SYSTEMS if any(system in row.found for row in found.rows(results))
-    ]
-    head = ["work", "unit", *(LABELS[system] for system in shown), "ratio", "floor", ""]
+    """Header and rows of the comparison, with columns only for what was measured."""
+    rows = found.rows(results)
+    systems = [system for system in SYSTEMS if any(system in row.found for row in rows)]
+    builds = [build for build in BUILDS if any(build in row.ratios for row in rows)]
+    head = ["case", "unit", *(LABELS[system] for system in systems)]
+    head += [f"{BUILDS[build]} ratio" for build in builds]
     body = [
         [
             row.metric.label,
-            row.metric.unit,
-            *(_cell(row, system) for system in shown),
-            f"{row.ratio:.2f}×" if row.ratio is not None else "–",
-            floor_of(row.metric),
-            verdict(row),
+            f"{row.metric.unit} {'↑' if row.metric.more_is_better else '↓'}",
+            *(_cell(row, system) for system in systems),
+            *(f"{row.ratios[build]:.2f}×" if build in row.ratios else "–" for build in builds),
         ]
-        for row in found.rows(results)
+        for row in rows
     ]
     return [head, *body]
 
 
 def detail(results: Results) -> list[list[str]]:
-    """Latency, processor time and spread of every load."""
-    records = found.counted(results["records"])
-    figures = {"ops_s": 1.0, "p50_us": 1e-3, "p99_us": 1e-3, "p999_us": 1e-3}
-    figures |= {"server_cpu_us": 1.0, "generator_busy": 100.0}
-    head = ["work", "system", "ops/s", "least to most", "p50 ms", "p99 ms", "p99.9 ms"]
-    lines = [[*head, "CPU µs", "generator"]]
-    for name in dict.fromkeys(metric.case for metric in METRICS if metric.unit == "ops/s"):
-        lines += _detail_of(records, name, figures)
-    if any(metric.case == "set-1x1" for metric in METRICS):
-        lines += _detail_of(records, "set-1x1", figures)
+    """Median latency and CPU use of every load, for the terminal."""
+    columns = {
+        "p50 ms": ("p50_us", 1e-3),
+        "p99 ms": ("p99_us", 1e-3),
+        "p99.9 ms": ("p999_us", 1e-3),
+        "server CPU µs/op": ("server_cpu_us", 1.0),
+        "generator CPU %": ("generator_busy", 100.0),
+    }
+    lines = [["case", "system", *columns]]
+    for case in LOADS:
+        metrics = [Metric(case.name, name, "", "", scale=scale) for name, scale in columns.values()]
+        for system in SYSTEMS:
+            summaries = [found.summary(results["records"], metric, system) for metric in metrics]
+            if any(summaries):
+                cells = [number(one.median, "") if one else "–" for one in summaries]
+                lines.append([case.label, LABELS[system], *cells])
     return lines
 
 
-def _detail_of(records: list[Record], case: str, figures: dict[str, float]) -> list[list[str]]:
-    lines = []
-    for system in SYSTEMS:
-        have: dict[str, Summary] = {}
-        for figure, scale in figures.items():
-            one = found.summary(records, Metric(case, figure, figure, "", scale=scale), system)
-            if one is not None:
-                have[figure] = one
-        if "ops_s" not in have:
-            continue
-        rate = have["ops_s"]
-        line = [LABEL_OF[case], LABELS[system], f"{rate.median:,.0f}"]
-        line.append(f"{rate.least:,.0f} – {rate.most:,.0f}")
-        line += [
-            f"{have[name].median:.2f}" if name in have else "–"
-            for name in ("p50_us", "p99_us", "p999_us")
-        ]
-        line.append(f"{have['server_cpu_us'].median:.1f}" if "server_cpu_us" in have else "–")
-        busy = have.get("generator_busy")
-        lines.append([*line, f"{busy.median:.0f} %" if busy else "–"])
-    return lines
+def missed_targets(results: Results) -> list[str]:
+    """One line for each target that the compiled build missed."""
+    return [
+        f"compiled build misses its target: {row.metric.label} "
+        f"({'at least' if row.metric.more_is_better else 'at most'} {row.metric.target:g}"
+        f"{f' {row.metric.unit}' if row.metric.is_absolute else '×'})"
+        for row in found.rows(results)
+        if row.is_met is False
+    ]
 
 
 def remarks(results: Results) -> list[str]:
-    """Where, when, how often; what was disturbed."""
-    lines = [_place(results), _measured(results)]
-    lines += [_renewed(sitting) for sitting in results.get("renewed", ())]
-    stalls = found.stalled(results)
-    if stalls:
-        listed = "; ".join(_stall(record) for record in stalls[:STALLS_SHOWN])
-        more = f"; and {len(stalls) - STALLS_SHOWN} more" if len(stalls) > STALLS_SHOWN else ""
-        lines.append(f"Trials during which the machine itself stood still: {listed}{more}.")
-    else:
-        lines.append("The machine stood still for more than 50 ms in none of the trials.")
-    slowed = found.slowed(results)
-    if slowed:
-        most = max(record["slowness"] for record in slowed)
-        lines.append(
-            f"Attempts set aside where another was had, since the machine had become slower than "
-            f"itself, up to {most:.1f} times: {len(slowed)} of {len(results['records'])}."
-        )
-    failures = found.failed(results)
-    if failures:
-        listed = "; ".join(f"{one['system']} {one['case']}" for one in failures[:STALLS_SHOWN])
-        lines.append(f"Attempts that failed: {listed}.")
+    """The hardware, software and settings of a run, and what went wrong in it."""
+    machine, versions, records = results["machine"], results["versions"], results["records"]
+    systems = {record["system"] for record in records}
+    software = [f"coord {machine['commit']} on Python {versions['python']}"]
+    software += [f"{LABELS[name]} {versions[name]}" for name in versions if name in systems]
+    lines = [
+        f"Hardware: {hardware(machine)}.",
+        f"Software: {', '.join(software)}.",
+        _settings(results),
+    ]
+    if results["interrupted"]:
+        lines.append(f"The run was interrupted after {len(records)} trials.")
+    if results["stale_build"]:
+        lines.append("The compiled build was made from a different revision of the sources.")
+    if failures := found.failed(results):
+        lines.append(f"Trials that failed and have no result: {_listed(failures)}.")
+    loads = {case.name for case in LOADS}
+    if errors := [one for one in records if one["case"] in loads and one["figures"].get("errors")]:
+        lines.append(f"Trials in which some requests failed: {_listed(errors)}.")
     return lines
 
 
-def _place(results: Results) -> str:
-    machine, versions = results["machine"], results["versions"]
-    compiled = " (coord compiled)" if versions.get("coord") == "compiled" else ""
+def hardware(machine: dict[str, str]) -> str:
+    """The machine in one phrase."""
     return (
-        f"{machine['date']}, commit {machine['commit']}: {machine['processor']}, "
-        f"{machine['cores']} cores, {machine['memory']}, Linux {machine['kernel']}, "
-        f"{machine['file system']}; Python {versions['python']}{compiled}, ZooKeeper "
-        f"{versions['zookeeper'] or '–'}, etcd {versions['etcd'] or '–'}."
+        f"{machine['processor']}, {machine['cores']} cores, {machine['memory']}, "
+        f"Linux {machine['kernel'].partition('-')[0]}, {machine['file system']}"
     )
 
 
-def _measured(results: Results) -> str:
-    scale = results["scale"]
-    return (
-        f"Rounds: {scale['rounds']}; each load: {scale['seconds']} s after {scale['warmup']} s; "
-        f"failovers: {_failovers(results)}."
+def _settings(results: Results) -> str:
+    scale, records = results["scale"], results["records"]
+    text = (
+        f"Rounds: {scale['rounds']}. Each load: {scale['warmup']} s unmeasured, then "
+        f"{scale['seconds']} s measured, on {scale['keys']:,} keys. Cluster warm-up: {WARMUP_S} s."
     )
+    if any(record["system"] == "zookeeper" for record in records):
+        text += f" JVM warm-up: {scale['jvm_warmup']} s."
+    if any(record["case"].startswith("failover") for record in records):
+        text += f" Failovers per system and row: {scale['failovers']}."
+    return text
 
 
-def _renewed(sitting: dict[str, Any]) -> str:
-    cases = "; ".join(LABEL_OF[case] for case in sitting["cases"])
-    return f"Measured again on {sitting['date']}, commit {sitting['commit']}, all in turn: {cases}."
-
-
-def _failovers(results: Results) -> str:
-    counts = [
-        f"{LABEL_OF[row.metric.case]}, "
-        + " and ".join(f"{one.count} times on {LABELS[name]}" for name, one in row.found.items())
-        for row in found.rows(results)
-        if row.metric.case.startswith("failover")
-    ]
-    return "; ".join(counts) or "none"
-
-
-def _stall(record: Record) -> str:
-    longest = max(stall["late_ms"] for stall in record["stalls"])
-    return (
-        f"{record['system']} {record['case']}, round {record['round'] + 1} ({longest:.0f} ms, "
-        f"attempt {record['attempt'] + 1})"
-    )
+def _listed(records: list[Record]) -> str:
+    return "; ".join(f"{one['system']} {one['case']}, round {one['round'] + 1}" for one in records)
 
 
 # --- renderings ---------------------------------------------------------------------------------
@@ -207,31 +164,26 @@ def replace_between(page: Path, name: str, text: str) -> None:
 
 
 def write_docs(results: Results, page: Path = PAGE) -> list[Path]:
-    """Write the generated parts of the page, and the chart beside it; the files written."""
+    """Write the page's results section and the chart beside it. Returns both paths."""
+    rows = found.rows(results)
     chart = page.with_name("performance.svg")
-    chart.write_text(charts.ratios(found.rows(results)), encoding="utf-8")
-    comparison = [markdown(table(results)), "", *_paragraphs(remarks(results))]
-    replace_between(page, "comparison", "\n".join(comparison))
-    replace_between(page, "detail", markdown(detail(results)))
+    chart.write_text(charts.ratios(rows), encoding="utf-8")
+    parts = [markdown(table(results))]
+    if any(row.ratios for row in rows):
+        parts.append(f"![{charts.RATIOS_TITLE}]({chart.name})")
+    command = textwrap.wrap(results["command"], 90, break_on_hyphens=False, break_long_words=False)
+    parts += [
+        "\n".join(f"- {line}" for line in remarks(results)),
+        "This command produced the results:",
+        "    " + " \\\n      ".join(command),
+    ]
+    replace_between(page, "comparison", "\n\n".join(parts))
     return [page, chart]
-
-
-def _paragraphs(lines: list[str]) -> list[str]:
-    return [part for line in lines for part in (line, "")][:-1]
 
 
 def show(results: Results) -> None:
     """Print the comparison."""
-    print(aligned(table(results)))
-    print()
-    print(aligned(detail(results)))
-    print()
-    for line in remarks(results):
-        print(line)
-
-
-def everything(
-    machine: dict[str, str], versions: dict[str, str], scale: dict[str, Any], records: list[Record]
-) -> Results:
-    """Results in the form that is kept."""
-    return {"machine": machine, "versions": versions, "scale": scale, "records": records}
+    for lines in (table(results), detail(results)):
+        if len(lines) > 1:
+            print(aligned(lines), end="\n\n")
+    print("\n".join([*remarks(results), *missed_targets(results)]))

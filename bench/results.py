@@ -1,18 +1,16 @@
-"""From the records of trials to the lines of the table."""
+"""The results file, and the medians, ranges and ratios of its trials."""
 
 from __future__ import annotations
 
 import json
 import statistics
-from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from bench.cases import METRICS, SYSTEMS, Metric
-from bench.pace import SLOW
+from bench.cases import BUILDS, METRICS, SYSTEMS, Metric
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 
 Record = dict[str, Any]
 Results = dict[str, Any]
@@ -20,7 +18,7 @@ Results = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """All good trials of one figure of one system."""
+    """All trials of one figure of one system."""
 
     median: float
     least: float
@@ -30,11 +28,11 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One metric of every system that has it. ``ratio`` is ours to ZooKeeper's."""
+    """One metric, by system. ``ratios``: each build's median to ZooKeeper's."""
 
     metric: Metric
     found: dict[str, Summary]
-    ratio: float | None
+    ratios: dict[str, float]
     is_met: bool | None
 
 
@@ -55,56 +53,6 @@ def write(path: Path, results: Results) -> None:
     path.write_text("{" + ",\n".join(parts) + "}\n", encoding="utf-8")
 
 
-def renewed(before: Results, found: Results) -> Results:
-    """``before``, with the trials of what was measured again in place of its own.
-
-    A case is replaced for all systems at once, so that a ratio never spans two sittings.
-    """
-    cases = {record["case"] for record in found["records"]}
-    machine = found["machine"]
-    sitting = {"date": machine["date"], "commit": machine["commit"], "cases": sorted(cases)}
-    earlier = [
-        {**one, "cases": left}
-        for one in before.get("renewed", ())
-        if (left := [case for case in one["cases"] if case not in cases])
-    ]
-    kept = [record for record in before["records"] if record["case"] not in cases]
-    records = [*kept, *found["records"]]
-    return {**before, "renewed": [*earlier, sitting], "records": records}
-
-
-def is_disturbed(record: Record) -> bool:
-    """Whether the machine stood still during the trial, or was slower than itself behind it."""
-    return bool(record["stalls"]) or is_slow(record)
-
-
-def is_slow(record: Record) -> bool:
-    """Whether the machine had become slower than it can be."""
-    return float(record.get("slowness", 1.0)) > SLOW
-
-
-def counted(records: Iterable[Record]) -> list[Record]:
-    """The trials that count: the undisturbed ones; a disturbed one where no other was had.
-
-    An attempt that failed never counts.
-    """
-    last: dict[tuple[Any, ...], Record] = {}
-    kept = []
-    for place, record in enumerate(records):
-        if "error" in record:
-            continue
-        if is_disturbed(record):
-            last[record["round"], record["case"], record["system"], place - record["attempt"]] = (
-                record
-            )
-            continue
-        last.pop(
-            (record["round"], record["case"], record["system"], place - record["attempt"]), None
-        )
-        kept.append(record)
-    return [*kept, *last.values()]
-
-
 def summary(records: list[Record], metric: Metric, system: str) -> Summary | None:
     """The metric of one system over all trials, in the metric's unit; None without any."""
     values = [
@@ -121,7 +69,7 @@ def summary(records: list[Record], metric: Metric, system: str) -> Summary | Non
 
 def rows(results: Results) -> list[Row]:
     """A row for each metric that any system has a figure for."""
-    records = counted(results["records"])
+    records = results["records"]
     found = []
     for metric in METRICS:
         summaries = {
@@ -135,22 +83,15 @@ def rows(results: Results) -> list[Row]:
 
 
 def _row(metric: Metric, found: dict[str, Summary]) -> Row:
-    ours, theirs = found.get("coord"), found.get("zookeeper")
-    ratio = ours.median / theirs.median if ours and theirs and theirs.median else None
-    is_met = metric.is_met(ours.median, ratio) if ours else None
-    return Row(metric, found, ratio, is_met)
-
-
-def stalled(results: Results) -> list[Record]:
-    """Trials during which the machine stood still."""
-    return [record for record in results["records"] if record["stalls"]]
-
-
-def slowed(results: Results) -> list[Record]:
-    """Trials behind which the machine was slower than itself."""
-    return [record for record in results["records"] if is_slow(record)]
+    baseline = found["zookeeper"].median if "zookeeper" in found else 0
+    ratios = {
+        build: found[build].median / baseline for build in BUILDS if build in found and baseline > 0
+    }
+    compiled = found.get("coord-compiled")
+    is_met = metric.is_met(compiled.median, ratios.get("coord-compiled")) if compiled else None
+    return Row(metric, found, ratios, is_met)
 
 
 def failed(results: Results) -> list[Record]:
-    """Trials that gave nothing."""
+    """The trials without a result."""
     return [record for record in results["records"] if "error" in record]

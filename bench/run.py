@@ -1,15 +1,14 @@
-"""Compares ZooKeeper, etcd and coord, three nodes each, in turn and repeatedly.
+"""Compare coord's default and compiled builds with ZooKeeper and etcd.
 
-    make bench                                       the whole comparison and the performance page
-    python -m bench.run --quick                      one short round of everything
-    python -m bench.run --case set-64x1 --system coord --system zookeeper
-    python -m bench.run --case set-1x1 --renew --json bench/results/performance.json --docs
-                                                     some of it again, on the page too
-    python -m bench.run --write-docs RESULTS         the page and its chart from earlier results
-    python -m bench.run --strace                     system calls of one of our nodes under writes
-    python -m bench.run --profile DIR                a py-spy profile of each of our nodes
+Each system runs as a local three-server cluster. The systems alternate, and every trial counts.
 
-bench/README.md says what is measured and how.
+    python -m bench.run --docs       measure everything and rewrite the performance page
+    python -m bench.run --quick      one short round, printed only
+    python -m bench.run --system zookeeper coord --case set-64x1 get-64x1
+
+Systems: coord is the default build, coord-compiled is the output of `make compile`, and
+coord-native is the default build over the native protocol instead of ZooKeeper's.
+The method is described in docs/reference/performance.md.
 """
 
 from __future__ import annotations
@@ -17,74 +16,85 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import resource
+import shlex
 import signal
 import sys
 import tempfile
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from bench import campaign, inside, machine, report, results, tools
-from bench.cases import NAMES, SYSTEMS
-from bench.coord_servers import Coord, serve_compiled
-from bench.peers import Etcd, ZooKeeper
-from bench.plan import QUICK, Scale, plan
+from bench.cases import LOADS, NAMES, SYSTEMS
+from bench.coord_servers import CompiledCoord, Coord, serve_compiled
+from bench.plan import KINDS, QUICK, WARMUP_S, Scale, plan
 from bench.servers import ServersError
 
 PORT: Final = 23_181
 DESCRIPTORS: Final = 20_000
+RESULTS: Final = Path(__file__).resolve().parent / "results" / "performance.json"
+SCALE_OPTIONS: Final = {
+    "rounds": "number of rounds",
+    "seconds": "measured seconds per load",
+    "warmup": "unmeasured seconds before each load",
+    "jvm_warmup": "seconds of warm-up for ZooKeeper before its first load",
+    "keys": "number of znodes to read and write",
+    "failovers": "failovers per kind and system, over all rounds",
+}
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse and check the command line."""
     parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="python -m bench.run",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("--case", action="append", choices=NAMES, metavar="CASE", help=f"of {', '.join(NAMES)}")
-    add("--system", action="append", choices=SYSTEMS, help="only this one (repeatable)")
-    add("--quick", action="store_true", help="one short round of everything")
-    add("--compiled", action="store_true", help="our nodes run what `make compile` makes")
-    add("--rounds", type=int, help="how often every system has its turn")
-    add("--seconds", type=int, help="measured, per run of a load")
-    add("--warmup", type=int, help="seconds before that")
-    add("--keys", type=int, help="distinct nodes written and read")
-    add("--failovers", type=int, help="of each kind, in all rounds together")
-    add("--port", type=int, default=PORT, help="first of about thirty")
-    add("--json", type=Path, metavar="FILE", help="keep every trial there")
-    add("--renew", action="store_true", help="replace only what is measured in the --json file")
-    add("--docs", action="store_true", help="write docs/reference/performance.md and its chart")
-    add("--write-docs", type=Path, metavar="RESULTS", help="the same, from earlier results")
-    add("--strace", action="store_true", help="count system calls instead")
-    add("--profile", type=Path, metavar="DIR", help="record profiles instead")
+    for flag, choices, note in (
+        ("--system", SYSTEMS, "default: all that are installed"),
+        ("--case", (*NAMES, "loads"), "loads: every throughput and latency case; default: all"),
+    ):
+        text = f"any of {', '.join(choices)} ({note})"
+        add(flag, action="extend", nargs="+", choices=choices, metavar="NAME", help=text)
+    add("--quick", action="store_true", help="one short round, too short for a fair comparison")
+    for name, text in SCALE_OPTIONS.items():
+        flag = f"--{name.replace('_', '-')}"
+        add(flag, type=int, metavar="N", help=f"{text} (default: {getattr(Scale(), name)})")
+    add("--port", type=int, default=PORT, help=f"first of 30 consecutive ports (default: {PORT})")
+    add("--json", type=Path, metavar="FILE", help="save every trial to FILE")
+    add("--docs", action="store_true", help="rewrite the performance page, its chart and its JSON")
+    add("--write-docs", type=Path, metavar="FILE", help="like --docs, from saved results")
+    add = parser.add_argument_group("profiling coord, instead of a comparison").add_argument
+    add("--strace", action="store_true", help="count the system calls of one server")
+    add("--profile", type=Path, metavar="DIR", help="write a py-spy flame graph of each server")
+    add("--compiled", action="store_true", help="profile the compiled build")
     options = parser.parse_args()
-    if options.renew and not (options.json and options.json.exists()):
-        parser.error("--renew needs --json with earlier results")
+    for name in SCALE_OPTIONS:
+        if (value := getattr(options, name)) is not None and value < 1:
+            parser.error(f"--{name.replace('_', '-')} must be at least 1")
+    if options.json and not options.json.parent.is_dir():
+        parser.error(f"--json: no such directory: {options.json.parent}")
     return options
 
 
 def scale_of(options: argparse.Namespace) -> Scale:
-    """How much to do: the default or the quick scale, and what was asked otherwise."""
-    scale = QUICK if options.quick else Scale()
-    names = ("rounds", "seconds", "warmup", "keys")
-    asked = {name: value for name in names if (value := getattr(options, name)) is not None}
-    if options.failovers is not None:
-        asked |= {"kills": options.failovers, "freezes": options.failovers}
-    if any(value < 1 for value in asked.values()):
-        raise SystemExit("numbers start at 1")
-    return dataclasses.replace(scale, **asked)
+    """The default or quick settings, overridden by the command line."""
+    given = {name: value for name in SCALE_OPTIONS if (value := getattr(options, name))}
+    return dataclasses.replace(QUICK if options.quick else Scale(), **given)
 
 
-def systems_of(options: argparse.Namespace) -> list[str]:
-    """The systems that are installed, of those asked for; says which are not."""
-    missing = {
-        "zookeeper": ZooKeeper.missing(),
-        "etcd": Etcd.missing() or tools.etcdload_missing(),
-    }
-    systems = [system for system in SYSTEMS if system in (options.system or SYSTEMS)]
-    for system in systems:
-        if missing.get(system):
-            print(f"left out: {system}, for want of: {missing[system]}", file=sys.stderr)
-    return [system for system in systems if not missing.get(system)]
+def systems_of(requested: list[str] | None) -> list[str]:
+    """The systems to measure. A missing one is an error if requested, otherwise skipped."""
+    systems = []
+    for system in dict.fromkeys(requested or SYSTEMS):
+        fix = KINDS[system].missing() or (tools.etcdload_missing() if system == "etcd" else "")
+        if not fix:
+            systems.append(system)
+        elif requested:
+            raise SystemExit(f"{system} is not available; run: {fix}")
+        else:
+            print(f"skipping {system}; to include it, run: {fix}", file=sys.stderr)
+    return systems
 
 
 def raise_descriptor_limit() -> None:
@@ -94,43 +104,61 @@ def raise_descriptor_limit() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
 
 
+def publish(found: results.Results) -> None:
+    """Write the JSON, the page and the chart together, so that they describe the same run."""
+    RESULTS.parent.mkdir(exist_ok=True)
+    results.write(RESULTS, found)
+    for path in (RESULTS, *report.write_docs(found)):
+        print(f"wrote {path}", file=sys.stderr)
+
+
 def compare(options: argparse.Namespace) -> int:
-    """Measure, show, keep."""
-    scale, systems = scale_of(options), systems_of(options)
+    """Measure, save and print. Returns 1 if a trial failed or the run was interrupted."""
+    scale, systems = scale_of(options), systems_of(options.system)
+    names = list(options.case or NAMES)
+    if "loads" in names:
+        names += [case.name for case in LOADS]
+    blocks = plan(scale, systems, names)
+    if not blocks:
+        raise SystemExit("none of the selected cases applies to the selected systems")
     if "etcd" in systems:
         tools.build_etcdload()
-    blocks = plan(scale, systems, options.case or list(NAMES))
-    about_min = sum(block.estimate_s for block in blocks) / 60
-    print(f"about {about_min:.0f} minutes; leave the machine alone meanwhile", file=sys.stderr)
-    described = machine.describe()
-    versions = {**machine.versions(), "coord": "compiled" if options.compiled else "as it is"}
-    records: list[dict[str, Any]] = []
-    is_whole = False
+    is_stale = "coord-compiled" in systems and CompiledCoord.is_stale()
+    if is_stale:
+        print("warning: build/compiled is out of date; run: make compile", file=sys.stderr)
+    minutes = sum(block.estimate_s for block in blocks) / 60
+    print(f"estimated time: {minutes:.1f} min; keep the machine idle", file=sys.stderr)
+    found: results.Results = {
+        "command": shlex.join(["python", "-m", "bench.run", *sys.argv[1:]]),
+        "machine": machine.describe(),
+        "versions": machine.versions(),
+        "stale_build": is_stale,
+        "scale": dataclasses.asdict(scale),
+        "interrupted": False,
+        "records": [],
+    }
     try:
-        campaign.carry_out(blocks, scale, options.port, records)
-        is_whole = True
+        campaign.run(blocks, scale, options.port, found["records"])
     except KeyboardInterrupt:
-        print("interrupted: what follows is what there is", file=sys.stderr)
-    found = report.everything(described, versions, dataclasses.asdict(scale), records)
-    if options.renew and is_whole:
-        found = results.renewed(results.read(options.json), found)
-    if options.json and (is_whole or not options.renew):
+        found["interrupted"] = True
+    if options.json:
         results.write(options.json, found)
-    if records:
-        report.show(found)
-    if options.docs and is_whole:
-        report.write_docs(found)
-    return 0 if is_whole and records else 1
+    if options.docs and not found["interrupted"] and results.rows(found):
+        publish(found)
+    report.show(found)
+    return 1 if found["interrupted"] or results.failed(found) else 0
 
 
 def look_inside(options: argparse.Namespace) -> int:
-    """Our nodes alone, under a microscope."""
+    """Trace or profile a coord cluster under load."""
+    if options.compiled:
+        serve_compiled()
     scale = scale_of(options)
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as folder,
         Coord(Path(folder), options.port) as servers,
     ):
-        campaign.warm_up(servers, scale)
+        campaign.warm_up(servers, scale, WARMUP_S)
         if options.strace:
             inside.count_calls(servers, scale)
         if options.profile:
@@ -142,14 +170,11 @@ def main() -> int:
     """One of: write the page, look inside, compare."""
     options = parse()
     if options.write_docs:
-        for path in report.write_docs(results.read(options.write_docs)):
-            print(path)
+        publish(results.read(options.write_docs))
         return 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     raise_descriptor_limit()
     tools.build()
-    if options.compiled:
-        serve_compiled()
     try:
         if options.strace or options.profile:
             return look_inside(options)

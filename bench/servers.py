@@ -67,8 +67,6 @@ class Servers(ABC):
     """
 
     name: ClassVar[str]
-    warmup_s: ClassVar[float]
-    """How long the servers must work before a figure counts."""
 
     def __init__(self, directory: Path, port: int, count: int = 3) -> None:
         self.directory = directory

@@ -23,8 +23,6 @@ WIRES: Final = ("net.c", "native.c", "zookeeper.c")
 PROGRAMS: Final = {
     "coordload": ("coordload.c", "client.c", "options.c", "report.c", *WIRES),
     "coordprobe": ("coordprobe.c", *WIRES),
-    "canary": ("canary.c",),
-    "pace": ("pace.c",),
 }
 SLACK_S: Final = 400.0
 """A generator that is silent for so much longer than its measurement has stalled."""

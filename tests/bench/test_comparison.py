@@ -1,38 +1,31 @@
-"""What the bench makes of its trials: which count, what is a ratio, what the page is told."""
+"""The benchmark's plan, statistics, page and charts, on made-up trials."""
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import charts, growth, report, results
+from bench import campaign, charts, coord_servers, growth, report, results, run
 from bench.cases import METRICS, NAMES, SYSTEMS, Metric
+from bench.coord_servers import CompiledCoord, Coord
 from bench.curves import CURVES
-from bench.plan import QUICK, Scale, plan
+from bench.plan import KINDS, QUICK, WARMUP_S, Block, Scale, Trial, plan
+from bench.servers import ServersError
 
 SVG = "{http://www.w3.org/2000/svg}"
 
 
-def record(
-    system: str, value: float, *, case: str = "set-64x1", attempt: int = 0, stalled: bool = False
-) -> dict[str, Any]:
+def record(system: str, value: float, *, case: str = "set-64x1") -> dict[str, Any]:
     """A trial as the campaign records it."""
-    stalls = [{"processor": 0, "at_s": 1.0, "late_ms": 70.0}] if stalled else []
     figures = {"ops_s": value, "p99_us": 1e6 / value, "write_gap_max_ms": value}
-    return {
-        "round": 0,
-        "case": case,
-        "system": system,
-        "attempt": attempt,
-        "figures": figures,
-        "longest_stall_ms": 70.0 if stalled else 0.1,
-        "stalls": stalls,
-    }
+    return {"round": 0, "case": case, "system": system, "figures": figures}
 
 
 def outcome(*records: dict[str, Any]) -> dict[str, Any]:
@@ -41,54 +34,80 @@ def outcome(*records: dict[str, Any]) -> dict[str, Any]:
         ("processor", "cores", "memory", "kernel", "file system", "commit", "date"), "some"
     )
     versions = {"python": "3", "zookeeper": "3.8", "etcd": ""}
-    scale = {"rounds": 1, "seconds": 1, "warmup": 1}
-    return report.everything(machine, versions, scale, list(records))
+    return {
+        "command": "python -m bench.run --docs",
+        "machine": machine,
+        "versions": versions,
+        "stale_build": False,
+        "scale": dataclasses.asdict(Scale()),
+        "interrupted": False,
+        "records": list(records),
+    }
 
 
-# --- which trials count -------------------------------------------------------------------------
+def test_the_table_has_the_median_and_range_of_all_trials_and_both_ratios() -> None:
+    """Outliers stay in the range."""
+    rates = {"zookeeper": (90, 100, 900), "coord": (1, 85, 86), "coord-compiled": (150, 2, 357)}
+    found = outcome(*(record(system, rate) for system in rates for rate in rates[system]))
+
+    head, row, _ = report.table(found)
+
+    assert dict(zip(head[2:], row[2:], strict=True)) == {
+        "ZooKeeper": "100 (90–900)",
+        "coord default": "85 (1–86)",
+        "coord compiled": "150 (2–357)",
+        "default ratio": "0.85×",
+        "compiled ratio": "1.50×",
+    }
 
 
-def test_stalled_attempts_do_not_count_once_a_calm_one_is_there() -> None:
-    """A trial that was repeated for a stall counts by its calm attempt alone."""
-    trials = [record("coord", 1, stalled=True), record("coord", 2, attempt=1)]
+def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It fails the rest of its block, and the next block still runs."""
+    monkeypatch.setattr(Coord, "start", lambda _: None)
+    rates = iter([5, None, 7])
 
-    assert [one["figures"]["ops_s"] for one in results.counted(trials)] == [2]
+    def measure(_: object) -> dict[str, Any]:
+        if (rate := next(rates)) is None:
+            raise ServersError("no leader")
+        return {"ops_s": rate}
+
+    trials = tuple(Trial(case, 1, measure) for case in ("set-64x1", "get-64x1", "set-1x1"))
+    records: list[results.Record] = []
+    blocks = [Block(0, "coord", trials, 0), Block(1, "coord", trials[:1], 0)]
+    campaign.run(blocks, Scale(), 0, records)
+
+    assert [one["figures"].get("ops_s") for one in records] == [5, None, None, 7]
+    failures = report.remarks(outcome(*records))[-1]
+    assert "coord get-64x1, round 1; coord set-1x1, round 1" in failures
 
 
-def test_what_is_measured_again_is_replaced_for_all_systems() -> None:
-    """Otherwise a ratio would compare two sittings; the page says what is of which."""
-    lone = "set-1x1"
-    before = outcome(
-        record("coord", 1), record("coord", 2, case=lone), record("zookeeper", 3, case=lone)
+def test_the_compiled_system_runs_only_a_compiled_build(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A missing build is refused, a stale one is detected, and the default is unaffected."""
+    build = tmp_path / "build"
+    monkeypatch.setattr(coord_servers, "ROOT", tmp_path)
+    monkeypatch.setattr(CompiledCoord, "packages", (build,))
+    for root in (tmp_path, build):
+        (root / "coord").mkdir(parents=True)
+        (root / "coord/a.py").write_bytes(b"x = 1")
+    with pytest.raises(SystemExit, match="make compile"):
+        run.systems_of(["coord-compiled"])
+
+    (build / f"coord/a{EXTENSION_SUFFIXES[0]}").touch()
+    default, compiled = (
+        KINDS[system](tmp_path, 0).environment()["PYTHONPATH"]
+        for system in run.systems_of(["coord", "coord-compiled"])
     )
-    once = results.renewed(before, outcome(record("coord", 4, case=lone)))
-    twice = results.renewed(once, outcome(record("coord", 5, case=lone), record("coord", 6)))
+    assert compiled.startswith(str(build))
+    assert str(build) not in default
+    assert not CompiledCoord.is_stale()
 
-    assert [one["figures"]["ops_s"] for one in once["records"]] == [1, 4]
-    assert [one["cases"] for one in once["renewed"]] == [["set-1x1"]]
-    assert [one["cases"] for one in twice["renewed"]] == [["set-1x1", "set-64x1"]]
-    assert any("Measured again" in line and "set, 1 × 1" in line for line in report.remarks(once))
-
-
-def test_the_last_stalled_attempt_counts_if_none_was_calm() -> None:
-    """A trial that met a stall every time is not lost."""
-    trials = [
-        record("coord", 1, stalled=True),
-        record("coord", 2, attempt=1, stalled=True),
-        record("coord", 3),
-    ]
-
-    assert sorted(one["figures"]["ops_s"] for one in results.counted(trials)) == [2, 3]
+    (tmp_path / "coord/a.py").write_bytes(b"x = 22")
+    assert CompiledCoord.is_stale()
 
 
-def test_failed_attempts_never_count() -> None:
-    """An attempt with an error has no figures to count."""
-    trials = [{**record("coord", 1), "figures": {}, "error": "gone"}, record("coord", 2, attempt=1)]
-
-    assert [one["attempt"] for one in results.counted(trials)] == [1]
-
-
-# --- ratios and floors --------------------------------------------------------------------------
+# --- ratios and targets -------------------------------------------------------------------------
 
 
 def row_of(found: dict[str, Any], key: str) -> results.Row:
@@ -98,46 +117,49 @@ def row_of(found: dict[str, Any], key: str) -> results.Row:
 
 @pytest.mark.parametrize(("ours", "is_met"), [(150, True), (149, False)])
 def test_more_is_better_for_rates(ours: float, is_met: bool) -> None:
-    """A rate meets its floor from the ratio of medians on, whatever single trials say."""
+    """A rate meets its target from the ratio of medians on, whatever single trials say."""
     theirs = [record("zookeeper", value) for value in (1, 100, 1_000)]
-    row = row_of(outcome(record("coord", ours), *theirs), "set-64x1.ops_s")
+    row = row_of(outcome(record("coord-compiled", ours), *theirs), "set-64x1.ops_s")
 
-    assert row.ratio == ours / 100
+    assert row.ratios == {"coord-compiled": ours / 100}
     assert row.is_met is is_met
 
 
 @pytest.mark.parametrize(("ours", "is_met"), [(200, True), (199, False)])
 def test_less_is_better_for_latencies(ours: float, is_met: bool) -> None:
-    """A latency meets its floor up to the ratio: half the time at twice the rate."""
-    row = row_of(outcome(record("coord", ours), record("zookeeper", 100)), "set-64x1.p99_us")
+    """A latency meets its target up to the ratio: half the time at twice the rate."""
+    row = row_of(
+        outcome(record("coord-compiled", ours), record("zookeeper", 100)), "set-64x1.p99_us"
+    )
 
     assert row.is_met is is_met
 
 
 @pytest.mark.parametrize(("ours", "is_met"), [(250, True), (251, False)])
-def test_write_gaps_have_an_absolute_floor(ours: float, is_met: bool) -> None:
+def test_write_gaps_have_an_absolute_target(ours: float, is_met: bool) -> None:
     """What a failover may last does not depend on ZooKeeper."""
     row = row_of(
-        outcome(record("coord", ours, case="failover-kill")), "failover-kill.write_gap_max_ms"
+        outcome(record("coord-compiled", ours, case="failover-kill")),
+        "failover-kill.write_gap_max_ms",
     )
 
-    assert row.ratio is None
+    assert row.ratios == {}
     assert row.is_met is is_met
 
 
 def test_nothing_is_claimed_without_zookeeper() -> None:
-    """Without anything to compare with a floor is neither met nor missed."""
-    row = row_of(outcome(record("coord", 100)), "set-64x1.ops_s")
+    """Without anything to compare with a target is neither met nor missed."""
+    row = row_of(outcome(record("coord-compiled", 100)), "set-64x1.ops_s")
 
     assert row.is_met is None
-    assert report.verdict(row) == "–"
+    assert row.ratios == {}
 
 
-def test_floors_are_those_of_the_project() -> None:
-    """Every line of the project's table is a metric with its floor."""
-    floors = {metric.key: metric.floor for metric in METRICS if metric.floor}
+def test_targets_are_those_of_the_project() -> None:
+    """Every line of the project's table is a metric with its target."""
+    targets = {metric.key: metric.target for metric in METRICS if metric.target}
 
-    assert floors == {
+    assert targets == {
         "set-64x1.ops_s": 1.5,
         "set-256x1.ops_s": 1.6,
         "set-16x16.ops_s": 2.2,
@@ -161,26 +183,27 @@ def test_floors_are_those_of_the_project() -> None:
 
 
 def test_systems_take_turns() -> None:
-    """Rounds go A B C A B C, and one start of our nodes serves both wires."""
-    blocks = plan(Scale(rounds=2), list(SYSTEMS), ["set-64x1"])
+    """Each system gets its own cluster in every round, and ZooKeeper the JVM warm-up."""
+    blocks = plan(Scale(rounds=2, jvm_warmup=40), list(SYSTEMS), ["set-64x1"])
 
-    assert [(block.round, block.kind.name) for block in blocks] == [
-        (number, name) for number in (0, 1) for name in ("zookeeper", "etcd", "coord")
+    assert [(block.round, block.system, block.warmup_s) for block in blocks] == [
+        (number, name, 40 if name == "zookeeper" else WARMUP_S)
+        for number in (0, 1)
+        for name in SYSTEMS
     ]
-    assert [trial.system for trial in blocks[2].trials] == ["coord", "coord-native"]
 
 
 def test_failovers_are_spread_over_the_rounds() -> None:
     """All failovers asked for happen, and every round has its share."""
-    blocks = plan(Scale(rounds=3, kills=31), ["coord"], ["failover-kill"])
+    blocks = plan(Scale(rounds=3, failovers=31), ["coord"], ["failover-kill"])
 
     assert [len(block.trials) for block in blocks] == [11, 10, 10]
 
 
 @pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 40), (QUICK, 8)])
-def test_a_whole_comparison_fits_its_time(scale: Scale, limit_min: float) -> None:
-    """By the estimates of its parts, which leave a tenth for trials that are repeated."""
-    blocks = plan(scale, list(SYSTEMS), list(NAMES))
+def test_a_comparison_of_both_builds_fits_its_time(scale: Scale, limit_min: float) -> None:
+    """By the estimates of its parts, with a margin of a tenth."""
+    blocks = plan(scale, ["zookeeper", "coord", "coord-compiled"], list(NAMES))
 
     assert sum(block.estimate_s for block in blocks) * 1.1 < limit_min * 60
 
@@ -192,8 +215,7 @@ def test_the_page_keeps_what_is_not_generated(tmp_path: Path) -> None:
     """Only what stands between the markers is replaced, however often."""
     page = tmp_path / "performance.md"
     page.write_text(
-        "above\n<!-- begin: comparison -->\nold\n<!-- end: comparison -->\namid\n"
-        "<!-- begin: detail -->\n<!-- end: detail -->\nbelow\n",
+        "above\n<!-- begin: comparison -->\nold\n<!-- end: comparison -->\nbelow\n",
         encoding="utf-8",
     )
     found = outcome(record("coord", 300), record("zookeeper", 100))
@@ -204,15 +226,10 @@ def test_the_page_keeps_what_is_not_generated(tmp_path: Path) -> None:
 
     assert page.read_text(encoding="utf-8") == once
     assert "old" not in once
-    assert [once.count(word) for word in ("above", "amid", "below")] == [1, 1, 1]
-    assert "| set, 64 × 1 | ops/s | 100 | 300 | 3.00× | at least 1.5× | meets |" in once
-
-
-def test_stalls_are_listed() -> None:
-    """A reader is told which trials the machine disturbed."""
-    text = "\n".join(report.remarks(outcome(record("coord", 1, stalled=True), record("coord", 2))))
-
-    assert "coord set-64x1, round 1 (70 ms, attempt 1)" in text
+    assert [once.count(word) for word in ("above", "below")] == [1, 1]
+    assert "| set, 64 × 1 | ops/s ↑ | 100 | 300 | 3.00× |" in once
+    assert "    python -m bench.run --docs\n" in once
+    assert "etcd" not in once
 
 
 def test_results_of_another_format_are_refused(tmp_path: Path) -> None:
@@ -247,7 +264,7 @@ def test_bars_point_right_where_we_are_better() -> None:
     text = charts.ratios(results.rows(outcome(record("coord", 400), record("zookeeper", 100))))
     (rate_kind, rate_x, rate_width), (late_kind, late_x, late_width) = bars(text)
 
-    assert rate_kind == late_kind == "good"
+    assert rate_kind == late_kind == "dot0"
     assert (rate_x, rate_width) == (late_x, late_width)
     assert "prefers-color-scheme: dark" in text
 
@@ -262,7 +279,7 @@ def test_bars_end_at_one_where_we_are_worse() -> None:
         if line.get("class") == "one"
     )
 
-    assert kind == "bad"
+    assert kind == "dot0"
     assert math.isclose(start + width, one_line, abs_tol=0.2)
 
 
