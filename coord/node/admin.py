@@ -35,7 +35,6 @@ from coord.node.core.replacement import tolerance
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
-from coord.node.reconfig import ACTION as RECONFIGURE
 from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
@@ -56,6 +55,9 @@ SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
 HISTORY_BYTES_MAX: Final = REPLY_FRAME_BYTES_MAX // 2
 """Of values; the change that goes beyond is the answer's last."""
+RECONFIGURE: Final = "reconfigure"
+"""The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
+(whether members that are not named stay)."""
 LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER})
 FOR_OPERATORS: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL})
 """They change the cluster, or show data whatever its ACLs say."""

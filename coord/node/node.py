@@ -1,17 +1,15 @@
-"""One running member: wires the front half (gateway) to the back half (driver) and keeps time.
+"""Builds one server from its components and passes the driver's events to them.
 
-Takes its collaborators as arguments and reads no clock, opens no socket and starts no thread of
-its own, so that the simulator runs the same object (``coord.app`` is the other caller).
+The clock, scheduler, transport and store are arguments. ``Node`` opens no socket and starts no
+thread, so ``coord.app`` and the simulator run the same code.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.model.errors import CorruptionError
-from coord.model.limits import TICK_MS
 from coord.node.admin import CALL_MS_MAX, Admin
-from coord.node.core.digests import DigestBook, Verdict
+from coord.node.core.digest_exchange import DigestExchange
 from coord.node.core.driver import Driver
 from coord.node.core.features import FeatureKeeper
 from coord.node.core.forwarding import PROGRESS_CHECK_MS, Forwarder
@@ -20,6 +18,7 @@ from coord.node.core.leaders import LeaderBook
 from coord.node.core.quota_warnings import QuotaWarnings
 from coord.node.core.replacement import MembershipKeeper
 from coord.node.core.space_tracker import SpaceBook
+from coord.node.disk_guard import DiskGuard
 from coord.node.gateway.attach import Attachments
 from coord.node.gateway.gateway import Gateway
 from coord.node.gateway.liveness import Liveness
@@ -29,19 +28,12 @@ from coord.node.gateway.streams import Streams
 from coord.node.gateway.time_slices import Turns
 from coord.node.gateway.traffic import NodeTraffic
 from coord.node.gateway.watch_requests import WatchRequests
-from coord.node.peers.messages import (
-    AdminAnswer,
-    AdminCall,
-    DigestSample,
-    Forward,
-    ForwardRefused,
-    Touches,
-    TouchesConfirmed,
-)
+from coord.node.peer_router import PeerRouter
+from coord.node.periodic import PeriodicTasks
 from coord.node.reconfig import Reconfigurer
 from coord.node.status import NodeStatus, describe
 from coord.node.ticker import Ticker
-from coord.raft import NO_NODE, Incarnation, Index, MemberRole, RaftNode, RaftRefusal
+from coord.raft import NO_NODE, Index, MemberRole, RaftNode
 from coord.session.expiry import CHECK_INTERVAL_MS
 from coord.session.heartbeats import BATCH_INTERVAL_MS
 from coord.store.query.reader import TreeReader
@@ -49,7 +41,7 @@ from coord.watch.notify import BOOKMARK_MS
 from coord.watch.registry import WatchRegistry
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Callable
 
     from coord.node.ports import Clock, Scheduler, Transport
     from coord.node.settings import NodeSettings
@@ -124,15 +116,19 @@ class Node:
         self.forwarder.bind(self._unapplied)
         self.ticker = Ticker(clock, scheduler, self._tick, self.woke_after_stall, settings.stall_ms)
         self.quota_warnings = QuotaWarnings(clock, lambda: self.driver.is_leader)
-        self._digests = DigestBook(self.id)
-        self._last_sample = 0
+        self.digests = DigestExchange(self.id, self.driver, store, on_fatal)
+        self.disk_guard = DiskGuard(self.driver, self.spaces, self.gateway)
+        self.peers = PeerRouter(
+            self.driver,
+            self.forwarder,
+            self.liveness,
+            self.admin,
+            self.digests,
+            self.keeper,
+            self.features,
+        )
         self._membership = raft.membership
-        self._ticks = 0
-        self.digest_alarm = False
-        self.apply_stalls = 0
-        self._links: set[NodeId] = set()
-        self._periodic = self._upkeep_table()
-        self._periodic_due_ms = 0
+        self._periodic = PeriodicTasks(self._upkeep_table())
 
     def _make_gateway(self, scheduler: Scheduler) -> Gateway:
         turns = Turns(scheduler)
@@ -144,7 +140,14 @@ class Node:
             (
                 Questions(self.reads, turns, self.settings.super_digest),
                 WatchRequests(self.registry, self.reads, turns),
-                Reconfigurer(self, scheduler, is_allowed=self.settings.reconfig),
+                Reconfigurer(
+                    self.admin,
+                    self.raft,
+                    self.store,
+                    self.clock,
+                    scheduler,
+                    is_allowed=self.settings.reconfig,
+                ),
             ),
             self.forwarder,
             self.liveness,
@@ -180,8 +183,8 @@ class Node:
             (PROGRESS_CHECK_MS, self.forwarder.check_progress),
             (PROGRESS_CHECK_MS, self.reads.pages.expire),
             (HOUSEKEEPING_MS, self.housekeeping.check),
-            (HOUSEKEEPING_MS, self._leave_if_full),
-            (STUCK_LOOK_MS, self._send_clients_away_if_stuck),
+            (HOUSEKEEPING_MS, self.disk_guard.check_space),
+            (STUCK_LOOK_MS, self.disk_guard.check_log),
             (CALL_MS_MAX, self.admin.expire),
             (CALL_MS_MAX, self.gateway.close_idle),
             (self.settings.reap_interval_ms, self._reap),
@@ -194,7 +197,7 @@ class Node:
     def start(self) -> None:
         """Begin to tick and to talk to peers."""
         self._transport.set_members(self.raft.membership)
-        self._transport.start(self)
+        self._transport.start(self.peers)
         self.ticker.start()
         self.driver.wake()
 
@@ -211,31 +214,9 @@ class Node:
         self.gateway.draining = True
         self.gateway.end_all("draining", "this node is stopping; reconnect to another")
 
-    def hand_over(self, unfit: Container[NodeId] = ()) -> bool:
-        """Give leadership to the best follower that is not ``unfit``; False if this node does not
-        lead or none can."""
-        successor = self.driver.best_successor(unfit)
-        if not self.driver.is_leader or not successor:
-            return False
-        try:
-            self.driver.transfer(successor)
-        except RaftRefusal:
-            return bool(self.raft.transferee)  # A transfer is under way already, or impossible.
-        return True
-
-    def _leave_if_full(self) -> None:
-        """A leader without space for the log may end any moment: another leads, if one has space.
-        Every new leader gives the sessions their whole timeout again: full ones must not take
-        turns."""
-        if self.driver.is_leader and not self.spaces.has_space:
-            self.hand_over(self.spaces.unfit())
-
-    def on_apply_stalled(self) -> None:
-        """This node's tree cannot be written: as leader it would know no new session, and its
-        clients would wait here for results that other nodes have."""
-        self.apply_stalls += 1
-        self.hand_over()
-        self.gateway.end_all("draining", "this node cannot write its tree; reconnect to another")
+    def hand_over(self) -> bool:
+        """Transfer leadership; False if this server is not the leader or has no successor."""
+        return self.driver.hand_over()
 
     def woke_after_stall(self, gap_ms: int) -> None:
         """The process did not run for ``gap_ms``: its beliefs are stale. Called before any queued
@@ -249,31 +230,12 @@ class Node:
         self.liveness.now_ms = self.clock.monotonic_ms()
         self.gateway.tick(has_space=self.store.writes_allowed())
         self.driver.tick()
-        before_ms = self._ticks * TICK_MS
-        self._ticks += 1
-        now_ms = before_ms + TICK_MS
-        if now_ms >= self._periodic_due_ms:
-            self._run_periodic(before_ms, now_ms)
-
-    def _run_periodic(self, before_ms: int, now_ms: int) -> None:
-        """What is due between two ticks. Most ticks are nobody's turn."""
-        for interval_ms, call in self._periodic:
-            if before_ms // interval_ms != now_ms // interval_ms:
-                call()
-        self._periodic_due_ms = min(
-            (now_ms // interval_ms + 1) * interval_ms for interval_ms, _ in self._periodic
-        )
+        self._periodic.tick()
 
     @property
     def is_stuck(self) -> bool:
         """Its disk takes nothing: clients are sent away for as long as that lasts."""
-        return self.raft.disk_is_stuck or self.driver.apply_is_stuck
-
-    def _send_clients_away_if_stuck(self) -> None:
-        """What they ask of this node waits for its disk, whoever leads; the others have their own.
-        Again and again: some come back here."""
-        if self.raft.disk_is_stuck:
-            self.gateway.end_all("draining", "the disk of this node is stuck; reconnect to another")
+        return self.raft.disk_is_stuck or self.driver.applier.is_stuck
 
     def _settle(self) -> None:
         if self.housekeeping.settle():
@@ -321,9 +283,11 @@ class Node:
         if batch.over_quota:
             self.quota_warnings.note(batch.over_quota)
         self.liveness.on_applied()
-        samples = self.store.machine.digests
-        if samples and samples[-1][0] > self._last_sample:
-            self._share_digests([pair for pair in samples if pair[0] > self._last_sample])
+        self.digests.on_applied()
+
+    def on_apply_stalled(self) -> None:
+        """Writes to the tree keep failing."""
+        self.disk_guard.on_apply_stalled()
 
     def on_reads_confirmed(self, read_id: int) -> None:
         """Serve the reads of that round, acknowledge the contacts that waited for it."""
@@ -360,63 +324,6 @@ class Node:
         """The node cannot go on."""
         self._on_fatal(error)
 
-    # --- PeerHandler ----------------------------------------------------------------------------
-
-    def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
-        """A batch from a peer."""
-        raft_messages = []
-        for message in messages:
-            handler = _PEER_TABLE.get(type(message))
-            if handler is None:
-                raft_messages.append(message)
-            else:
-                handler(self, peer, message)
-        if len(raft_messages) < len(messages):
-            self.raft.in_touch(peer, Incarnation(incarnation))
-        if raft_messages:
-            self.driver.step(raft_messages)
-
-    def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """A peer introduced itself; if it leads, it may have missed what was forwarded."""
-        self._links.add(peer)
-        self.keeper.introduced(peer, hello)
-        self.features.introduced(peer, hello)
-        if peer == self.raft.leader:
-            self.forwarder.resend_later()
-
-    def on_link_lost(self, peer: NodeId) -> None:
-        """Fast failover: EOF from the leader voids our own stickiness to it."""
-        self._links.discard(peer)
-        self.keeper.lost(peer)
-        self.raft.link_lost(peer)
-        self.driver.wake()
-
-    # --- digests --------------------------------------------------------------------------------
-
-    def _share_digests(self, samples: list[tuple[int, int]]) -> None:
-        for index, digest in samples:
-            self._last_sample = index
-            for member in self.raft.membership.members:
-                if member.id != self.id:
-                    self.driver.post(member.id, DigestSample(index, digest))
-            self._judge(self.id, index, digest)
-
-    def _judge(self, node: NodeId, index: int, digest: int) -> None:
-        voters = [member.id for member in self.raft.membership.members if member.role == 0]
-        verdict = self._digests.note(node, index, digest, voters)
-        if verdict is Verdict.MINORITY:
-            self.store.distrust_tree()
-            self.on_fatal(
-                CorruptionError(
-                    f"the state of this node at revision {index} differs from the majority's; its"
-                    " tree is marked untrusted and is rebuilt at the next start"
-                )
-            )
-        self.digest_alarm = self._digests.is_split
-
-    def _on_digest(self, peer: NodeId, message: DigestSample) -> None:
-        self._judge(peer, message.revision, message.digest)
-
     # --- facts ----------------------------------------------------------------------------------
 
     def _unapplied(self) -> list[bytes]:
@@ -424,7 +331,16 @@ class Node:
 
     def is_linked(self, peer: NodeId) -> bool:
         """Whether a link to the peer is up."""
-        return peer in self._links
+        return peer in self.peers.linked
+
+    @property
+    def digest_alarm(self) -> bool:
+        """The voters' states differ and none has a majority."""
+        return self.digests.alarm
+
+    @digest_alarm.setter
+    def digest_alarm(self, alarm: bool) -> None:
+        self.digests.alarm = alarm
 
     @property
     def has_joined(self) -> bool:
@@ -452,14 +368,3 @@ class Node:
             "leader": int(self.raft.leader),
             "drift_ppm": self.settings.drift_ppm,
         }
-
-
-_PEER_TABLE: Final[dict[type, Callable[[Node, NodeId, Any], None]]] = {
-    Forward: lambda node, peer, message: node.forwarder.on_forward(peer, message),
-    ForwardRefused: lambda node, peer, _message: node.forwarder.on_refused(peer),
-    Touches: lambda node, peer, message: node.liveness.on_touches(peer, message),
-    TouchesConfirmed: lambda node, _peer, message: node.liveness.on_confirmed(message),
-    AdminCall: lambda node, peer, message: node.admin.on_call(peer, message),
-    AdminAnswer: lambda node, _peer, message: node.admin.on_answer(message),
-    DigestSample: lambda node, peer, message: node._on_digest(peer, message),
-}

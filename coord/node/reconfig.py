@@ -22,18 +22,18 @@ from coord.model.errors import (
     ReconfigDisabledError,
 )
 from coord.model.paths import CONFIG
+from coord.node.admin import RECONFIGURE
 from coord.node.gateway.connection import Phase
 from coord.raft.types import Membership
 
 if TYPE_CHECKING:
+    from coord.node.admin import Admin
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.gateway import Gateway
-    from coord.node.node import Node
-    from coord.node.ports import Scheduler
+    from coord.node.ports import Clock, Scheduler
+    from coord.raft import RaftNode
+    from coord.store.datadir.open import Store
 
-ACTION: Final = "reconfigure"
-"""Of a MEMBER_CHANGE with joining as [[id, votes]], leaving as [id] and keep, whether members that
-are not named stay."""
 PARTICIPANT: Final = "participant"
 OBSERVER: Final = "observer"
 _IN_FORCE_MS_MAX: Final = 10_000
@@ -51,9 +51,21 @@ class Reconfigurer:
 
     KINDS: ClassVar[tuple[type, ...]] = (rq.Reconfig,)
 
-    def __init__(self, node: Node, scheduler: Scheduler, *, is_allowed: bool) -> None:
+    def __init__(
+        self,
+        admin: Admin,
+        raft: RaftNode,
+        store: Store,
+        clock: Clock,
+        scheduler: Scheduler,
+        *,
+        is_allowed: bool,
+    ) -> None:
         self.gateway: Gateway
-        self._node = node
+        self._admin = admin
+        self._raft = raft
+        self._store = store
+        self._clock = clock
         self._scheduler = scheduler
         self._is_allowed = is_allowed
 
@@ -66,13 +78,13 @@ class Reconfigurer:
             return
         conn.holds += 1
         change = rq.Admin(rq.MEMBER_CHANGE, arguments)
-        self._node.admin.ask_leader(conn, change, partial(self._decided, conn, xid))
+        self._admin.ask_leader(conn, change, partial(self._decided, conn, xid))
 
     def _checked(self, conn: Connection, request: rq.Reconfig) -> dict[str, Any]:
         """What is to be changed. In ZooKeeper's order: the version, what is asked for, who asks."""
         if not self._is_allowed:
             raise ReconfigDisabledError("the settings do not let clients change the members")
-        reader = self._node.reader
+        reader = self._admin.reader
         acl, data = reader.acl(CONFIG), reader.get(CONFIG)
         assert acl is not None, "reserved nodes exist"
         assert data is not None, "the same"
@@ -93,17 +105,17 @@ class Reconfigurer:
             self.gateway.release(conn)
         else:
             ids = frozenset(outcome[0])
-            self._await(conn, xid, ids, self._node.clock.monotonic_ms() + _IN_FORCE_MS_MAX)
+            self._await(conn, xid, ids, self._clock.monotonic_ms() + _IN_FORCE_MS_MAX)
 
     def _await(self, conn: Connection, xid: int, ids: frozenset[int], deadline_ms: int) -> None:
         if conn.phase is Phase.CLOSED:
             return
         if self._is_in_force(ids):
-            reader = self._node.reader
+            reader = self._admin.reader
             body = reader.get(CONFIG)
             assert body is not None, "reserved nodes exist"
             self.gateway.send(conn, conn.codec.reply(xid, reader.revision, body))
-        elif self._node.clock.monotonic_ms() >= deadline_ms:
+        elif self._clock.monotonic_ms() >= deadline_ms:
             late = ConnectionLostError("the change is under way and not in force yet")
             self.gateway.refuse(conn, xid, late)
         else:
@@ -113,8 +125,8 @@ class Reconfigurer:
         self.gateway.release(conn)
 
     def _is_in_force(self, ids: frozenset[int]) -> bool:
-        packed = self._node.store.machine.membership
-        applied = Membership.decode(packed) if packed else self._node.raft.membership
+        packed = self._store.machine.membership
+        applied = Membership.decode(packed) if packed else self._raft.membership
         return not applied.is_joint and {int(member.id) for member in applied.members} == ids
 
 
@@ -132,7 +144,7 @@ def wanted(request: rq.Reconfig) -> dict[str, Any]:
 
 
 def _arguments(joining: list[list[Any]], leaving: list[int], *, keep: bool) -> dict[str, Any]:
-    return {"action": ACTION, "joining": joining, "leaving": leaving, "keep": keep}
+    return {"action": RECONFIGURE, "joining": joining, "leaving": leaving, "keep": keep}
 
 
 def _split(text: str) -> list[str]:

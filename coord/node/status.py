@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from coord.raft.types import NO_NODE, MemberRole
 
 if TYPE_CHECKING:
-    from coord.node.core.leaders import Leadership
-    from coord.node.node import Node
+    from coord.node.core.digest_exchange import DigestExchange
+    from coord.node.core.driver import Driver
+    from coord.node.core.housekeeping import Housekeeping
+    from coord.node.core.leaders import LeaderBook, Leadership
+    from coord.node.gateway.gateway import Gateway
+    from coord.node.ports import Clock
+    from coord.node.settings import NodeSettings
+    from coord.node.ticker import Ticker
+    from coord.raft import NodeId, RaftNode
+    from coord.store.datadir.open import Store
+    from coord.watch.registry import WatchRegistry
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +107,29 @@ class NodeStatus:
         return told
 
 
-def describe(node: Node) -> NodeStatus:
+class StatusSource(Protocol):
+    """The components of a server that its status is read from."""
+
+    id: NodeId
+    started_ms: int
+    raft: RaftNode
+    store: Store
+    registry: WatchRegistry
+    settings: NodeSettings
+    clock: Clock
+    driver: Driver
+    gateway: Gateway
+    housekeeping: Housekeeping
+    ticker: Ticker
+    digests: DigestExchange
+    leaders: LeaderBook
+
+    def is_linked(self, peer: NodeId) -> bool:
+        """Whether a link to the peer is up."""
+        ...
+
+
+def describe(node: StatusSource) -> NodeStatus:
     """Read everything once."""
     raft, machine = node.raft, node.store.machine
     return NodeStatus(
@@ -126,7 +157,7 @@ def describe(node: Node) -> NodeStatus:
         last_snapshot_error=node.housekeeping.last_error or "",
         stalls=node.ticker.stalls,
         longest_stall_ms=node.ticker.longest_stall_ms,
-        digest_alarm=node.digest_alarm,
+        digest_alarm=node.digests.alarm,
         is_joint=raft.membership.is_joint,
         members=_members(node),
         disk=DiskStatus(
@@ -142,12 +173,12 @@ def describe(node: Node) -> NodeStatus:
     )
 
 
-def _digest(node: Node) -> DigestStatus | None:
+def _digest(node: StatusSource) -> DigestStatus | None:
     samples = node.store.machine.digests
     return DigestStatus(samples[-1][0], f"{samples[-1][1]:016x}") if samples else None
 
 
-def _members(node: Node) -> tuple[MemberStatus, ...]:
+def _members(node: StatusSource) -> tuple[MemberStatus, ...]:
     raft = node.raft
     matches = {follower.id: follower.match for follower in raft.statistics().progress}
     return tuple(
@@ -164,7 +195,7 @@ def _members(node: Node) -> tuple[MemberStatus, ...]:
     )
 
 
-def _why_no_leader(node: Node) -> str:
+def _why_no_leader(node: StatusSource) -> str:
     raft = node.raft
     if raft.leader != NO_NODE:
         return ""

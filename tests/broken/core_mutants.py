@@ -50,6 +50,8 @@ _CORE: Final = tuple(
 )
 
 _DRIVER = "coord.node.core.driver"
+_APPLIER = "coord.node.core.applier"
+_TRANSFER = "coord.node.core.snapshot_transfer"
 _LOG = "coord.store.log.raft_log"
 _IN_ANY_ORDER: Final = Edit(
     "coord.store.apply.state_machine",
@@ -116,7 +118,7 @@ CORE: Final = (
                 "    meta = message.meta\n    if False:",
             ),
             Edit(
-                _DRIVER,
+                _TRANSFER,
                 "        if self._installing or self._install_due is not None:\n"
                 "            return\n        try:",
                 "        try:",
@@ -149,7 +151,7 @@ DRIVER: Final = (
         "read-before-applied",
         (23,),
         "a linearizable read waits until its index is applied here",
-        _DRIVER,
+        _APPLIER,
         "while self._reads and self._reads[0][1] <= applied:",
         "while self._reads:",
     ),
@@ -168,7 +170,7 @@ DRIVER: Final = (
         "committed-kept-across-install",
         (14,),
         "what a snapshot covers is not applied after it",
-        (Edit(_DRIVER, "                self._committed.clear()\n", ""), _IN_ANY_ORDER),
+        (Edit(_TRANSFER, "                self._applier.discard()\n", ""), _IN_ANY_ORDER),
         "late-trees",
     ),
 )

@@ -91,6 +91,7 @@ class Invariants:
         if member.lives > 1 and member.store is not None:
             self.reached["tree rebuilt"] += bool(member.store.rebuilt_because)
         node.raft = node.driver.raft = WatchedNode(raft, key, self)
+        node.driver.applier.raft = node.driver.snapshots.raft = node.raft
 
     def stopped(self, member: Member) -> None:
         """It died."""

@@ -279,7 +279,7 @@ class Member:
         self.disk.crash(power=power)
         self._cluster.network.process_died(self.process, power=power)
         if self.node is not None:
-            self._cluster.invariants.reached["apply stalled"] += self.node.apply_stalls
+            self._cluster.invariants.reached["apply stalled"] += self.node.disk_guard.apply_stalls
             self._cluster.invariants.stopped(self)
         self.node = self.store = self.writer = self._transport = self._machine = None
         self._view = None

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import ModuleType
 
-from coord.node.core import driver
+from coord.node.core import applier
 from coord.node.gateway import admission
 from coord.store import memory_store
 from coord.store.apply import retention, state_machine
@@ -30,7 +30,7 @@ def in_force(plan: Plan) -> Iterator[None]:
         (state_machine, "_SAMPLE_MASK", knobs.sample_entries - 1),
         (state_machine, "DIGEST_SAMPLE_MS", 0),
         (write_behind, "FOLD_CHANGES", knobs.behind_changes),
-        (driver, "APPLY_ENTRIES_MAX", knobs.apply_entries),
+        (applier, "APPLY_ENTRIES_MAX", knobs.apply_entries),
         (admission, "NODE_WRITES_IN_FLIGHT_MAX", knobs.node_writes_in_flight),
         (state_machine, "apply_command", upgrade.apply_command),
         (retention, "_fold", upgrade.fold_sessions),

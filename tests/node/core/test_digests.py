@@ -74,9 +74,9 @@ def test_the_alarm_ends_once_all_voters_agree_on_something_newer() -> None:
     node = moved.node
     alarms = []
     for index, said in ((4096, (1, 2, 3)), (8192, (7, 7, 7)), (4096, (1, 2, 9))):
-        node._share_digests([(index, said[0])])
+        node.digests.share([(index, said[0])])
         for peer, digest in zip((B, C), said[1:], strict=True):
-            node.on_messages(peer, peer, [DigestSample(index, digest)])
+            node.peers.on_messages(peer, peer, [DigestSample(index, digest)])
             alarms.append(node.digest_alarm)
 
     assert alarms == [False, True, True, False, False, False]

@@ -130,12 +130,12 @@ def test_reads_do_not_wait_for_what_a_new_leader_has_not() -> None:
     follower = Moved(peers, (LEADER, OTHER))
     follower.run()
     driver = follower.node.driver
-    driver._reads.append((1, Index(1_000)))
+    driver.applier._reads.append((1, Index(1_000)))
     heartbeat = m.Heartbeat(NodeId(1), *_head(), Index(0), Term(0), 0)
     peers.handler.on_messages(LEADER.id, LEADER.incarnation, [heartbeat])
     follower.run()
     assert follower.node.raft.leader == LEADER.id
-    assert not driver._reads
+    assert not driver.applier._reads
 
 
 def _head() -> tuple[NodeId, Incarnation, Term]:

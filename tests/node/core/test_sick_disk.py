@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.node.core.driver import APPLY_FAILURES_TO_END, APPLY_FAILURES_TO_LEAVE, APPLY_RETRY_MS
+from coord.node.core.applier import APPLY_FAILURES_TO_END, APPLY_FAILURES_TO_LEAVE, APPLY_RETRY_MS
 from tests.node.single import Peer, Single, create, put
 
 GIVE_UP_MS = APPLY_FAILURES_TO_END * APPLY_RETRY_MS

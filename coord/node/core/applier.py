@@ -1,0 +1,225 @@
+"""Applies committed log entries to the tree in time slices, so that the event loop keeps running.
+
+Between batches it advances the flush of the tree. After a storage error it retries the same batch.
+It also holds each linearizable read until its read index has been applied.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from coord.model.errors import (
+    CorruptionError,
+    NewerFormatError,
+    StorageError,
+)
+from coord.raft import Index
+from coord.store.apply.state_machine import cut_batch
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+    from coord.node.core.events import DriverEvents
+    from coord.node.ports import Clock, Scheduler
+    from coord.raft import LogSlice, RaftNode, ReadState
+    from coord.store.apply.applied import AppliedBatch
+    from coord.store.datadir.open import Store
+
+APPLY_BUDGET_MS: Final = 5
+"""An apply that takes longer is cut here and continued after ticks, heartbeats and peers."""
+APPLY_ENTRIES_MAX: int = 4_096
+"""Not Final: a compiled copy would hold the number, and simulated nodes are given smaller ones."""
+APPLY_RETRY_MS: Final = 200
+APPLY_FAILURES_TO_LEAVE: Final = 10
+"""After 2 s of failed applies a leader hands over."""
+APPLY_FAILURES_TO_END: Final = 150
+"""After 30 s of failed applies, though there is space, the tree's file is beyond hope."""
+
+
+class Applier:
+    """The queue of committed entries and the only caller of the state machine's apply."""
+
+    def __init__(
+        self,
+        raft: RaftNode,
+        store: Store,
+        scheduler: Scheduler,
+        clock: Clock,
+        events: DriverEvents,
+        wake: Callable[[], None],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self.raft = raft
+        self._store = store
+        self._scheduler = scheduler
+        self._clock = clock
+        self._events = events
+        self._wake = wake
+        self._fail = fail
+        self._suspended = False
+        self._current: list[LogSlice] = []
+        self._committed: list[LogSlice] = []
+        self._applying: Generator[None, None, AppliedBatch] | None = None
+        """The batch ``_current`` on its way into the tree."""
+        self._apply_pause_due = False
+        self._reads: deque[tuple[int, Index]] = deque()
+        self._storage_failures: tuple[type[Exception], ...] = (
+            StorageError,
+            *store.tree.failures,
+        )
+        self._fatal_failures: tuple[type[Exception], ...] = (
+            CorruptionError,
+            NewerFormatError,
+            *store.tree.damage,
+        )
+        self._apply_failures = 0
+        self.applied_entries = 0
+
+    @property
+    def is_stuck(self) -> bool:
+        """Writes to the tree have failed repeatedly and work is waiting."""
+        return self._apply_failures >= APPLY_FAILURES_TO_LEAVE and self.has_work()
+
+    @property
+    def queued(self) -> int:
+        """Committed entry batches that are waiting to be applied."""
+        return len(self._committed)
+
+    def add(self, committed: list[LogSlice]) -> None:
+        """Queue entries that are committed and durable on this server."""
+        self._committed.extend(committed)
+
+    def add_reads(self, states: list[ReadState]) -> None:
+        """Confirm each read round as soon as its index has been applied."""
+        self._reads.extend((state.read_id, state.index) for state in states)
+        self._confirm_reads()
+
+    def drop_reads(self) -> None:
+        """Forget the waiting reads: after a leader change their index may never be committed."""
+        self._reads.clear()
+
+    def suspend(self) -> None:
+        """Abandon the batch and the flush in progress, and apply nothing until ``resume``."""
+        self._suspended = True
+        self._put_back()
+        self._store.machine.drop_fold()
+
+    def resume(self) -> None:
+        """Let the next ``run`` apply entries again."""
+        self._suspended = False
+
+    def discard(self) -> None:
+        """Drop the queued entries, because an installed snapshot covers them."""
+        self._committed.clear()
+
+    def run(self) -> None:
+        """Apply what is committed, at most APPLY_BUDGET_MS at a time."""
+        if self._apply_pause_due or self._suspended:
+            return
+        deadline_ms = self._clock.monotonic_ms() + APPLY_BUDGET_MS
+        while self.has_work():
+            try:
+                has_waited = self._apply_step()
+            except self._fatal_failures as error:
+                self._applying = None
+                self._fail(error)
+                return
+            except self._storage_failures as error:
+                self._apply_failed(error)
+                return
+            if has_waited or self._clock.monotonic_ms() >= deadline_ms:
+                if self.has_work():
+                    self._pause_apply(0)
+                return
+
+    def has_work(self) -> bool:
+        """Entries are waiting to be applied, or the tree needs flushing."""
+        return bool(self._committed) or self._applying is not None or self._machine_folds()
+
+    def _machine_folds(self) -> bool:
+        machine = self._store.machine
+        return machine.is_folding or machine.must_fold
+
+    def _apply_step(self) -> bool:
+        """A step of the batch on its way; between two batches, one of the fold. True: there was
+        only a fold to go on with, which nobody waits for."""
+        machine = self._store.machine
+        if self._applying is None and self._machine_folds():
+            machine.fold_step()
+            if not self._committed or machine.must_fold:
+                return not machine.must_fold
+        if self._applying is None:
+            self._current = self._take_committed()
+            self._applying = machine.apply_steps(self._current)
+        try:
+            next(self._applying)
+        except StopIteration as end:
+            self._applying = None
+            self._applied(end.value)
+        return False
+
+    def _apply_failed(self, error: Exception) -> None:
+        """A local failure is never a result: nothing was applied, stall and try again."""
+        self._put_back()
+        self._apply_failures += 1
+        if self._apply_failures >= APPLY_FAILURES_TO_END and not self._store.space.disk_is_short:
+            self._fail(self._given_up(error))
+            return
+        if self._apply_failures % APPLY_FAILURES_TO_LEAVE == 0:
+            self._events.on_apply_stalled()
+        self._pause_apply(APPLY_RETRY_MS)
+
+    def _put_back(self) -> None:
+        """The batch on its way into the tree is committed and not applied, as before."""
+        if self._applying is not None:
+            self._applying.close()
+            self._applying = None
+            self._committed[:0] = self._current
+
+    def _given_up(self, error: Exception) -> CorruptionError:
+        self._store.distrust_tree()
+        return CorruptionError(
+            f"the tree could not be written for {APPLY_FAILURES_TO_END * APPLY_RETRY_MS // 1_000} s"
+            f" and is rebuilt at the next start: {error}"
+        )
+
+    def _take_committed(self) -> list[LogSlice]:
+        taken: list[LogSlice] = []
+        count = 0
+        for slice_ in self._committed:
+            if taken and count + len(slice_.payloads) > APPLY_ENTRIES_MAX:
+                break
+            taken.append(slice_)
+            count += len(slice_.payloads)
+        del self._committed[: len(taken)]
+        taken, rest = cut_batch(taken)
+        self._committed[:0] = rest
+        return taken
+
+    def _pause_apply(self, delay_ms: int) -> None:
+        self._apply_pause_due = True
+
+        def unpause() -> None:
+            self._apply_pause_due = False
+            self._wake()
+
+        if delay_ms:
+            self._scheduler.call_later(delay_ms, unpause)
+        else:
+            self._scheduler.call_soon(unpause)
+
+    def _applied(self, batch: AppliedBatch) -> None:
+        self._apply_failures = 0
+        self.applied_entries += batch.last - batch.first + 1
+        self.raft.applied(Index(batch.last))
+        self._events.on_applied(batch)
+        self._confirm_reads()
+
+    def _confirm_reads(self) -> None:
+        applied = self._store.machine.applied_index
+        confirmed = 0
+        while self._reads and self._reads[0][1] <= applied:
+            confirmed = max(confirmed, self._reads.popleft()[0])
+        if confirmed:
+            self._events.on_reads_confirmed(confirmed)

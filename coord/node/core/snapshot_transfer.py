@@ -1,0 +1,106 @@
+"""Performs the file I/O of Raft's snapshot transfer.
+
+The leader reads the chunks that Raft sends. A follower stores the chunks that it receives and
+installs the complete snapshot, with apply suspended.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from coord.model.errors import (
+    CorruptionError,
+    ForeignDataError,
+    NewerFormatError,
+    StorageError,
+)
+from coord.raft.messages import InstallSnapshot
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.core.applier import Applier
+    from coord.node.core.events import DriverEvents
+    from coord.raft import RaftNode, SnapshotChunk, SnapshotMeta
+    from coord.store.datadir.open import Store
+
+
+class SnapshotTransfer:
+    """Sends, receives and installs snapshots for one server."""
+
+    def __init__(
+        self,
+        raft: RaftNode,
+        store: Store,
+        applier: Applier,
+        events: DriverEvents,
+        wake: Callable[[], None],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self.raft = raft
+        self._store = store
+        self._applier = applier
+        self._events = events
+        self._wake = wake
+        self._fail = fail
+        self._install_due: SnapshotMeta | None = None
+        self._installing = False
+        self._stopped = False
+
+    def stop(self) -> None:
+        """Ignore the result of an installation that is still running."""
+        self._stopped = True
+
+    def with_data(self, message: InstallSnapshot) -> InstallSnapshot | None:
+        """A snapshot message with its bytes, or None if the file is gone."""
+        data = self._store.snapshots.read_chunk(message.meta.checksum, message.offset, message.size)
+        if data is None:
+            self.raft.snapshot_unavailable(message.to)
+            return None
+        return replace(message, data=data)
+
+    def receive(self, chunk: SnapshotChunk) -> None:
+        """Store a chunk. After the last one the snapshot is due for installation."""
+        if self._installing or self._install_due is not None:
+            return
+        try:
+            held = self._store.snapshots.receive_chunk(chunk.meta, chunk.offset, chunk.data)
+        except StorageError:
+            # Unanswered, the leader offers it again after a pause; there may be room then.
+            self.raft.chunk_dropped(chunk.meta.checksum)
+            return
+        self.raft.chunk_stored(chunk.meta.checksum, held)
+        # Before the leader has said that this is all, the core goes on taking entries, which an
+        # installation would lose: a file may be whole from an earlier transfer.
+        if chunk.done and held >= chunk.meta.length:
+            self._install_due = chunk.meta
+
+    def install_if_due(self) -> None:
+        """Install a completely received snapshot. Call only when every earlier Ready is durable.
+
+        Raft accepts no entries meanwhile, and the snapshot covers those not yet applied.
+        """
+        meta = self._install_due
+        if meta is None:
+            return
+        self._install_due = None
+        self._installing = True
+        self._applier.suspend()
+
+        def done(error: BaseException | None) -> None:
+            self._installing = False
+            if self._stopped:
+                return
+            self._applier.resume()
+            if isinstance(error, CorruptionError | ForeignDataError | NewerFormatError):
+                self.raft.chunk_failed(meta.checksum)
+            elif error is not None:
+                self._fail(error)
+            else:
+                self._applier.discard()
+                self.raft.snapshot_installed(meta)
+                self._events.on_installed()
+            self._wake()
+
+        self._store.snapshots.install(meta, done)

@@ -1,0 +1,42 @@
+"""Moves leadership and clients away from a server whose disk is full, stuck or failing."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from coord.node.core.driver import Driver
+    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.gateway.gateway import Gateway
+
+
+class DiskGuard:
+    """Keeps a local disk problem from stalling the cluster or this server's clients."""
+
+    def __init__(self, driver: Driver, spaces: SpaceBook, gateway: Gateway) -> None:
+        self._driver = driver
+        self._spaces = spaces
+        self._gateway = gateway
+        self.apply_stalls = 0
+
+    def check_space(self) -> None:
+        """Transfer leadership if this disk is full, because the next log write may be fatal.
+
+        The successor must have space. Each new leader restarts all session timeouts, so sessions
+        would never expire if full servers took turns.
+        """
+        if self._driver.is_leader and not self._spaces.has_space:
+            self._driver.hand_over(self._spaces.unfit())
+
+    def check_log(self) -> None:
+        """Disconnect clients while log writes hang. Called repeatedly, since some reconnect."""
+        if self._driver.raft.disk_is_stuck:
+            self._gateway.end_all(
+                "draining", "the disk of this node is stuck; reconnect to another"
+            )
+
+    def on_apply_stalled(self) -> None:
+        """Give up leadership and clients: without apply there are no new sessions or results."""
+        self.apply_stalls += 1
+        self._driver.hand_over()
+        self._gateway.end_all("draining", "this node cannot write its tree; reconnect to another")

@@ -1,0 +1,91 @@
+"""Delivers messages and link events from other servers to the components that handle them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.node.peers.messages import (
+    AdminAnswer,
+    AdminCall,
+    DigestSample,
+    Forward,
+    ForwardRefused,
+    Touches,
+    TouchesConfirmed,
+)
+from coord.raft import Incarnation
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.admin import Admin
+    from coord.node.core.digest_exchange import DigestExchange
+    from coord.node.core.driver import Driver
+    from coord.node.core.features import FeatureKeeper
+    from coord.node.core.forwarding import Forwarder
+    from coord.node.core.replacement import MembershipKeeper
+    from coord.node.gateway.liveness import Liveness
+    from coord.raft import NodeId
+
+
+class PeerRouter:
+    """The transport's ``PeerHandler``. ``linked`` holds the peers whose link is up."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        forwarder: Forwarder,
+        liveness: Liveness,
+        admin: Admin,
+        digests: DigestExchange,
+        keeper: MembershipKeeper,
+        features: FeatureKeeper,
+    ) -> None:
+        self._driver = driver
+        self._forwarder = forwarder
+        self._liveness = liveness
+        self._admin = admin
+        self._digests = digests
+        self._keeper = keeper
+        self._features = features
+        self.linked: set[NodeId] = set()
+
+    def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
+        """A batch from a peer."""
+        raft_messages = []
+        for message in messages:
+            handler = _PEER_TABLE.get(type(message))
+            if handler is None:
+                raft_messages.append(message)
+            else:
+                handler(self, peer, message)
+        if len(raft_messages) < len(messages):
+            self._driver.raft.in_touch(peer, Incarnation(incarnation))
+        if raft_messages:
+            self._driver.step(raft_messages)
+
+    def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
+        """A peer introduced itself; if it leads, it may have missed what was forwarded."""
+        self.linked.add(peer)
+        self._keeper.introduced(peer, hello)
+        self._features.introduced(peer, hello)
+        if peer == self._driver.raft.leader:
+            self._forwarder.resend_later()
+
+    def on_link_lost(self, peer: NodeId) -> None:
+        """Fast failover: EOF from the leader voids our own stickiness to it."""
+        self.linked.discard(peer)
+        self._keeper.lost(peer)
+        self._driver.raft.link_lost(peer)
+        self._driver.wake()
+
+
+_PEER_TABLE: Final[dict[type, Callable[[PeerRouter, NodeId, Any], None]]] = {
+    Forward: lambda router, peer, message: router._forwarder.on_forward(peer, message),
+    ForwardRefused: lambda router, peer, _message: router._forwarder.on_refused(peer),
+    Touches: lambda router, peer, message: router._liveness.on_touches(peer, message),
+    TouchesConfirmed: lambda router, _peer, message: router._liveness.on_confirmed(message),
+    AdminCall: lambda router, peer, message: router._admin.on_call(peer, message),
+    AdminAnswer: lambda router, _peer, message: router._admin.on_answer(message),
+    DigestSample: lambda router, peer, message: router._digests.on_sample(peer, message),
+}
