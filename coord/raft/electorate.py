@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from coord.raft.invariants import require
-from coord.raft.progress import Progress
 from coord.raft.quorum import Verdict, agreed, joint_verdict
 from coord.raft.types import NO_NODE, EntryKind, Incarnation, Index, Membership, NodeId
+from coord.raft.violation import require
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from coord.raft.log import RaftLog
-    from coord.raft.state import Raft
     from coord.raft.storage import Storage
     from coord.raft.types import LogSlice
 
@@ -68,66 +66,6 @@ class Electorate:
         return joint_verdict(self.incoming, self.outgoing, votes)
 
 
-def adopt(raft: Raft, run: LogSlice) -> None:
-    """A run of CONFIG entries was appended: the last one is in force from now on."""
-    assert run.kind is EntryKind.CONFIG
-    raft.configurations += _decode(run)
-    _changed(raft)
-
-
-def roll_back(raft: Raft, index: Index) -> None:
-    """Entries from ``index`` on were truncated, configurations among them."""
-    if raft.electorate.index < index:
-        return
-    while len(raft.configurations) > 1 and raft.configurations[-1].index >= index:
-        raft.configurations.pop()
-    require(
-        raft.configurations[-1].index < index,
-        "configuration-to-fall-back-to",
-        f"{raft.configurations[-1].index} is truncated from {index} on and nothing is left",
-    )
-    _changed(raft)
-
-
-def settle(raft: Raft) -> None:
-    """The commit index moved: configurations superseded at or below it cannot come back."""
-    known = raft.configurations
-    while len(known) > 1 and known[1].index <= raft.log.commit:
-        del known[0]
-
-
-def restore(raft: Raft, membership: Membership, index: Index) -> None:
-    """An installed snapshot carries the configuration."""
-    raft.configurations = [Electorate(membership, index)]
-    _changed(raft)
-
-
-def _changed(raft: Raft) -> None:
-    raft.electorate = raft.configurations[-1]
-    raft.membership_changed = True
-    raft.note(f"configuration {raft.electorate.index}")
-    if raft.is_leader:
-        sync_progress(raft, raft.electorate.index)
-
-
-def sync_progress(raft: Raft, following: Index) -> None:
-    """Leader: one Progress per other member of the configuration in force, new ones probing from
-    ``following``, an entry they surely lack.
-
-    A known id keeps its progress only if the incarnation is the same: a wiped disk starts at 0.
-    """
-    known = raft.progress
-    raft.progress = {}
-    for node, incarnation in raft.electorate.members.items():
-        if node == raft.id:
-            continue
-        progress = known.get(node)
-        if progress is None or progress.incarnation != incarnation:
-            progress = Progress(node, incarnation, following, raft.now)
-        raft.progress[node] = progress
-    raft.must_replicate = True
-
-
 def recover(log: RaftLog, storage: Storage) -> list[Electorate]:
     """The configuration as of the applied index and every later one in the log, in order.
 
@@ -153,12 +91,13 @@ def _scan(storage: Storage, first: Index, last: Index) -> list[Electorate]:
     while first <= last:
         for run in storage.slices(first, last, _SCAN_BYTES):
             if run.kind is EntryKind.CONFIG:
-                found += _decode(run)
+                found += configurations_in(run)
             first = Index(run.last + 1)
     return found
 
 
-def _decode(run: LogSlice) -> list[Electorate]:
+def configurations_in(run: LogSlice) -> list[Electorate]:
+    """Decode a batch of CONFIG entries."""
     return [
         Electorate(Membership.decode(payload), Index(run.first + offset))
         for offset, payload in enumerate(run.payloads)

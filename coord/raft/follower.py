@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord.raft.election import leader_is_alive
-from coord.raft.electorate import settle
 from coord.raft.messages import AppendAccepted, AppendRejected, HeartbeatResponse
 from coord.raft.types import Index, Term
 from coord.raft.unstable import sub_run
@@ -44,7 +43,7 @@ def on_append_entries(raft: Raft, message: AppendEntries) -> None:
         verified = message.entries.last
     # Beyond what this message verified our log may still differ from the leader's.
     if log.commit_to(min(message.commit, verified)):
-        settle(raft)
+        raft.prune_configurations()
     acknowledge(raft, message.frm, verified)
 
 
@@ -106,7 +105,7 @@ def on_heartbeat(raft: Raft, message: Heartbeat) -> None:
         and log.matches(message.commit, message.commit_term)
     ):
         log.commit_to(message.commit)
-        settle(raft)
+        raft.prune_configurations()
     if message.read_round:
         raft.send(
             HeartbeatResponse(message.frm, raft.id, raft.incarnation, raft.term, message.read_round)
@@ -133,4 +132,4 @@ def count_with_leader(raft: Raft) -> None:
         return
     if raft.is_voter and raft.electorate.is_decided_by(raft.id, raft.leader):
         log.commit_to(index)
-        settle(raft)
+        raft.prune_configurations()

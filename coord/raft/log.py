@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from coord.raft.invariants import require
 from coord.raft.types import Index, LogSlice, Term
 from coord.raft.unstable import Tail, cut_to_bytes, joined, payload_bytes, sub_run
-from coord.raft.violation import InvariantViolation
+from coord.raft.violation import InvariantViolation, require
 
 if TYPE_CHECKING:
     from coord.raft.config import RaftConfig

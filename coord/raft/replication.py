@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord.raft import membership, snapshots, transfer
-from coord.raft.electorate import settle
 from coord.raft.heartbeats import announce_commit
 from coord.raft.messages import AppendEntries
 from coord.raft.progress import Progress, ProgressState
@@ -174,7 +173,7 @@ def advance_commit(raft: Raft) -> None:
     if index < raft.term_start or not log.commit_to(index):
         return
     release(raft)
-    settle(raft)
+    raft.prune_configurations()
     raft.must_replicate = True
     if index >= raft.electorate.index:
         membership.after_commit(raft)

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from coord.raft import electorate
 from coord.raft.election import leader_is_alive
 from coord.raft.follower import acknowledge, require_remembered
-from coord.raft.invariants import require
 from coord.raft.messages import InstallSnapshot, SnapshotProgress
 from coord.raft.progress import ProgressState
 from coord.raft.ready import SnapshotChunk
 from coord.raft.types import NO_NODE, Index, SnapshotMeta
+from coord.raft.violation import require
 
 if TYPE_CHECKING:
     from coord.raft.progress import Progress
@@ -139,7 +138,7 @@ def _is_superfluous(raft: Raft, meta: SnapshotMeta) -> bool:
         if not log.matches(meta.index, meta.term):
             return False
         log.commit_to(meta.index)  # a snapshot only ever holds what is committed
-        electorate.settle(raft)
+        raft.prune_configurations()
     require_remembered(raft, meta.index, meta.term)
     acknowledge(raft, raft.leader, log.commit)
     return True
@@ -199,7 +198,7 @@ def installed(raft: Raft, meta: SnapshotMeta) -> None:
         record.last = Index(0)
     raft.pending_ack = None
     raft.log.restore(meta.index, meta.term)
-    electorate.restore(raft, meta.membership, meta.index)
+    raft.restore_configuration(meta.membership, meta.index)
     raft.membership_changed = False
     raft.note(f"installed snapshot {meta.index}")
     if raft.leader not in (NO_NODE, raft.id):

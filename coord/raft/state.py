@@ -11,14 +11,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
 
-from coord.raft import electorate
 from coord.raft.config import RaftConfig
-from coord.raft.electorate import Electorate
-from coord.raft.invariants import require
+from coord.raft.electorate import Electorate, configurations_in, recover
 from coord.raft.log import RaftLog
 from coord.raft.messages import AppendAccepted, Message
+from coord.raft.pending_reads import Reads
 from coord.raft.progress import Progress
-from coord.raft.read_index import Reads
 from coord.raft.ready import SnapshotChunk
 from coord.raft.storage import Storage
 from coord.raft.types import (
@@ -28,10 +26,12 @@ from coord.raft.types import (
     Incarnation,
     Index,
     LogSlice,
+    Membership,
     NodeId,
     SnapshotMeta,
     Term,
 )
+from coord.raft.violation import require
 
 
 class Role(Enum):
@@ -75,7 +75,7 @@ class Parcel:
 
 
 class Raft:
-    """State of one node. See the invariants on the fields and in ``invariants.py``."""
+    """State of one node. See the invariants on the fields and in ``coord.sim.raft_invariants``."""
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class Raft:
         """Hard state the driver was last told to write."""
         self.outstanding: deque[Outstanding] = deque()
 
-        self.configurations: list[Electorate] = electorate.recover(self.log, storage)
+        self.configurations: list[Electorate] = recover(self.log, storage)
         """The newest committed configuration, as far as known, and all later ones: those that
         truncation could bring back, oldest first."""
         self.electorate: Electorate = self.configurations[-1]
@@ -248,7 +248,7 @@ class Raft:
         among them takes effect."""
         size = self.log.append(run)
         if run.kind is EntryKind.CONFIG:
-            electorate.adopt(self, run)
+            self._adopt_configuration(run)
         return size
 
     def truncate(self, index: Index) -> None:
@@ -259,7 +259,63 @@ class Raft:
             record.last = min(record.last, Index(index - 1))
         if self.pending_ack is not None and self.pending_ack.match >= index:
             self.pending_ack = None
-        electorate.roll_back(self, index)
+        self._roll_back_configuration(index)
+
+    # Configurations ------------------------------------------------------------------------
+
+    def _adopt_configuration(self, run: LogSlice) -> None:
+        """A run of CONFIG entries was appended: the last one is in force from now on."""
+        assert run.kind is EntryKind.CONFIG
+        self.configurations += configurations_in(run)
+        self._configuration_changed()
+
+    def _roll_back_configuration(self, index: Index) -> None:
+        """Entries from ``index`` on were truncated, configurations among them."""
+        if self.electorate.index < index:
+            return
+        while len(self.configurations) > 1 and self.configurations[-1].index >= index:
+            self.configurations.pop()
+        require(
+            self.configurations[-1].index < index,
+            "configuration-to-fall-back-to",
+            f"{self.configurations[-1].index} is truncated from {index} on and nothing is left",
+        )
+        self._configuration_changed()
+
+    def prune_configurations(self) -> None:
+        """The commit index moved: configurations superseded at or below it cannot come back."""
+        known = self.configurations
+        while len(known) > 1 and known[1].index <= self.log.commit:
+            del known[0]
+
+    def restore_configuration(self, membership: Membership, index: Index) -> None:
+        """An installed snapshot carries the configuration."""
+        self.configurations = [Electorate(membership, index)]
+        self._configuration_changed()
+
+    def _configuration_changed(self) -> None:
+        self.electorate = self.configurations[-1]
+        self.membership_changed = True
+        self.note(f"configuration {self.electorate.index}")
+        if self.is_leader:
+            self._sync_progress(self.electorate.index)
+
+    def _sync_progress(self, following: Index) -> None:
+        """Leader: one Progress per other member of the configuration in force, new ones probing
+        from ``following``, an entry they surely lack.
+
+        A known id keeps its progress only if the incarnation is the same: a new disk is at 0.
+        """
+        known = self.progress
+        self.progress = {}
+        for node, incarnation in self.electorate.members.items():
+            if node == self.id:
+                continue
+            progress = known.get(node)
+            if progress is None or progress.incarnation != incarnation:
+                progress = Progress(node, incarnation, following, self.now)
+            self.progress[node] = progress
+        self.must_replicate = True
 
     # Role changes: each lists what it changes ----------------------------------------------
 
@@ -327,5 +383,5 @@ class Raft:
         self.term_start = Index(self.log.last + 1)
         self.stuck_elapsed = 0
         self.stuck_mark = Index(0)
-        electorate.sync_progress(self, self.term_start)
+        self._sync_progress(self.term_start)
         self.note("leads")

@@ -1,4 +1,4 @@
-"""What a broken invariant is raised as."""
+"""Errors for broken Raft invariants, and the check that raises them in production too."""
 
 from __future__ import annotations
 
@@ -23,3 +23,9 @@ class ForgottenEntryError(InvariantViolation):
             " acknowledged, as one does whose directory was put back from a copy. This node keeps"
             " what it has and does not follow them: see docs/operations/recovery.md",
         )
+
+
+def require(condition: bool, name: str, detail: str) -> None:
+    """Raise InvariantViolation unless ``condition`` holds."""
+    if not condition:
+        raise InvariantViolation(name, detail)

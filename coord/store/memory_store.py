@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.raft.invariants import require
 from coord.raft.types import Incarnation, SnapshotMeta
+from coord.raft.violation import require
 from coord.store.apply.state_machine import StateMachine
 from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.memory_kv import Image, MemoryEnvironment, pack_image, unpack_image

@@ -42,9 +42,9 @@ from coord.raft import (
     to_wire,
 )
 from coord.raft.describe import describe_message
-from coord.raft.invariants import ClusterChecker, Key
 from coord.raft.messages import InstallSnapshot
 from coord.raft.violation import InvariantViolation
+from coord.sim.raft_invariants import ClusterChecker, Key
 
 TICK = 20_000
 SECOND = 1_000_000

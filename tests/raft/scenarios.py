@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from coord.raft import Index, Membership, NodeId, Role
-from coord.raft.invariants import require
 from coord.raft.messages import AppendEntries, HeartbeatResponse, InstallSnapshot
+from coord.raft.violation import require
 from tests.raft.harness import SECOND, Cluster, Process
 
 

@@ -9,8 +9,8 @@ from typing import Final
 
 from coord.model.types import SessionId
 from coord.node.peers.bootstrap import InitialMember
-from coord.raft.invariants import require
 from coord.raft.types import NodeId
+from coord.raft.violation import require
 from coord.sim import (
     US_PER_MS,
     US_PER_S,

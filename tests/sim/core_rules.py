@@ -1,4 +1,4 @@
-"""Rules of the Raft core that hold from one call to the next, beside ``coord.raft.invariants``.
+"""Rules of the Raft core that hold from one call to the next, beside ``coord.sim.raft_invariants``.
 
 They notice a bug where it begins: a vote that is forgotten and not yet given twice, a node that
 raises terms and has not yet deposed anybody, a commit that no message vouched for and that happens
@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.raft.invariants import Key, require
 from coord.raft.messages import (
     AppendEntries,
     Heartbeat,
@@ -22,7 +21,8 @@ from coord.raft.messages import (
 from coord.raft.quorum import majority
 from coord.raft.state import Role
 from coord.raft.types import NO_NODE, EntryKind, Index, Membership, NodeId, Term
-from coord.raft.violation import InvariantViolation
+from coord.raft.violation import InvariantViolation, require
+from coord.sim.raft_invariants import Key
 
 if TYPE_CHECKING:
     from coord.raft import RaftNode

@@ -9,8 +9,8 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
-from coord.raft.invariants import require
 from coord.raft.types import MemberRole
+from coord.raft.violation import require
 
 if TYPE_CHECKING:
     from coord.raft.types import Membership

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, cast
 from zlib import crc32
 
-from coord.raft.invariants import require
+from coord.raft.violation import require
 from coord.store.tables.digest import FACTOR
 from coord.store.tables.journal_rows import block_key
 from coord.store.tables.schema import CRC_BYTES, DIGESTED

@@ -17,10 +17,10 @@ from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import Front, sniff
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.raft import RaftConfig
-from coord.raft.invariants import Key
 from coord.raft.types import Incarnation, NodeId
 from coord.raft.violation import InvariantViolation
 from coord.sim import End, Killed, Process, ProcessClock, SimLogWriter, SimTransport, host_name
+from coord.sim.raft_invariants import Key
 from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.log.raft_log import RaftLog

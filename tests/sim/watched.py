@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from coord.raft import RaftNode, Ready, Role
-from coord.raft.invariants import Key, require
 from coord.raft.messages import Message
 from coord.raft.types import Incarnation, Index, Membership, NodeId, SnapshotMeta
+from coord.raft.violation import require
+from coord.sim.raft_invariants import Key
 
 if TYPE_CHECKING:
     from tests.sim.invariants import Invariants

@@ -1,9 +1,8 @@
-"""The properties that make Raft correct, each under a name, checked while things happen.
+"""Checks Raft's safety and liveness properties in simulations and tests.
 
-``require`` is used by the core itself, in production too. ``check_node`` looks at one node.
-``ClusterChecker`` watches a whole cluster: whoever runs several nodes in one process (the
-simulators, the tests) tells it what happens, and it raises InvariantViolation at the first event
-after which a property no longer holds. ``docs/internals/raft.md`` lists the names.
+``check_node`` examines one server. ``ClusterChecker`` receives every event of a cluster that runs
+in one process, and raises InvariantViolation at the first event that breaks a property.
+``docs/internals/raft.md`` lists the properties by name.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol
 from coord.raft import messages as m
 from coord.raft.quorum import majority
 from coord.raft.types import NO_NODE, EntryKind, Incarnation, Index, LogSlice, Member, NodeId, Term
-from coord.raft.violation import InvariantViolation
+from coord.raft.violation import InvariantViolation, require
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,12 +25,6 @@ if TYPE_CHECKING:
 
 Key = tuple[NodeId, Incarnation]
 """Node id and incarnation: one data directory."""
-
-
-def require(condition: bool, name: str, detail: str) -> None:
-    """Raise InvariantViolation unless ``condition`` holds."""
-    if not condition:
-        raise InvariantViolation(name, detail)
 
 
 # One node -----------------------------------------------------------------------------------
