@@ -5,7 +5,7 @@ from __future__ import annotations
 import requests
 
 from coord_client import connect, digest_id
-from tests.integration.processes import HOST, ServedNode, free_port
+from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 
 SUPERUSER = ("super", "compat")
 
@@ -23,10 +23,6 @@ class Server(ServedNode):
     def __exit__(self, *_):
         self.kill()
 
-    @property
-    def address(self):
-        return HOST, int(self.client.rpartition(":")[2])
-
     def launch(self, source, members=()):
         settings = {
             "COORD_NODE_HTTP": self.http_address,
@@ -35,8 +31,7 @@ class Server(ServedNode):
             # Compact the log, so that recovery has to read a snapshot.
             "COORD_STORAGE_LOG_ENTRIES_KEPT": "0",
         }
-        initial = ",".join(f"{m.id}={m.peer}/{m.client}" for m in members or [self])
-        self.start(initial, environment=source.environment | settings)
+        self.start(initial_members(members or [self]), environment=source.environment | settings)
 
     def serve(self, source, members=()):
         self.launch(source, members)

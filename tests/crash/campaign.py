@@ -84,9 +84,9 @@ class Campaign:
 
     def _server(self, name: str, images: int) -> Findings:
         place = self._place / name
-        recording, port = record_serving(name, place, self._library)
+        recording, server = record_serving(name, place, self._library)
         found = Findings()
-        for one in serve_images(name, recording, port, self._boot, images, self._seed):
+        for one in serve_images(name, recording, server, self._boot, images, self._seed):
             found.add(one)
             self._progress.step()
         self._leave(place, found)

@@ -8,14 +8,9 @@ Other sessions hold ephemeral nodes: gone once that was seen, there as long as t
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import json
 import random
-import select
 import shutil
 import signal
-import socket
-import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
@@ -29,9 +24,8 @@ from tests.crash.disk import Disk
 from tests.crash.images import materialise, quotas, sampled, steps
 from tests.crash.recorder import MARKED, Marks, Recording
 from tests.crash.replay import ROOT, Findings, environment
+from tests.integration.processes import NotReadyError, ServedNode, initial_members
 
-HOST: Final = "127.0.0.1"
-PORTS: Final = range(21_000, 22_000, 2)
 KEYS: Final = 16
 VALUE_BYTES: Final = 400
 IN_FLIGHT: Final = 8
@@ -49,67 +43,24 @@ SETTINGS: Final = {
 """Small enough that a few hundred writes cross snapshots and cuts, and elections are short."""
 
 
-def free_port() -> int:
-    """The first of two ports that nobody listens on."""
-    for port in random.sample(PORTS, len(PORTS)):
-        with contextlib.suppress(OSError), socket.socket() as one, socket.socket() as two:
-            one.bind((HOST, port))
-            two.bind((HOST, port + 1))
-            return port
-    raise RuntimeError("no port is free")
+class Server(ServedNode):
+    """A single-server cluster. With ``boot`` set, it starts as after a reboot of the machine."""
 
+    def __init__(self, recording: Recording) -> None:
+        super().__init__(1, recording.root / "data")
+        self.log_file = recording.place / "serve.log"  # outside the recorded directory
+        self.boot: AnotherBoot | None = None
 
-class Server:
-    """One node that is a cluster by itself."""
+    def command(self, initial: str, *more: str) -> list[str]:
+        """The command line, with ``SETTINGS``."""
+        settings = (f"--set={key}={value}" for key, value in SETTINGS.items())
+        command = super().command(initial, *settings, *more)
+        return self.boot.command(command) if self.boot else command
 
-    def __init__(self, place: Path, data: Path, port: int) -> None:
-        self.address = f"{HOST}:{port}"
-        self._peer = f"{HOST}:{port + 1}"
-        self._data = data
-        self._log = place / "serve.log"
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def start(self, boot: AnotherBoot | None = None, extra: dict[str, str] | None = None) -> None:
-        """Start it, under another boot if told."""
-        command = [
-            sys.executable, "-m", "coord", "serve", "--id", "1", "--dir", str(self._data),
-            "--client", self.address, "--peer", self._peer,
-            "--initial", f"1={self._peer}/{self.address}",
-        ]  # fmt: skip
-        for key, value in SETTINGS.items():
-            command += ["--set", f"{key}={value}"]
-        with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                boot.command(command) if boot else command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env=environment(extra),
-                cwd=ROOT,
-            )
-
-    def wait_ready(self) -> str:
-        """Why it does not serve; empty once it does."""
-        assert self._process is not None
-        assert self._process.stdout is not None
-        readable, _, _ = select.select([self._process.stdout], [], [], PATIENCE_S)
-        line = self._process.stdout.readline() if readable else b""
-        if line and json.loads(line)["event"] == "ready":
-            return ""
-        status = self._process.poll()
-        last = self._log.read_text(encoding="utf-8").splitlines()[-1:]
-        return f"status {status}: {' '.join(last)}"
-
-    def stop(self, number: signal.Signals) -> int:
-        """End it if it runs; the exit code."""
-        if self._process is None:
-            return 0
-        self._process.send_signal(number)
-        code = self._process.wait(PATIENCE_S)
-        assert self._process.stdout is not None
-        self._process.stdout.close()
-        self._process = None
-        return code
+    def serve(self, extra: dict[str, str] | None = None) -> None:
+        """Start the server and wait until it is ready. Raises NotReadyError."""
+        self.start(initial_members([self]), environment=environment(extra))
+        self.wait_ready()
 
 
 class Writer:
@@ -177,21 +128,18 @@ class Life:
     """What a recorded server goes through."""
 
     def __init__(self, recording: Recording, library: Path) -> None:
-        self.port = free_port()
-        self.server = Server(recording.place, recording.root / "data", self.port)
+        self.server = Server(recording)
         self._extra = recording.environment(library)
         self.marks = Marks(recording.trace)
         self.writer = Writer(self.marks)
 
     def start(self) -> None:
         """Start the server, recorded."""
-        self.server.start(extra=self._extra)
-        problem = self.server.wait_ready()
-        assert not problem, problem
+        self.server.serve(self._extra)
 
     async def write(self, count: int) -> None:
         """A session that writes and is closed."""
-        async with connect(self.server.address) as client:
+        async with connect(self.server.client) as client:
             await self.writer.write(client, count)
 
     async def hold(self, client: Client, path: str) -> None:
@@ -211,7 +159,8 @@ async def restarts(life: Life) -> None:
     for number in (signal.SIGTERM, signal.SIGKILL, signal.SIGTERM):
         life.start()
         await life.write(240)
-        life.server.stop(number)
+        life.server.signal(number)
+        life.server.wait_exit()
     life.start()
     await life.write(80)
 
@@ -219,12 +168,12 @@ async def restarts(life: Life) -> None:
 async def sessions(life: Life) -> None:
     """Sessions are closed and expire while another one writes."""
     life.start()
-    async with connect(life.server.address) as client:
+    async with connect(life.server.client) as client:
         await life.writer.write(client, 80)
         await life.hold(client, "/lasting")
         for turn in range(3):
             path = f"/closed{turn}"
-            async with connect(life.server.address) as other:
+            async with connect(life.server.client) as other:
                 await life.hold(other, path)
                 await life.writer.write(client, 40)
                 life.marks.add({"what": "ending", "path": path})
@@ -238,7 +187,7 @@ async def sessions(life: Life) -> None:
 async def _expire(life: Life, client: Client, path: str) -> None:
     """A client process dies; its session is ended by the leader."""
     holder = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "tests.crash.holder", life.server.address, path,
+        sys.executable, "-m", "tests.crash.holder", life.server.client, path,
         stdout=asyncio.subprocess.PIPE, env=environment(), cwd=ROOT,
     )  # fmt: skip
     assert holder.stdout is not None
@@ -255,24 +204,24 @@ async def _expire(life: Life, client: Client, path: str) -> None:
 LIVES: Final = {"serve_writes": writes, "serve_restarts": restarts, "serve_sessions": sessions}
 
 
-def record_serving(name: str, place: Path, library: Path) -> tuple[Recording, int]:
-    """Record a server's life; the port it must be started on again."""
+def record_serving(name: str, place: Path, library: Path) -> tuple[Recording, Server]:
+    """Record a server's life. The data holds its addresses, so images need the same server."""
     shutil.rmtree(place, ignore_errors=True)
     recording = Recording(place)
     life = Life(recording, library)
     try:
         asyncio.run(LIVES[name](life))
     finally:
-        life.server.stop(signal.SIGKILL)
+        life.server.kill()
         life.marks.close()
-    return recording, life.port
+    return recording, life.server
 
 
 # --- starting it on images ----------------------------------------------------------------------
 
 
 def serve_images(
-    name: str, recording: Recording, port: int, boot: AnotherBoot, wanted: int, seed: int
+    name: str, recording: Recording, server: Server, boot: AnotherBoot, wanted: int, seed: int
 ) -> Iterator[Findings]:
     """Start a server on each of about ``wanted`` images; yields after each."""
     told = [Told()]
@@ -299,23 +248,22 @@ def serve_images(
             findings.kinds["serve"] += 1
             findings.prints.add(f"{name} {image.print}")
             findings.log_prints.add(f"{name} {image.log_print}")
-            problem = _judge(Server(recording.place, root / "data", port), boot, told[step.marks])
+            problem = _judge(server, root / "data", boot, told[step.marks])
             if problem:
                 findings.problems.append(f"{name}, image {len(seen)}: {problem}")
             yield findings
 
 
-def _judge(server: Server, boot: AnotherBoot, told: Told) -> str:
-    server.start(boot)
+def _judge(server: Server, directory: Path, boot: AnotherBoot, told: Told) -> str:
+    server.directory, server.boot = directory, boot
+    server.log_file.unlink(missing_ok=True)  # a failure quotes the log of this image only
     try:
-        refusal = server.wait_ready()
-        if refusal:
-            return f"crash/refused: {refusal}"
-        return asyncio.run(_look(server.address, told))
-    except (CoordError, TimeoutError) as error:
+        server.serve()
+        return asyncio.run(_look(server.client, told))
+    except (CoordError, NotReadyError, TimeoutError) as error:
         return f"crash/refused: {type(error).__name__}: {error}"
     finally:
-        server.stop(signal.SIGKILL)
+        server.kill()
 
 
 async def _look(address: str, told: Told) -> str:

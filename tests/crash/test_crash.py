@@ -94,9 +94,9 @@ def test_a_broken_store_is_noticed(
 def test_a_server_keeps_its_word(place: Path, library: Path, boot: AnotherBoot) -> None:
     """Started on what a crash left, it serves all that clients had been told."""
     name = "serve_restarts"
-    recording, port = record_serving(name, place / name, library)
+    recording, server = record_serving(name, place / name, library)
 
-    found = list(serve_images(name, recording, port, boot, SERVED, SEED))
+    found = list(serve_images(name, recording, server, boot, SERVED, SEED))
 
     assert [problem for findings in found for problem in findings.problems] == []
     assert sum(findings.opened for findings in found) >= SERVED

@@ -17,12 +17,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Protocol, Self
 
-from tests.integration.processes import HOST, ServedNode, free_port
+from tests.integration.processes import HOST, READY_WITHIN_S, ServedNode, free_port, initial_members
 
 JAR: Final = Path("/usr/share/java/zookeeper.jar")
 SUPER_USER: Final = "super"
 SUPER_PASSWORD: Final = "differential"
-READY_WITHIN_S: Final = 30.0
 NO_REAPING_MS: Final = 3_600_000
 """Long enough that no znode is reaped while a sequence runs."""
 
@@ -130,13 +129,12 @@ class Coord:
         self._reap_interval_ms = reap_interval_ms
         self._directory = directory
         self._node = ServedNode(1, directory / "node")
-        host, _, port = self._node.client.rpartition(":")
-        self.address = (host, int(port))
+        self.address = self._node.address
 
     def __enter__(self) -> Self:
         self._directory.mkdir(parents=True)
         self._node.start(
-            f"1={self._node.peer}/{self._node.client}",
+            initial_members([self._node]),
             "--set",
             f"tree.reap_interval_ms={self._reap_interval_ms}",
             environment={"COORD_ZOOKEEPER_SUPER_DIGEST": super_digest()},

@@ -1,4 +1,4 @@
-"""Real ``coord serve`` processes on loopback, for tests that need what only a process has."""
+"""The launcher for ``coord serve`` processes on loopback, shared by all suites."""
 
 from __future__ import annotations
 
@@ -13,37 +13,57 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import Any, Final
 
 READY_WITHIN_S: Final = 120.0
-"""Patience of the tests, not a promise of the product."""
+"""Detects a hang; not a limit on how fast a server must start."""
 HOST: Final = "127.0.0.1"
 
-
+_PORT_RANGE: Final = range(10_000, 30_000)
 _ports = itertools.count()
-_claims: list[IO[bytes]] = []
-"""Locked files, one for each port that this process was given, until it ends."""
+_claims = ExitStack()
+"""One locked file for each reserved port, held until this process exits."""
 
 
-def free_port() -> int:
-    """A port nobody listens on, and nobody will be given: below the range that the kernel takes
-    for outgoing connections, and claimed among test processes by a lock."""
-    places = Path(tempfile.gettempdir()) / "coord-test-ports"
-    places.mkdir(exist_ok=True)
-    while True:
-        port = 10_000 + (os.getpid() * 41 + next(_ports)) % 20_000
-        claim = (places / str(port)).open("ab")
-        try:
-            fcntl.flock(claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            with socket.socket() as probe:
-                probe.bind((HOST, port))
-        except OSError:
-            claim.close()
-            continue
-        _claims.append(claim)
-        return port
+def free_port(offsets: Sequence[int] = (0,)) -> int:
+    """Return a port such that ``port + offset`` is free for each of ``offsets``.
+
+    The ports are below the kernel's ephemeral range, and file locks keep other test processes
+    from choosing them, so they stay free while a server restarts.
+    """
+    locks = Path(tempfile.gettempdir()) / "coord-test-ports"
+    locks.mkdir(exist_ok=True)
+    for _ in _PORT_RANGE:
+        first = _PORT_RANGE[(os.getpid() * 41 + next(_ports)) % len(_PORT_RANGE)]
+        with suppress(OSError), ExitStack() as claims:
+            for offset in offsets:
+                claim = claims.enter_context((locks / str(first + offset)).open("ab"))
+                fcntl.flock(claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                with socket.socket() as probe:
+                    probe.bind((HOST, first + offset))
+            _claims.push(claims.pop_all())
+            return first
+    raise OSError(f"cannot reserve a port in {_PORT_RANGE} with a lock in {locks}")
+
+
+def serve_command(node: int, directory: Path, client: str, peer: str, initial: str) -> list[str]:
+    """The command line of one server."""
+    return [
+        sys.executable, "-m", "coord", "serve", "--id", str(node), "--dir", str(directory),
+        "--client", client, "--peer", peer, "--initial", initial,
+    ]  # fmt: skip
+
+
+def initial_members(nodes: Iterable[ServedNode]) -> str:
+    """The value of ``--initial`` for a cluster of ``nodes``."""
+    return ",".join(f"{node.id}={node.peer}/{node.client}" for node in nodes)
+
+
+class NotReadyError(AssertionError):
+    """A server exited or hung before it was ready."""
 
 
 class ServedNode:
@@ -57,6 +77,11 @@ class ServedNode:
         self.log_file = directory.with_suffix(".log")
         self.process: subprocess.Popen[bytes] | None = None
 
+    @property
+    def address(self) -> tuple[str, int]:
+        """The client address in the form that sockets take."""
+        return HOST, int(self.client.rpartition(":")[2])
+
     def move(self) -> None:
         """Take other addresses, from the next start on."""
         self.client = f"{HOST}:{free_port()}"
@@ -64,11 +89,7 @@ class ServedNode:
 
     def command(self, initial: str, *more: str) -> list[str]:
         """The command line that runs it."""
-        return [
-            sys.executable, "-m", "coord", "serve", "--id", str(self.id),
-            "--dir", str(self.directory), "--client", self.client, "--peer", self.peer,
-            "--initial", initial, *more,
-        ]  # fmt: skip
+        return [*serve_command(self.id, self.directory, self.client, self.peer, initial), *more]
 
     def start(
         self,
@@ -95,7 +116,9 @@ class ServedNode:
         assert self.process.stdout is not None
         readable, _, _ = select.select([self.process.stdout], [], [], READY_WITHIN_S)
         line = self.process.stdout.readline() if readable else b""
-        assert line, f"node {self.id} is not ready; its log:\n{self.log()}"
+        if not line:
+            status = self.process.poll()
+            raise NotReadyError(f"server {self.id} is not ready (status {status}):\n{self.log()}")
         ready: dict[str, Any] = json.loads(line)
         assert ready["event"] == "ready"
         return ready
@@ -150,7 +173,7 @@ class Cluster:
     @property
     def initial(self) -> str:
         """The first members, where they are now."""
-        return ",".join(f"{node.id}={node.peer}/{node.client}" for node in self._founders)
+        return initial_members(self._founders)
 
     @property
     def hosts(self) -> str:
