@@ -9,8 +9,8 @@ from typing import Any
 
 from coord.model.errors import ConnectionLostError, OperationTimeoutError
 from coord_client import connect
-from tests.acceptance.load import Writer
 from tests.integration.processes import Cluster
+from tests.integration.writer import Writer
 
 PATIENCE_S = 120.0
 POLL_S = 0.05

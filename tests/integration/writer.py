@@ -1,10 +1,8 @@
-"""Steady writers that remember what was acknowledged, and when."""
+"""A client that writes continuously and records which writes were acknowledged."""
 
 from __future__ import annotations
 
 import asyncio
-import itertools
-import time
 
 from coord_client import connect
 
@@ -17,9 +15,8 @@ class Writer:
 
     def __init__(self, hosts: str, name: str) -> None:
         self.name = name
-        self.root = f"/drill/{name}"
+        self.root = f"/writers/{name}"
         self.acked: list[int] = []
-        self.times: list[float] = []
         self._client = connect(hosts, client_name=name)
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
@@ -35,7 +32,6 @@ class Writer:
         while not self._stopping:
             await self._client.create(f"{self.root}/{number:09d}", b"x" * 100, timeout_s=60)
             self.acked.append(number)
-            self.times.append(time.monotonic())
             number += 1
 
     async def stop(self) -> None:
@@ -52,18 +48,8 @@ class Writer:
             await asyncio.wait({self._task})
         await self._client.close()
 
-    def gap_ms(self, since: float, until: float) -> float:
-        """Longest time without an acknowledgement between two moments."""
-        return longest_gap_ms(self.times, since, until)
-
     async def missing(self, hosts: str) -> list[int]:
         """Acknowledged numbers that are not there."""
         async with connect(hosts, client_name="auditor") as client:
             there = {int(name) for name in await client.children(self.root)}
         return [number for number in self.acked if number not in there]
-
-
-def longest_gap_ms(times: list[float], since: float, until: float) -> float:
-    """Longest pause in ``times`` within a window, its edges included."""
-    inside = [since, *(moment for moment in sorted(times) if since <= moment <= until), until]
-    return max(1_000 * (b - a) for a, b in itertools.pairwise(inside))
