@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import signal
 import time
 
 import pytest
 
+from coord.app.application import STOP_WITHIN_S
 from tests.disk_errors.cluster import FaultyCluster
 from tests.disk_errors.faults import LOG, TREE
 
@@ -65,6 +67,19 @@ async def test_a_follower_whose_disk_is_stuck_holds_nobody_up(cluster: FaultyClu
     cluster.switches[struck].on("stuck", LOG)
     await cluster.wait_for_writes(100)
     cluster.switches[struck].off()
+    await cluster.audit()
+
+
+async def test_sigterm_stops_a_server_whose_disk_is_stuck(cluster: FaultyCluster) -> None:
+    """The shutdown cannot finish, so the timer behind the documented 5 s limit ends the process."""
+    assert STOP_WITHIN_S < 5
+    struck = await cluster.leader() % 3 + 1
+    cluster.switches[struck].on("stuck", TREE)
+    cluster.nodes[struck].signal(signal.SIGTERM)
+    assert await cluster.exit_of(struck) == 0
+    assert "final sync" in cluster.nodes[struck].log()
+    cluster.switches[struck].off()
+    await cluster.back(struck)
     await cluster.audit()
 
 

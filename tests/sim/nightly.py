@@ -47,9 +47,6 @@ DRAWN: Final = 200
 MEASURED: Final = 300
 """Runs under coverage, which makes them slower; what they execute, all execute."""
 HOURS: Final = 50.0
-PACE: Final = 100.0
-"""Simulated seconds for each second of processor time. A processor that is shared or slow does not
-come to that, whatever the simulator is like: whoever knows it to be so demands less."""
 ACKNOWLEDGED_MIN: Final = 100
 STRUCK_MIN: Final = 0.2
 """Share of the runs that each kind of fault must strike."""
@@ -87,12 +84,11 @@ def _schedules(night: Night, first: int, count: int, workers: int) -> Tally:
     return tally
 
 
-def demand_figures(night: Night, tally: Tally, schedules: int, pace: float) -> None:
-    """What all schedules together must come to; ``pace`` 0: as slowly as they like."""
+def demand_figures(night: Night, tally: Tally, schedules: int) -> None:
+    """Check that the schedules together covered enough time, faults and situations."""
     hours, scale = tally.simulated_s / 3600, schedules / SCHEDULES
     night.demand(tally.runs >= schedules, f"{tally.runs} schedules of {schedules}")
     night.demand(hours >= HOURS * scale, f"{hours:.1f} cluster-hours")
-    night.demand(tally.pace >= pace, f"{tally.pace:.0f} simulated seconds per second of CPU")
     fewest, seed = tally.fewest
     night.demand(fewest >= ACKNOWLEDGED_MIN, f"{fewest} operations acknowledged by seed {seed}")
     for kind in FAULTS:
@@ -158,9 +154,6 @@ def main() -> int:
         "--ledger", type=Path, help="the next seeds of this campaign, and count them"
     )
     parser.add_argument("--workers", type=int, default=0, help="processes; 0: one per core")
-    parser.add_argument(
-        "--pace", type=float, default=PACE, help="simulated s per s of CPU to demand; 0: none"
-    )
     parser.add_argument("--json", action="store_true", help="a last line with all figures")
     options = parser.parse_args()
     first, here = options.seeds_from or int(time.time()) * 10_000, ""
@@ -171,7 +164,7 @@ def main() -> int:
     tally = _schedules(night, first, options.schedules, options.workers)
     if options.ledger and tally.runs == options.schedules:  # else it was given up
         campaign.record(options.ledger, here, range(first, first + tally.runs), tally)
-    demand_figures(night, tally, options.schedules, options.pace)
+    demand_figures(night, tally, options.schedules)
     _wild(night, first, options.workers)
     _drawn(night, first)
     _lines(night, first, options.workers)

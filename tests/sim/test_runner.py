@@ -242,12 +242,14 @@ def test_share_of_lines() -> None:
     assert share_of([Measured("a", 30, [1, 2]), Measured("b", 10, [])]) == 95
 
 
-@pytest.mark.parametrize(("pace", "is_short"), [(100.0, True), (50.0, False), (0.0, False)])
-def test_a_slow_simulator_fails_the_night(pace: float, is_short: bool) -> None:
-    """Unless its machine is known to be slow."""
-    night, tally = Night(), Tally()
-    tally.add(Result(Plan(1), simulated_s=60.0, cpu_s=1.0))
+def test_the_pace_is_reported_but_not_required() -> None:
+    """A slow machine gets the same verdict as a fast one."""
+    verdicts = []
+    for pace in (1, 600):
+        night, tally = Night(), Tally()
+        tally.add(Result(Plan(1), simulated_s=600.0, cpu_s=600 / pace))
+        demand_figures(night, tally, 1)
+        verdicts.append(night.short)
+        assert f"{pace} simulated seconds per second of CPU" in tally.summary()
 
-    demand_figures(night, tally, 1, pace)
-
-    assert ("60 simulated seconds per second of CPU" in night.short) == is_short
+    assert verdicts[0] == verdicts[1]
