@@ -6,22 +6,28 @@ here is about durability. Both know the same super user, who cleans up.
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import hashlib
 import shutil
-import socket
 import subprocess
 import time
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Protocol, Self
 
-from tests.integration.processes import HOST, READY_WITHIN_S, ServedNode, free_port, initial_members
+from coord_client import digest_id
+from tests.integration.processes import (
+    HOST,
+    READY_WITHIN_S,
+    ServedNode,
+    free_port,
+    initial_members,
+    is_serving,
+)
 
 JAR: Final = Path("/usr/share/java/zookeeper.jar")
 SUPER_USER: Final = "super"
 SUPER_PASSWORD: Final = "differential"
+SUPER_DIGEST: Final = digest_id(SUPER_USER, SUPER_PASSWORD)
 NO_REAPING_MS: Final = 3_600_000
 """Long enough that no znode is reaped while a sequence runs."""
 
@@ -30,12 +36,6 @@ log4j.rootLogger=WARN, C
 log4j.appender.C=org.apache.log4j.ConsoleAppender
 log4j.appender.C.layout=org.apache.log4j.PatternLayout
 """
-
-
-def super_digest() -> str:
-    """What both servers are configured with."""
-    secret = hashlib.sha1(f"{SUPER_USER}:{SUPER_PASSWORD}".encode(), usedforsecurity=False)
-    return f"{SUPER_USER}:{base64.b64encode(secret.digest()).decode()}"
 
 
 def is_zookeeper_installed() -> bool:
@@ -107,7 +107,7 @@ class ZooKeeper:
             "java", "-Xms64m", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
             "-Dzookeeper.forceSync=no", "-Dzookeeper.snapCount=1000000",
             f"-Dznode.container.checkIntervalMs={self._reap_interval_ms}",
-            f"-Dzookeeper.DigestAuthenticationProvider.superDigest={super_digest()}",
+            f"-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER_DIGEST}",
             "-cp", f"{self._directory}:{JAR}",
             "org.apache.zookeeper.server.quorum.QuorumPeerMain",
             str(self._directory / "zoo.cfg"),
@@ -115,7 +115,7 @@ class ZooKeeper:
 
     def _wait_until_serving(self, process: subprocess.Popen[bytes]) -> None:
         deadline = time.monotonic() + READY_WITHIN_S
-        while "Mode:" not in four_letter_word(self.address, "srvr"):
+        while not is_serving(f"{HOST}:{self.address[1]}"):
             assert time.monotonic() < deadline, "ZooKeeper is not ready"
             with contextlib.suppress(subprocess.TimeoutExpired):
                 raise AssertionError(f"ZooKeeper has ended with {process.wait(timeout=0.05)}")
@@ -137,7 +137,7 @@ class Coord:
             initial_members([self._node]),
             "--set",
             f"tree.reap_interval_ms={self._reap_interval_ms}",
-            environment={"COORD_ZOOKEEPER_SUPER_DIGEST": super_digest()},
+            environment={"COORD_ZOOKEEPER_SUPER_DIGEST": SUPER_DIGEST},
         )
         self._node.wait_ready()
         return self
@@ -150,16 +150,3 @@ class Coord:
     ) -> None:
         self._node.kill()
         shutil.rmtree(self._directory, ignore_errors=True)
-
-
-def four_letter_word(address: tuple[str, int], word: str) -> str:
-    """The answer to a four-letter word; empty if there is none."""
-    try:
-        with socket.create_connection(address, 2.0) as link:
-            link.sendall(word.encode())
-            parts = []
-            while part := link.recv(65_536):
-                parts.append(part)
-    except OSError:
-        return ""
-    return b"".join(parts).decode()

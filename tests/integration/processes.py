@@ -62,6 +62,22 @@ def initial_members(nodes: Iterable[ServedNode]) -> str:
     return ",".join(f"{node.id}={node.peer}/{node.client}" for node in nodes)
 
 
+def four_letter_word(address: str, word: bytes, timeout_s: float = READY_WITHIN_S) -> str:
+    """The reply of a coord or ZooKeeper server to a four-letter word. Raises OSError."""
+    host, _, port = address.rpartition(":")
+    with socket.create_connection((host, int(port)), timeout_s) as connection:
+        connection.sendall(word)
+        return b"".join(iter(lambda: connection.recv(65_536), b"")).decode()
+
+
+def is_serving(address: str) -> bool:
+    """Whether ``srvr`` reports a mode. For polling: a starting server may not reply."""
+    try:
+        return "Mode:" in four_letter_word(address, b"srvr", timeout_s=2.0)
+    except OSError:
+        return False
+
+
 class NotReadyError(AssertionError):
     """A server exited or hung before it was ready."""
 

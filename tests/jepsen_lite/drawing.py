@@ -103,11 +103,6 @@ def _ask_distinct(random: Random, number: int) -> tuple[str, Any, Any]:
     return ("read", "x", None) if is_read else ("write", "x", number + 1)
 
 
-def _serve_register(state: Any, op: Op) -> tuple[Any, Any]:
-    following, _ = _served(brute.register, state, op)
-    return following, {"read": state, "write": None}.get(op.f, following == _new(op, state))
-
-
 def _new(op: Op, state: Any) -> Any:
     return op.value[1] if op.f == "cas" and op.value[0] == state else object()
 

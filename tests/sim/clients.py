@@ -268,7 +268,6 @@ class SimClient:
             self.reads_done += 1
         self._finish(op, Outcome.OK)
         if op.kind == "close" and op.code == 0:
-            self.history.sessions[self._session].closed_by_client = True
             self._end_session()
 
     def _finish(self, op: Op, outcome: Outcome) -> None:

@@ -93,7 +93,6 @@ class SessionLife:
     """Its writes carry numbers of the client's; ZooKeeper's do not."""
     gone_us: int = -1
     """When its client died for good, −1 if it has not."""
-    closed_by_client: bool = False
 
 
 @dataclass(slots=True)

@@ -49,13 +49,6 @@ class Program(Protocol):
         ...
 
 
-class Prover(Protocol):
-    """A program whose client proves who it is, on every connection first of all."""
-
-    credential: str
-    who: tuple[tuple[str, str], ...]
-
-
 def get(path: str, level: int = LINEARIZABLE) -> Intent:
     """Read a node."""
     return Intent("get", (path,), rq.Get(path, False, level), level)

@@ -18,7 +18,6 @@ from tests.sim.naming import signature
 from tests.sim.plan import Fault, Plan
 from tests.sim.run import Result
 
-Fails = Callable[[Plan], bool]
 RUNS_MAX: Final = 400
 LEAST: Final[dict[str, tuple[Any, ...]]] = {
     "nodes": (3,),

@@ -284,7 +284,6 @@ class ZkClient:
             self.reads_done += 1
         self._finish(op, Outcome.OK)
         if op.kind == "close" and not err:
-            self.history.sessions[self.session].closed_by_client = True
             self._reset_session()
             self.hang_up()
 

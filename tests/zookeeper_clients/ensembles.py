@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import hashlib
 import signal
-import socket
 import subprocess
 import threading
 import time
@@ -18,7 +17,14 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final, Protocol
 
-from tests.integration.processes import HOST, READY_WITHIN_S, Cluster, ServedNode, free_port
+from tests.integration.processes import (
+    HOST,
+    READY_WITHIN_S,
+    Cluster,
+    ServedNode,
+    free_port,
+    is_serving,
+)
 
 SUPER_PASSWORD: Final = "test"
 SESSION_MS: Final = 10_000
@@ -153,7 +159,7 @@ class ZooKeeperEnsemble:
                 )  # fmt: skip
         deadline = time.monotonic() + READY_WITHIN_S
         for node in nodes:
-            while b"Mode:" not in four_letter_word(self.addresses[node], b"srvr"):
+            while not is_serving(self.addresses[node]):
                 assert time.monotonic() < deadline, f"ZooKeeper {node} does not serve"
                 threading.Event().wait(0.05)
 
@@ -184,17 +190,3 @@ class ZooKeeperEnsemble:
         )
         settings = _ZOO_CFG.format(data=data, session_ms_min=SESSION_MS_MIN)
         (home / "zoo.cfg").write_text(settings + members, encoding="ascii")
-
-
-def four_letter_word(address: str, word: bytes) -> bytes:
-    """The answer to a four-letter word; empty if there is none."""
-    host, _, port = address.rpartition(":")
-    answer = b""
-    try:
-        with socket.create_connection((host, int(port)), timeout=1.0) as link:
-            link.sendall(word)
-            while chunk := link.recv(65_536):
-                answer += chunk
-    except OSError:
-        return b""
-    return answer

@@ -9,7 +9,8 @@ from typing import Any, Final
 import pytest
 from kazoo.client import KazooClient
 
-from tests.zookeeper_clients.ensembles import NODES, SESSION_MS, Ensemble, four_letter_word
+from tests.integration.processes import four_letter_word
+from tests.zookeeper_clients.ensembles import NODES, SESSION_MS, Ensemble
 from tests.zookeeper_clients.lab import PATIENCE_S, Lab, wait_until
 
 pytestmark = pytest.mark.needs("kazoo")
@@ -94,7 +95,7 @@ def zk(lab: Lab) -> Iterator[Any]:
 
 def ask(ensemble: Ensemble, node: int, word: str) -> str:
     """The answer of one node."""
-    return four_letter_word(ensemble.addresses[node], word.encode()).decode()
+    return four_letter_word(ensemble.addresses[node], word.encode())
 
 
 @pytest.mark.parametrize("word", GRAMMAR)

@@ -20,13 +20,12 @@ from coord.model.errors import (
     UnimplementedError,
 )
 from coord.model.limits import NAME_BYTES_MAX, TTL_MS_MAX, TXN_OPERATIONS_MAX
-from coord.model.znode import CreateMode
 from coord.protocol.zookeeper import server as zookeeper
 from coord.protocol.zookeeper.requests import decode
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from tests.protocol import jute
 from tests.protocol.jute import buffer, flag, i32, i64, text
-from tests.protocol.strategies import acls, data, paths, versions
+from tests.protocol.strategies import acls, creates, data, paths, versions
 from tests.protocol.zookeeper_requests import encoded
 
 LONG_NAME = "n" * (NAME_BYTES_MAX + 1)
@@ -44,28 +43,10 @@ def decoded(operation: int, *fields: bytes) -> Any:
 # --- what well-formed requests become -------------------------------------------------------------
 
 
-@st.composite
-def creates(draw: st.DrawFn) -> rq.Create:
-    """A Create of any mode, with or without what the short way takes."""
-    mode = draw(st.sampled_from(CreateMode))
-    path = draw(paths)
-    if mode.is_sequential and path != "/" and draw(st.booleans()):
-        path += "/"
-    ttl_ms = draw(st.integers(1, TTL_MS_MAX)) if mode.has_ttl else 0
-    return rq.Create(path, draw(data), draw(acls), int(mode), ttl_ms)
-
-
-def _listings(watches: st.SearchStrategy[bool]) -> st.SearchStrategy[rq.Children]:
-    return st.builds(rq.Children, paths, watches, st.just(1), st.just(""), st.just(0), st.just(0))
-
-
-def _gets(watches: st.SearchStrategy[bool]) -> st.SearchStrategy[rq.Get]:
-    return st.builds(rq.Get, paths, watches, st.just(1))
-
-
-unwatched = _gets(st.just(False)) | _listings(st.just(False))
-gets = _gets(st.booleans())
-listings = _listings(st.booleans())
+gets = st.builds(rq.Get, paths, st.booleans(), st.just(1))
+listings = st.builds(
+    rq.Children, paths, st.booleans(), st.just(1), st.just(""), st.just(0), st.just(0)
+)
 deletes = st.builds(rq.Delete, paths, versions)
 sets = st.builds(rq.Set, paths, data, versions)
 texts = st.text(st.characters(codec="utf-8"), max_size=9)

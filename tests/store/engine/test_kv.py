@@ -21,6 +21,7 @@ from coord.store.engine.lmdb_kv import DATA_FILE, create_environment, open_envir
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.log.redo_environment import open_log
 from coord.store.log.redo_records import BLOCK
+from tests.store.tree_fixtures import make_lmdb
 
 MAP_BYTES = 64 * 1024 * 1024
 PAGE = 4096
@@ -35,12 +36,6 @@ from coord.store.engine.lmdb_kv import open_reader
 reader = open_reader(Path(sys.argv[1]), live=True).read()
 os.kill(os.getpid(), signal.SIGKILL)
 """
-
-
-def make_lmdb(directory: Path) -> Environment:
-    """An empty LMDB environment."""
-    create_environment(directory, map_bytes=MAP_BYTES)
-    return open_environment(directory, sync=False, map_bytes=MAP_BYTES)
 
 
 def make_redo(directory: Path) -> Environment:
