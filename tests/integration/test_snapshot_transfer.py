@@ -9,6 +9,8 @@ import pytest
 from coord_client import connect
 from tests.integration.busy_cluster import PATIENCE_S, BusyCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def cluster(tmp_path):
@@ -34,9 +36,8 @@ async def voting_incarnation(node):
 
 
 async def compact_without(cluster, follower):
-    """Compact the other servers' logs beyond every entry that was sent to ``follower``."""
+    """Compact the other servers' logs beyond the entries that they have applied so far."""
     others = [node for node in cluster.nodes.nodes.values() if node is not follower]
-    await cluster.wait_for_writes(100)  # more appends than the leader keeps in flight
     for node in others:
         beyond = (await ask(node, "status"))["applied"]
         while (await ask(node, "status"))["log_first"] <= beyond:
@@ -49,6 +50,7 @@ async def test_a_paused_follower_catches_up(cluster):
     follower = cluster.nodes[await cluster.leader() % 3 + 1]
     applied = (await ask(follower, "status"))["applied"]
     follower.signal(signal.SIGSTOP)
+    await cluster.wait_for_writes(100)  # more appends than the leader keeps in flight
     await compact_without(cluster, follower)
 
     follower.signal(signal.SIGCONT)
