@@ -9,7 +9,7 @@
 #   make lint types     one of them;  make format  rewrites
 #   make sim            the night's simulation: corpus, 5,000 new schedules (on a compiled copy),
 #                       lines executed, planted bugs; up to an hour. SCHEDULES=500: a part of it;
-#                       LEDGER=FILE: as a part of that campaign; PACE=0: on a machine that is slow
+#                       LEDGER=FILE: as a part of that campaign
 #   make sim SEED=17    replay one simulated cluster;  make sim PLAN=FILE  the plans of a file
 #   make campaign       a longer search (TOTAL=100000 schedules), resumed from the ledger
 #                       .sim/campaign.jsonl, or LEDGER=FILE
@@ -50,7 +50,6 @@ WORKERS ?= 2
 SEED ?=
 PLAN ?=
 SCHEDULES ?= 6500
-PACE ?= 100
 LEDGER ?=
 TOTAL ?= 100000
 IMAGES ?=
@@ -157,7 +156,7 @@ sim: $(VENV)/.has-test
 else
 sim: simulator
 	@$(SIMULATED) -m tests.sim.nightly --schedules $(SCHEDULES) --workers $(WORKERS) \
-	  --pace $(PACE) $(if $(LEDGER),--ledger $(LEDGER))
+	  $(if $(LEDGER),--ledger $(LEDGER))
 endif
 
 campaign: simulator
