@@ -31,12 +31,12 @@ from tests.sim.history import FINAL_READER, History
 from tests.sim.invariants import Invariants
 from tests.sim.library import LibraryClient
 from tests.sim.member import Member
-from tests.sim.more_programs import Asker, Directory, Limited, Reader
 from tests.sim.nemesis import Nemesis
 from tests.sim.operator import PATIENCE_US, Operator
 from tests.sim.plan import Plan
+from tests.sim.quota_and_read_programs import Asker, Directory, Limited, Reader
 from tests.sim.zk_client import ZkClient
-from tests.sim.zk_more import AskingClient, ReadOnlyClient
+from tests.sim.zk_query_clients import AskingClient, ReadOnlyClient
 
 SETUP_US: Final = 30 * US_PER_S
 SETUP_TIMEOUT_MS: Final = 30_000

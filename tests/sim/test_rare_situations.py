@@ -1,4 +1,4 @@
-"""What few of the drawn plans have: each in a small plan of its own that must come by it."""
+"""One small plan for each situation that random plans rarely reach."""
 
 from __future__ import annotations
 

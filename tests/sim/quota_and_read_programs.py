@@ -1,6 +1,4 @@
-"""What clients of some runs do: fill subtrees up to their quotas, follow the membership as the tree
-publishes it, read whatever happens to the cluster.
-"""
+"""Client programs for quotas, the published membership, reads during faults and tree queries."""
 
 from __future__ import annotations
 

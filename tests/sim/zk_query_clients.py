@@ -1,6 +1,4 @@
-"""ZooKeeper clients that do what few do: take a node without a quorum, ask for and take back their
-watches.
-"""
+"""ZooKeeper clients that accept a read-only server, or that check and remove their watches."""
 
 from __future__ import annotations
 
