@@ -1,4 +1,4 @@
-"""The service without asyncio: a counter behind a lock: python blocking.py [HOSTS]"""
+"""Increment a counter under a lock with the blocking client: python blocking.py [HOSTS]"""
 
 from __future__ import annotations
 

@@ -1,16 +1,15 @@
-"""Copy a tree from one cluster to another, ZooKeeper or coord: python copy_tree.py SOURCE TARGET
+"""Copy a tree between ZooKeeper or coord clusters: python copy_tree.py SOURCE TARGET
 
-SOURCE and TARGET are connection strings, with a path to copy only what is below it:
-``zk1:2181,zk2:2181`` or ``coord1:2181/app``. Run again it brings TARGET up to date; ``--delete``
-also removes there what SOURCE has no more, ``--check`` writes nothing, prints how they differ, and
-exits 1 if they do.
+SOURCE and TARGET are connect strings, such as ``zk1:2181,zk2:2181``. Add a path to copy a subtree:
+``coord1:2181/app``. Running the copy again updates TARGET. ``--delete`` also removes znodes that
+are not in SOURCE. ``--check`` only prints the differences, and exits with 1 if there are any.
 
-Copied are data, ACLs and the next number of sequential children. Not copied are ephemeral nodes,
-which belong to sessions, and versions, times and zxids, which a server gives. A client cannot see
-which nodes are containers or have a TTL: they arrive as ordinary ones. The tree is held in memory.
+Data, ACLs and sequence counters are copied. Ephemeral znodes, versions, times and zxids are not.
+Container and TTL znodes become persistent, because a client cannot identify them. The whole tree is
+held in memory.
 
-Reading others' ACLs and writing under them takes the super user of each side: SOURCE_AUTH and
-TARGET_AUTH in the environment, as ``digest:super:password``.
+Copying protected znodes needs the superuser of each cluster. Set the environment variables
+SOURCE_AUTH and TARGET_AUTH to ``digest:super:password``.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ RESERVED: Final = "/zookeeper"
 
 
 class Node(NamedTuple):
-    """What is copied. ``number``: of the next sequential child, which is how many it ever had."""
+    """The copied fields of a znode. ``number`` is its next child sequence number."""
 
     data: bytes
     acl: tuple[Any, ...]
@@ -53,7 +52,7 @@ def connected(hosts: str, auth: str) -> Iterator[Any]:
 
 
 def batches(items: Iterable[Any]) -> Iterator[list[Any]]:
-    """The items, a window's worth at a time."""
+    """Split the items into batches."""
     rest = iter(items)
     while batch := list(islice(rest, IN_FLIGHT)):
         yield batch
@@ -67,7 +66,7 @@ def together(send: Callable[[Any], Any], items: Iterable[Any]) -> None:
 
 
 def read_tree(client: Any) -> dict[str, Node]:
-    """Every node that is neither ephemeral nor the servers' own, level by level."""
+    """Read the tree breadth-first, skipping ephemeral and system znodes."""
     found: dict[str, Node] = {}
     level = ["/"]
     while level:
@@ -82,7 +81,7 @@ def read_tree(client: Any) -> dict[str, Node]:
                 try:
                     node, names = _node(data.get(), acl.get()[0]), children.get()
                 except NoNodeError:
-                    continue  # It was deleted while we looked: the next run sees to it.
+                    continue  # Deleted concurrently; the next run handles it.
                 if node is not None:
                     found[path] = node
                     below += [f"{path.rstrip('/')}/{name}" for name in names]
@@ -101,7 +100,7 @@ def _node(answer: tuple[bytes | None, Any], acl: list[Any]) -> Node | None:
 
 
 def differences(source: dict[str, Node], target: dict[str, Node]) -> list[str]:
-    """One line for each node that is not the same."""
+    """One line for each znode that differs."""
     lines = [f"missing {path}" for path in sorted(source.keys() - target.keys())]
     lines += [f"only there {path}" for path in sorted(target.keys() - source.keys())]
     for path in sorted(source.keys() & target.keys()):
@@ -116,7 +115,7 @@ def differences(source: dict[str, Node], target: dict[str, Node]) -> list[str]:
 
 
 def copy(client: Any, source: dict[str, Node], target: dict[str, Node], *, delete: bool) -> None:
-    """Make the target like the source; parents go before children, and come after them again."""
+    """Update the target to match the source."""
     missing = sorted(source.keys() - target.keys())
     together(lambda path: client.create_async(path, source[path].data, source[path].acl), missing)
     common = sorted(source.keys() & target.keys())
@@ -145,12 +144,14 @@ def raise_number(client: Any, path: str, number: int) -> None:
 
 
 def main() -> int:
-    """Copy or check; the exit code."""
+    """Copy or check, and return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("source")
     parser.add_argument("target")
     parser.add_argument("--check", action="store_true", help="write nothing, print differences")
-    parser.add_argument("--delete", action="store_true", help="delete what the source has no more")
+    parser.add_argument(
+        "--delete", action="store_true", help="delete znodes that are not in the source"
+    )
     asked = parser.parse_args()
     with (
         connected(asked.source, os.environ.get("SOURCE_AUTH", "")) as reader,

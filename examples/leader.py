@@ -1,7 +1,7 @@
 """Elect a leader among copies of this program: python leader.py [HOSTS [NAME [TIMEOUT_S]]]
 
-Kill the leading copy: another leads once the session of the first has timed out. Kill a node of
-the service, or the leader of its Raft: nothing changes, for the session moves.
+If you kill the leading copy, another takes over when its session expires. If you kill a coord
+server, even the Raft leader, the session moves to another server and the leader stays the same.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from coord_client import LeaderElection, connect
 
 
 async def main(hosts: str = "127.0.0.1:2181", name: str = "me", timeout_s: str = "10") -> None:
-    """Lead whenever elected, for ever."""
+    """Campaign, lead, and campaign again after each loss."""
     async with connect(hosts, client_name=name, session_timeout_s=float(timeout_s)) as client:
         while True:
             async with LeaderElection(client, "/examples/leader", name) as leadership:

@@ -1,4 +1,4 @@
-"""Print every change below a path, losing none: python watch.py [HOSTS [PATH]]"""
+"""Print every change under a path: python watch.py [HOSTS [PATH]]"""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord_client import connect
 
 
 async def main(hosts: str = "127.0.0.1:2181", path: str = "/") -> None:
-    """What is there now, then what changes, through reconnects and failures."""
+    """Print the current subtree, then each change. The watch survives reconnects."""
     async with connect(hosts, client_name="watch example") as client:
         listing, stream = await client.list_and_watch(path)
         for node in listing.nodes:

@@ -1,8 +1,7 @@
-"""A service of which one copy leads: python worker.py [HOSTS [NAME [PORT]]]
+"""A replicated service with one leader: python worker.py [HOSTS [NAME [PORT]]]
 
-Each copy is a member of /services/demo and contends for /demo/leader. Over HTTP it answers `/` with
-what it is, and `/leader` with 200 only while it leads: what a load balancer asks to find the leader
-(deploy/haproxy/haproxy.cfg).
+Each copy joins /services/demo and campaigns for /demo/leader. Over HTTP, `/` reports its role.
+`/leader` returns 200 only on the leader, for load balancer checks (deploy/haproxy/haproxy.cfg).
 """
 
 from __future__ import annotations
@@ -18,21 +17,21 @@ from coord_client import Group, Hold, LeaderElection, connect
 
 
 class Worker:
-    """What a copy says about itself."""
+    """The state and HTTP endpoints of one copy."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.leadership: Hold | None = None
-        """The last one that it had."""
+        """The most recent leadership, which may have been lost."""
 
     @property
     def token(self) -> int | None:
-        """The fencing token of its leadership; None while another leads, or may."""
+        """The fencing token, or None unless this copy is certainly the leader."""
         hold = self.leadership
         return hold.token if hold is not None and hold.is_held else None
 
     def application(self) -> web.Application:
-        """What it serves."""
+        """Build the HTTP application."""
         app = web.Application()
         app.add_routes([web.get("/", self._describe), web.get("/leader", self._leads)])
         return app
@@ -50,7 +49,7 @@ class Worker:
 
 
 async def main(hosts: str = "127.0.0.1:2181", name: str = "", port: str = "8080") -> None:
-    """Serve, and lead whenever elected, for ever."""
+    """Serve HTTP and campaign until stopped."""
     worker = Worker(name or socket.gethostname())
     runner = web.AppRunner(worker.application())
     await runner.setup()

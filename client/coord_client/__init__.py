@@ -1,9 +1,8 @@
-"""Client of the coord service: ``async with connect("h1:2181,h2:2181") as client``.
+"""The asyncio client for coord: ``async with connect("h1:2181,h2:2181") as client``.
 
-Reading order: ``client.py`` (the operations), ``session.py`` (what is sent, sent again and
-concluded; no I/O), ``connection.py`` (the asyncio driver), ``watches.py``, then ``recipes/``.
-``coord_client.sync`` is the same for programs without an event loop. Imports of coord:
-``coord.model`` and ``coord.protocol`` only.
+``client.py`` has the operations, ``session.py`` the protocol state machine, ``connection.py`` its
+asyncio driver, and ``recipes/`` locks, elections and groups. ``coord_client.sync`` is the blocking
+client. From the server package it imports only ``coord.model`` and ``coord.protocol``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Questions about nodes, sessions and history, and the operator's commands."""
+"""Administrative requests: status, membership, sessions and history."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from coord_client.values import Digest, LogRun, Members
 
 
 class Admin:
-    """Admin calls of a client, answered by the node it is connected to.
+    """Administrative requests, answered by the connected server.
 
-    A node without quorum cannot attach a session: to ask it, use ``connect(…, session=False)``.
+    To query a server that has no quorum, use ``connect(…, session=False)``.
     """
 
     def __init__(self, ask: Callable[..., Any], full: Callable[[str], str]) -> None:
@@ -35,7 +35,7 @@ class Admin:
         return body
 
     async def status(self, timeout_s: float | None = None) -> dict[str, Any]:
-        """What the node says of itself: role, term, leader, revisions, members, counts."""
+        """Return the server's role, term, leader, revisions, members and counters."""
         (status,) = await self._call(rq.STATUS, timeout_s=timeout_s)
         return dict(status)
 
@@ -45,28 +45,28 @@ class Admin:
         return Digest(revision, digest, {index: f"{value:016x}" for index, value in samples})
 
     async def members(self) -> Members:
-        """Who belongs to the cluster."""
+        """Return the cluster membership."""
         members, is_joint, waiting = await self._call(rq.MEMBERS)
         return Members(members, is_joint, waiting)
 
     async def change_member(
         self, action: str, node: int, *, dry_run: bool = False
     ) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Change the membership (``action``: add, promote, remove); tolerance (before, after).
+        """Add, promote or remove a member; return the fault tolerance (before, after).
 
-        Raises MembershipError if that is not possible now. Never repeated by the client.
+        Raises MembershipError if the change is not possible now. The client never retries it.
         """
         arguments: dict[str, object] = {"action": action, "id": node, "dry_run": dry_run}
         before, after = await self._call(rq.MEMBER_CHANGE, arguments, kind=Kind.ONCE)
         return before, after
 
     async def transfer(self, to: int = 0) -> int:
-        """Move the leadership to node ``to`` (0: the best one); the node it goes to."""
+        """Transfer leadership to server ``to`` (0: the best candidate); return the target's id."""
         (target,) = await self._call(rq.TRANSFER, {"to": to}, kind=Kind.ONCE)
         return int(target)
 
     async def snapshot(self, timeout_s: float | None = None) -> tuple[int, int]:
-        """Take a snapshot on the node we are connected to: (revision, bytes)."""
+        """Take a snapshot on the connected server; return (revision, size in bytes)."""
         revision, length = await self._call(rq.SNAPSHOT, kind=Kind.ONCE, timeout_s=timeout_s)
         return revision, length
 
@@ -82,9 +82,9 @@ class Admin:
         return found
 
     async def log_tail(self, start: int) -> AsyncIterator[LogRun]:
-        """Applied log entries from index ``start`` up to the newest, as runs of one term.
+        """Return the applied log entries from index ``start``, grouped by term and kind.
 
-        Raises CompactedError if ``start`` has been cut from the node's log.
+        Raises CompactedError if the log has been compacted past ``start``.
         """
         applied = start
         while start <= applied:
@@ -98,9 +98,9 @@ class Admin:
     async def history(
         self, path: str, *, before: int | None = None, limit: int = 100
     ) -> list[dict[str, Any]]:
-        """What happened to a node, newest first: revision, kind, time, session, address, value.
+        """Return a znode's changes, newest first: revision, kind, time, session, address, value.
 
-        ``before``: only revisions below. Paths in the records are absolute, without a chroot cut.
+        ``before`` limits the result to lower revisions. Paths in the records include the chroot.
         """
         arguments: dict[str, object] = {"path": self._full(path), "limit": limit}
         if before is not None:
@@ -116,6 +116,6 @@ class Admin:
         ]
 
     async def why_session(self, session_id: int) -> dict[str, Any]:
-        """An open session's particulars, or why it ended (kept for ten minutes)."""
+        """Describe an open session, or report why it ended (retained for ten minutes)."""
         (story,) = await self._call(rq.WHY_SESSION, {"session": session_id})
         return dict(story)

@@ -1,4 +1,4 @@
-"""Checks of what callers pass in: refused here, before it costs a round trip or a connection."""
+"""Client-side argument validation, so that a bad argument costs no round trip."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord_client.operations import NEVER_MS
 def checked_path(path: str, *, sequential: bool = False) -> str:
     """``path``, if the tree can hold it. Raises BadArgumentsError."""
     if type(path) is not str:
-        raise BadArgumentsError(f"a path is a str, not {type(path).__name__}")
+        raise BadArgumentsError(f"path must be a str, not {type(path).__name__}")
     check_path(path, sequential=sequential)
     return path
 
@@ -24,9 +24,9 @@ def checked_path(path: str, *, sequential: bool = False) -> str:
 def checked_data(data: bytes) -> bytes:
     """``data`` as bytes. Raises BadArgumentsError, TooLargeError."""
     if not isinstance(data, bytes | bytearray | memoryview):
-        raise BadArgumentsError(f"data is bytes, not {type(data).__name__}")
+        raise BadArgumentsError(f"data must be bytes, not {type(data).__name__}")
     if len(data) > DATA_BYTES_MAX:
-        raise TooLargeError(f"data of {len(data)} bytes is above the {DATA_BYTES_MAX} allowed")
+        raise TooLargeError(f"data of {len(data)} bytes exceeds the limit of {DATA_BYTES_MAX}")
     return bytes(data)
 
 
@@ -39,7 +39,7 @@ def checked_acl(acl: Iterable[Acl] | None) -> tuple[Acl, ...] | None:
     except TypeError:
         entries = ()
     if not entries or not all(all(map(isinstance, entry, (int, str, str))) for entry in entries):
-        raise BadArgumentsError("an ACL is a non-empty list of Acl(perms, scheme, id)")
+        raise BadArgumentsError("acl must be a non-empty list of Acl(perms, scheme, id)")
     return entries
 
 
@@ -47,7 +47,7 @@ def ttl_ms_of(mode: CreateMode, ttl_s: float | None) -> int:
     """Time to live in milliseconds, 0 for modes without. Raises BadArgumentsError."""
     if not mode.has_ttl:
         if ttl_s is not None:
-            raise BadArgumentsError(f"ttl_s has no meaning for mode {mode.name}")
+            raise BadArgumentsError(f"ttl_s cannot be used with mode {mode.name}")
         return 0
     ttl_ms = round((ttl_s or 0) * 1_000)
     if not 0 < ttl_ms <= TTL_MS_MAX:
@@ -58,5 +58,5 @@ def ttl_ms_of(mode: CreateMode, ttl_s: float | None) -> int:
 def milliseconds(seconds: float) -> int:
     """A time limit, rounded up; NEVER_MS for ``math.inf``. Raises MisuseError below 0."""
     if seconds < 0 or math.isnan(seconds):
-        raise MisuseError(f"a time limit cannot be {seconds} s")
+        raise MisuseError(f"invalid timeout: {seconds} s")
     return NEVER_MS if math.isinf(seconds) else math.ceil(seconds * 1_000)

@@ -1,4 +1,4 @@
-"""A thread with an event loop, for callers that have none."""
+"""The event loop thread of the blocking client."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class Background:
             if self._submit(call.begin):
                 return call.outcome.get().result()
         except asyncio.CancelledError:
-            raise MisuseError("the client was closed meanwhile") from None
+            raise MisuseError("the client was closed during the call") from None
         except BaseException:
             self._submit(call.abandon)
             raise
@@ -117,7 +117,7 @@ class Background:
 
     def _check_caller(self) -> None:
         if self._forks != fork_count():
-            raise MisuseError("this client was made before a fork; make one in this process")
+            raise MisuseError("this client was created before a fork; create a new one")
         self.refuse_callbacks()
 
     def refuse_callbacks(self) -> None:

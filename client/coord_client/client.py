@@ -55,16 +55,18 @@ T = TypeVar("T")
 
 REQUEST_TIMEOUT_S: Final = 10.0
 CLOSE_S: Final = 2.0
-"""How long close() waits for the service to end the session; then it ends by its timeout."""
+"""How long close() waits for the session to close. After that it is left to expire."""
 
 
 class Client:
-    """A session with the service, kept through reconnects and leader changes.
+    """A client whose session survives reconnects and leader changes. Use :func:`connect`.
 
-    Belongs to the event loop it was started on; not thread-safe (``coord_client.sync`` is).
-    Each operation takes ``timeout_s``: None means the client's default, ``math.inf`` no limit; it
-    raises OperationTimeoutError when the time is up, whose ``definite`` says whether the operation
-    certainly did not happen.
+    A client is bound to the event loop that started it and is not thread-safe; use
+    ``coord_client.sync`` from threads.
+
+    Each operation takes ``timeout_s``: None for the client's default, ``math.inf`` for no limit. A
+    timeout raises OperationTimeoutError, whose ``definite`` is True if the operation certainly had
+    no effect.
     """
 
     def __init__(
@@ -80,7 +82,7 @@ class Client:
         machine: Callable[..., Session] = Session,
         default_acl: Iterable[Acl] | None = None,
     ) -> None:
-        """``dial``, ``clock_ms``, ``spread``: network, clock, randomness; ``machine``: Session."""
+        """Tests inject ``dial``, ``clock_ms``, ``spread`` (jitter) and ``machine``."""
         address = parse_connect_string(hosts)
         self._hosts = hosts
         self._chroot = address.chroot
@@ -114,10 +116,12 @@ class Client:
     # --- life ----------------------------------------------------------------------------------
 
     async def start(self, timeout_s: float | None = None) -> Self:
-        """Connect and open the session. Raises OperationTimeoutError with each host's reason,
-        AuthFailedError."""
+        """Connect and open the session.
+
+        Raises AuthFailedError, or OperationTimeoutError with the last failure of each host.
+        """
         if self._loop is not None:
-            raise MisuseError("the client has been started")
+            raise MisuseError("the client is already started")
         self._loop = asyncio.get_running_loop()
         self._connector.start()
         proofs = [self._prove(credential) for credential in self._auth]
@@ -130,8 +134,10 @@ class Client:
         return self
 
     async def close(self) -> None:
-        """End the session (its ephemerals go at once) and the connection. Never raises; cancelled,
-        it goes on in the background."""
+        """Close the session, which deletes its ephemeral znodes, and disconnect.
+
+        Never fails. If the call is cancelled, closing continues in the background.
+        """
         if self._loop is not None:
             await self._close(self._end)
 
@@ -174,19 +180,20 @@ class Client:
 
     @property
     def state(self) -> ConnectionState:
-        """Whether a node answers, and whether the session lives."""
+        """The current state of the connection and session."""
         return self._session.state
 
     @property
     def session_id(self) -> int:
-        """The session's id; 0 before the first connection and after an expiry. It changes only
-        when a session ended and another was opened."""
+        """The session id: 0 before the first session and between an expiry and the next session."""
         return self._session.session_id
 
     @property
     def hold_until_ms(self) -> int:
-        """On ``clock_ms``: until then the service cannot end this session by silence, nor give
-        what it holds to another. Ask at every use: it moves with each confirmed heartbeat."""
+        """The ``clock_ms`` time before which the session cannot expire.
+
+        Do not cache the value: each acknowledged heartbeat advances it.
+        """
         return self._session.hold_until_ms
 
     @property
@@ -196,16 +203,19 @@ class Client:
 
     @property
     def clock_ms(self) -> Callable[[], int]:
-        """The clock of ``hold_until_ms``: it runs while the machine sleeps."""
+        """The monotonic clock behind ``hold_until_ms``. It counts time in system suspend."""
         return self._clock_ms
 
     def on_state(self, callback: Callable[[ConnectionState], None]) -> Callable[[], None]:
-        """Call ``callback`` at each change of state, on the client's loop; returns how to stop."""
+        """Call ``callback`` on the event loop at each state change.
+
+        Returns a function that unregisters it.
+        """
         self._callbacks[callback] = None
         return lambda: self._callbacks.pop(callback, None)
 
     async def wait_connected(self, timeout_s: float | None = None) -> None:
-        """Until the session is attached. Raises OperationTimeoutError with each host's reason."""
+        """Wait until the session is connected. Raises OperationTimeoutError."""
         self._check_usable()
         if self.state is ConnectionState.CONNECTED:
             return
@@ -229,16 +239,16 @@ class Client:
     async def add_auth(
         self, scheme: str, credential: str | bytes, *, timeout_s: float | None = None
     ) -> None:
-        """Prove another identity: scheme "digest", credential "user:password".
+        """Add an identity, for example scheme "digest" with credential "user:password".
 
-        It holds for all later calls, through reconnects: each connection is told again. Raises
-        AuthFailedError if the service refuses it; it is then forgotten.
+        It applies to all later requests, also after a reconnect. If the server rejects the
+        credential, the client discards it and raises AuthFailedError.
         """
         self._check_usable()
         await self._proven([self._prove(checked_credential(scheme, credential))], timeout_s)
 
     async def who_am_i(self, *, timeout_s: float | None = None) -> list[tuple[str, str]]:
-        """(scheme, name) of every identity that the node knows this connection by."""
+        """Return (scheme, name) for each authenticated identity of this connection."""
         reply = await self._call(rq.WhoAmI(), Kind.READ, timeout_s)
         return [(scheme, name) for scheme, name in reply.body[0]]
 
@@ -248,7 +258,7 @@ class Client:
             async with asyncio.timeout(limit_s):
                 await asyncio.gather(*proofs)
         except TimeoutError:
-            text = f"auth: no verdict on a credential within {limit_s:g} s"
+            text = f"auth: no reply within {limit_s:g} s"
             raise OperationTimeoutError(text) from None
 
     def _prove(self, credential: rq.Auth) -> asyncio.Future[Reply]:
@@ -268,7 +278,7 @@ class Client:
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> Node:
-        """A node's data and stat. Raises NoNodeError."""
+        """Return a znode's data and stat. Raises NoNodeError."""
         request = rq.Get(self._full(checked_path(path)), False, level)
         reply = await self._call(request, Kind.READ, timeout_s)
         data, stat = reply.body
@@ -281,7 +291,7 @@ class Client:
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> Stat | None:
-        """A node's stat, None if it does not exist."""
+        """Return a znode's stat, or None if it does not exist."""
         request = rq.Exists(self._full(checked_path(path)), False, level)
         try:
             reply = await self._call(request, Kind.READ, timeout_s)
@@ -296,9 +306,9 @@ class Client:
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> list[str]:
-        """Names of a node's children, sorted, all as of one revision.
+        """Return the sorted names of a znode's children at one revision.
 
-        Raises NoNodeError; ListingExpiredError if they came in pages, too slowly several times.
+        Raises NoNodeError, or ListingExpiredError if a paginated listing expires repeatedly.
         """
         request = rq.Children(
             self._full(checked_path(path)), False, level, "", PAGE_CHILDREN_MAX, 0
@@ -314,15 +324,14 @@ class Client:
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> tuple[tuple[Acl, ...], Stat]:
-        """A node's ACL and stat. Raises NoNodeError."""
+        """Return a znode's ACL and stat. Raises NoNodeError."""
         request = rq.GetAcl(self._full(checked_path(path)), level)
         reply = await self._call(request, Kind.READ, timeout_s)
         entries, stat = reply.body
         return tuple(Acl(*entry) for entry in entries), Stat.unpack(stat)
 
     async def sync(self, path: str = "/", *, timeout_s: float | None = None) -> int:
-        """Barrier: what was acknowledged to anyone before this call is applied on our node when it
-        returns; the node's revision."""
+        """Wait until the server has applied all acknowledged writes; return its revision."""
         reply = await self._call(rq.Sync(self._full(checked_path(path))), Kind.READ, timeout_s)
         return reply.revision
 
@@ -339,10 +348,11 @@ class Client:
         ttl_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Created:
-        """Create a node, exactly once. ``make_parents`` also creates what is missing above it.
+        """Create a znode. ``make_parents`` also creates missing ancestors.
 
-        ``acl`` defaults to the client's ``default_acl``, or OPEN. Parents always get that default.
-        Raises NodeExistsError, NoNodeError (no parent), NoChildrenForEphemeralsError.
+        ``acl`` defaults to the client's ``default_acl``, or OPEN. Ancestors always get that
+        default. Raises NodeExistsError, NoNodeError (missing parent) or
+        NoChildrenForEphemeralsError.
         """
         checked_path(path, sequential=mode.is_sequential)
         default = self.default_acl or OPEN
@@ -370,8 +380,10 @@ class Client:
     async def set(
         self, path: str, data: bytes, *, version: int = -1, timeout_s: float | None = None
     ) -> Stat:
-        """Replace a node's data, if it has ``version`` (−1: any). Raises NoNodeError,
-        BadVersionError."""
+        """Replace a znode's data if its version is ``version`` (-1 matches any).
+
+        Raises NoNodeError or BadVersionError.
+        """
         request = rq.Set(self._full(checked_path(path)), checked_data(data), version)
         reply = await self._call(request, Kind.WRITE, timeout_s)
         return Stat.unpack(reply.body[0])
@@ -384,7 +396,7 @@ class Client:
         make_parents: bool = False,
         timeout_s: float | None = None,
     ) -> Stat:
-        """Set a node's data, or create it with that data."""
+        """Set a znode's data, creating the znode if it does not exist."""
         return await set_or_create(self, path, data, make_parents, timeout_s)
 
     async def set_acl(
@@ -395,7 +407,7 @@ class Client:
         version: int = -1,
         timeout_s: float | None = None,
     ) -> Stat:
-        """Replace a node's ACL, if its aversion is ``version`` (−1: any)."""
+        """Replace a znode's ACL if its ``aversion`` is ``version`` (-1 matches any)."""
         request = rq.SetAcl(self._full(checked_path(path)), acl, version)
         reply = await self._call(request, Kind.WRITE, timeout_s)
         return Stat.unpack(reply.body[0])
@@ -408,9 +420,11 @@ class Client:
         recursive: bool = False,
         timeout_s: float | None = None,
     ) -> None:
-        """Delete a node. ``recursive`` deletes what is below it first, in bounded batches: not
-        atomic, and what others create meanwhile goes too. Raises NoNodeError, BadVersionError,
-        NotEmptyError."""
+        """Delete a znode. Raises NoNodeError, BadVersionError or NotEmptyError.
+
+        ``recursive`` first deletes its descendants in batches. That is not atomic, and it also
+        deletes descendants that are created concurrently.
+        """
         request = rq.Delete(self._full(checked_path(path)), version)
         try:
             await self._call(request, Kind.WRITE, timeout_s)
@@ -420,7 +434,7 @@ class Client:
             await delete_with_all_below(self, path, version, timeout_s)
 
     def transaction(self) -> Transaction:
-        """Operations of which all happen or none."""
+        """Start building an atomic transaction."""
         return self._transaction(bounded=True)
 
     def _transaction(self, *, bounded: bool) -> Transaction:
@@ -434,10 +448,10 @@ class Client:
     # --- watches, history ----------------------------------------------------------------------
 
     def watch(self, path: str, *, recursive: bool = False, values: bool = False) -> WatchStream:
-        """Listen to changes of a node and of its list of children, or of everything below it.
+        """Watch a znode and its child list or, with ``recursive``, its whole subtree.
 
-        The stream listens from this call on: it hears of every write that is sent later.
-        ``values``: changes carry data and previous data.
+        The stream reports every write sent after this call. With ``values``, each change includes
+        the new and the previous data.
         """
         return WatchStream(self._subscribe(path, recursive, values, listing=False))
 
@@ -449,11 +463,11 @@ class Client:
         values: bool = True,
         timeout_s: float | None = None,
     ) -> tuple[Listing, WatchStream]:
-        """What is there at one revision, and every change after it: nothing falls between.
+        """Return a listing and a stream of every later change. Raises NoNodeError.
 
-        The listing has the node first, then what is below it (without ``recursive``: its
-        children). Above 10,000 nodes it is read in pages: each node as of that revision or later,
-        and the changes that follow bring all of them to the same. Raises NoNodeError.
+        The listing has the znode first, then its descendants (only its children without
+        ``recursive``). Above 10,000 znodes it is read in pages, so an entry may be newer than the
+        listing's revision. Applying the stream's changes in order makes it consistent.
         """
         limit_s = self.limit_s(timeout_s)
         subscription = self._subscribe(path, recursive, values, listing=True)
@@ -487,7 +501,7 @@ class Client:
     async def history(
         self, path: str, *, before: int | None = None, limit: int = 100
     ) -> list[dict[str, Any]]:
-        """What happened to a node, newest first; see :meth:`Admin.history`."""
+        """Return a znode's changes, newest first; see :meth:`Admin.history`."""
         return await self.admin.history(path, before=before, limit=limit)
 
     async def why_session(self, session_id: int) -> dict[str, Any]:
@@ -509,11 +523,11 @@ class Client:
         return await self._call(request, kind, math.inf)
 
     def returning(self) -> Transaction:
-        """A transaction that gives back what is held: sent however much waits in this client."""
+        """Build a transaction that releases a resource. It bypasses the client's queue limit."""
         return self._transaction(bounded=False)
 
     async def back_off(self, attempt: int) -> None:
-        """Wait before another attempt: longer each time, and not in step with other clients."""
+        """Sleep before a retry, with exponential backoff and jitter."""
         await asyncio.sleep(backoff_ms(attempt, self._spread()) / 1_000)
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
@@ -526,8 +540,7 @@ class Client:
         return task
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run ``work`` in the background, unless the client is closed: then the session's end has
-        cleaned up."""
+        """Run cleanup ``work`` in the background. A closed client skips it: its session is over."""
         if self._session.state is ConnectionState.CLOSED:
             work.close()
         else:
@@ -539,14 +552,14 @@ class Client:
             task.exception()  # whoever awaits it hears of it; nobody has to
 
     def limit_s(self, timeout_s: float | None) -> float | None:
-        """A caller's ``timeout_s`` for ``asyncio.timeout``: None is no limit there."""
+        """Convert ``timeout_s`` for ``asyncio.timeout``, where None means no limit."""
         limit_ms = self._timeout_ms if timeout_s is None else milliseconds(timeout_s)
         return None if limit_ms >= NEVER_MS else limit_ms / 1_000
 
     @staticmethod
     def timed_out(what: str, limit_s: float | None) -> OperationTimeoutError:
-        """For operations made of several, none of which is in doubt."""
-        return OperationTimeoutError(f"{what}: not done within {limit_s:g} s", definite=True)
+        """Build the timeout error of a multi-step operation that has no step in doubt."""
+        return OperationTimeoutError(f"{what}: timed out after {limit_s:g} s", definite=True)
 
     # --- inner workings ------------------------------------------------------------------------
 
@@ -583,7 +596,7 @@ class Client:
 
     def _check_usable(self) -> None:
         if self._forks != fork_count():
-            raise MisuseError("this client was made before a fork; make one in this process")
+            raise MisuseError("this client was created before a fork; create a new one")
         if self._loop is None:
             raise MisuseError("the client has not been started: use `async with connect(…)`")
         if self._session.state is ConnectionState.CLOSED:

@@ -1,7 +1,7 @@
-"""The asyncio driver of the session machine: dials hosts, moves bytes, runs one timer.
+"""The asyncio driver of the session state machine: connections, socket I/O and one timer.
 
-One task per client dials; everything else happens in callbacks of the connection. Requests
-submitted during one turn of the loop leave in one socket write.
+One task per client connects; all other work happens in connection callbacks. Requests submitted in
+one event loop iteration are sent in one socket write.
 """
 
 from __future__ import annotations
@@ -35,8 +35,7 @@ __all__ = [
 
 
 TIMER_MAX_S: Final = 0.5
-"""Longest single wait on a loop's timer for a moment of the boot clock: the timer stands still
-while the machine sleeps."""
+"""Longest single sleep towards a deadline, because loop timers stop during system suspend."""
 
 
 def boot_clock_ms() -> int:
@@ -214,14 +213,14 @@ class Connector:
             log.warning("%s", text)
 
     def _failed(self, host: Host, why: str) -> None:
-        log.debug("no session through %s: %s", host, why)
+        log.debug("could not connect to %s: %s", host, why)
         self.failures[host] = why
         self._rotation.failed()
 
     def _dialling_ended(self, task: asyncio.Task[None]) -> None:
         """A defect must not look like an outage."""
         if not task.cancelled() and (error := task.exception()) is not None:
-            context = {"message": "the coord client cannot dial any more", "exception": error}
+            context = {"message": "the coord client's reconnect task failed", "exception": error}
             task.get_loop().call_exception_handler(context)
 
     def describe_failures(self) -> str:
@@ -266,7 +265,7 @@ class Connector:
         session = self._session
         if session.attaches != self._attaches:
             self._attaches = session.attaches
-            log.info("session %d attached through %s", session.session_id, self.host)
+            log.info("session %d connected to %s", session.session_id, self.host)
             self._choice.attached()
             self._observer.on_attached()
         if session.epoch != self._epoch:
@@ -275,7 +274,7 @@ class Connector:
         if session.state is not self._state:
             self._state = session.state
             if session.state is ConnectionState.EXPIRED:
-                log.warning("the session has expired; another one will be opened")
+                log.warning("the session has expired; opening a new session")
             self._observer.on_state_change(session.state)
         if session.drop_reason is not None and self._link is not None:
             self._link.abort(session.drop_reason)

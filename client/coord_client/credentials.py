@@ -1,7 +1,7 @@
-"""What a client has to prove who it is: credentials, and when each is sent. Sans-IO.
+"""Stores a client's credentials and decides when to send them. No I/O.
 
-Identities belong to a connection, so every new one hears all credentials before anything else of
-the session. A credential is kept once a node has accepted it, or while its caller waits.
+Identities belong to a connection, so each new connection sends all credentials first. A credential
+is kept while its caller waits, and permanently once a server accepts it.
 """
 
 from __future__ import annotations
@@ -27,33 +27,33 @@ from coord_client.operations import Waiter
 from coord_client.retry import TRANSIENT
 
 CREDENTIALS_MAX: Final = 16
-"""A client's credentials; every reconnect sends all of them."""
+"""Maximum credentials per client. Every reconnect sends all of them."""
 
 
 def checked_credential(scheme: str, credential: str | bytes) -> Auth:
-    """The request that proves it. Raises BadArgumentsError, which never quotes the credential."""
+    """Build an Auth request. Raises BadArgumentsError, which never quotes the credential."""
     if not 0 < len(scheme.encode()) <= SCHEME_BYTES_MAX:
-        raise BadArgumentsError(f"an auth scheme has 1 to {SCHEME_BYTES_MAX} bytes")
+        raise BadArgumentsError(f"an auth scheme must be 1 to {SCHEME_BYTES_MAX} bytes long")
     data = credential.encode() if isinstance(credential, str) else credential
     if len(data) > CREDENTIAL_BYTES_MAX:
-        raise BadArgumentsError(f"a credential has {CREDENTIAL_BYTES_MAX} bytes at most")
+        raise BadArgumentsError(f"a credential must not exceed {CREDENTIAL_BYTES_MAX} bytes")
     if scheme == "digest" and b":" not in data:
-        raise BadArgumentsError("a digest credential is user:password")
+        raise BadArgumentsError("a digest credential must have the form user:password")
     return Auth(scheme, data)
 
 
 def checked_credentials(auth: Iterable[tuple[str, str | bytes]]) -> list[Auth]:
-    """The requests that prove them. Raises BadArgumentsError."""
+    """Build one Auth request per credential. Raises BadArgumentsError."""
     pairs: list[Any] = list(auth)
     if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in pairs):
-        raise BadArgumentsError('auth is a list of (scheme, credential), as [("digest", "u:p")]')
+        raise BadArgumentsError("auth must be a list of (scheme, credential) pairs")
     return [checked_credential(*pair) for pair in pairs]
 
 
 def digest_id(user: str, password: str) -> str:
-    """The id that stands for user and password in an ACL of scheme digest."""
+    """Return the id for this user and password in a ``digest`` ACL entry."""
     if ":" in user:
-        raise BadArgumentsError("a user's name has no colon")
+        raise BadArgumentsError("a user name must not contain a colon")
     # SHA-1 is ZooKeeper's choice, part of the format; a good password is what protects it.
     proof = hashlib.sha1(f"{user}:{password}".encode(), usedforsecurity=False).digest()
     return f"{user}:{base64.b64encode(proof).decode()}"
@@ -78,7 +78,7 @@ class _Credential:
 
 
 class Credentials:
-    """The credentials of one client, and which are being judged on the present connection."""
+    """A client's credentials and its pending Auth requests."""
 
     def __init__(self) -> None:
         self._all: list[_Credential] = []
@@ -86,14 +86,14 @@ class Credentials:
         """By xid, on the present connection."""
 
     def add(self, request: Auth, waiter: Waiter) -> None:
-        """Keep a credential; ``waiter`` hears how a node judged it. Raises LimitError."""
+        """Store a credential; ``waiter`` receives the server's reply. Raises LimitError."""
         self._all = [
             each
             for each in self._all
             if each.is_wanted and not (each.is_accepted and each.request == request)
         ]
         if len(self._all) >= CREDENTIALS_MAX:
-            raise LimitError(f"a client has at most {CREDENTIALS_MAX} credentials")
+            raise LimitError(f"a client can have at most {CREDENTIALS_MAX} credentials")
         self._all.append(_Credential(request, waiter))
 
     def frames(self, xid: int) -> Iterator[bytes]:
@@ -113,11 +113,11 @@ class Credentials:
         return encode_request(xid, credential.request)
 
     def is_about(self, reply: Reply) -> bool:
-        """Whether ``reply`` judges a credential."""
+        """Whether ``reply`` answers an Auth request."""
         return reply.xid in self._asked
 
     def judged(self, reply: Reply) -> CoordError | None:
-        """Take a node's word. An error: this node is of no use to us, another one may be."""
+        """Process an Auth reply. Return an error if the client should try another server."""
         credential = self._asked.pop(reply.xid)
         if reply.code == OK:
             credential.is_accepted = True
@@ -133,7 +133,7 @@ class Credentials:
         return None
 
     def close(self) -> None:
-        """No more: whoever still waits hears that the client was closed."""
+        """Fail all waiters because the client was closed."""
         for credential in self._all:
             if not credential.waiter.done():
                 credential.waiter.set_exception(ConnectionLostError("the client was closed"))

@@ -1,4 +1,4 @@
-"""Counts forks: what was made before a fork must not be used after it."""
+"""Counts forks, so that a child process can reject clients created by its parent."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ class _Forks:
 
 
 def fork_count() -> int:
-    """How many forks lie between this process and the one that imported this module."""
+    """The number of forks since this module was imported."""
     return _Forks.count
 
 

@@ -1,4 +1,4 @@
-"""Where to connect: the connect string, and in which order hosts are tried. Pure."""
+"""Parses the connect string and chooses the order in which hosts are tried. No I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DEFAULT_PORT: Final = 2181
 
 
 class Host(NamedTuple):
-    """A node's client address; the name is resolved anew at every dial."""
+    """A server's client address. The name is resolved on every connection attempt."""
 
     name: str
     port: int
@@ -23,17 +23,16 @@ class Host(NamedTuple):
 
 
 class ConnectString(NamedTuple):
-    """``chroot`` is "" or an absolute path that every path of the client lies under."""
+    """A parsed connect string. ``chroot`` is "" or the prefix of all the client's paths."""
 
     hosts: tuple[Host, ...]
     chroot: str
 
 
 def parse_connect_string(text: str) -> ConnectString:
-    """Parse ``h1:2181,h2,[::1]:2183/app``: hosts, each with an optional port, and a chroot.
+    """Parse ``h1:2181,h2,[::1]:2183/app``: hosts with optional ports, and an optional chroot.
 
-    Raises MisuseError naming the part that is wrong, BadArgumentsError for a chroot that is no
-    path.
+    Raises MisuseError for an invalid host and BadArgumentsError for an invalid chroot.
     """
     cut = text.find("/")
     hosts, chroot = (text, "") if cut < 0 else (text[:cut], text[cut:].rstrip("/"))
@@ -50,7 +49,7 @@ def _parse_host(text: str) -> Host:
         name, colon, port = text.partition(":")
         port = port if colon else str(DEFAULT_PORT)
     if not name or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
-        raise MisuseError(f"{text!r} is not a host: write name, name:port or [address]:port")
+        raise MisuseError(f"{text!r} is not a host: expected name, name:port or [address]:port")
     return Host(name, int(port))
 
 
@@ -83,9 +82,9 @@ class Rotation:
         return host, pause_ms
 
     def failed(self) -> None:
-        """The host did not take us."""
+        """Record a failed connection attempt."""
         self._failures += 1
 
     def succeeded(self) -> None:
-        """The host took us: the next failure starts a new round."""
+        """Record a successful connection, which resets the backoff."""
         self._failures = 0

@@ -1,17 +1,14 @@
-"""Is the node alive, is the session, and until when does it hold: the times of one session. Pure.
+"""Heartbeat timing and failure detection for one session. No I/O.
 
-Three questions with three answers:
+The session cannot expire before the send time of the last acknowledged heartbeat plus timeout × (1
+− drift bound), because an acknowledgement means that the leader saw the heartbeat.
 
-- *Until when can the service not give away what we hold?* (Send time of the last confirmed
-  heartbeat) + timeout × (1 − drift bound). A heartbeat's answer says that the leader knew of it.
-- *Is the node cut off from the leader?* If no heartbeat was confirmed for two thirds of the
-  timeout, another node is tried while a third is left.
-- *Is the node frozen?* If it owes us an answer and has said nothing for ``probe_ms``, it is asked
-  something that it answers at once, by itself; if that stays unanswered it is left. A node that
-  keeps answering is believed, however slowly; and if we leave one node so soon after another, the
-  load is to blame rather than the nodes: we become twice as patient.
+If no heartbeat is acknowledged for two thirds of the timeout, the server may be partitioned from
+the leader. The client uses the remaining third to try another server.
 
-Without a session only the last question is asked.
+If a reply is outstanding and the server is silent for ``probe_ms``, the client sends a probe that
+the server can answer locally, and disconnects if that gets no reply. Repeated disconnects suggest
+overload, so each doubles the interval. A client without a session makes only this check.
 """
 
 from __future__ import annotations
@@ -23,7 +20,7 @@ from coord.model.limits import SESSION_TIMEOUT_MS
 from coord_client.operations import NEVER_MS
 
 PROBE_MS: Final = 300
-"""Shorter than an election: a client of a frozen leader is elsewhere when the next one is there."""
+"""Shorter than an election, so that clients leave a frozen leader before it is replaced."""
 _PPM: Final = 1_000_000
 
 
@@ -148,7 +145,7 @@ class Liveness:
             if self._probe_sent_ms is None:
                 return Due.PROBE, ""
             self._lose_patience(now_ms)
-            return Due.LEAVE, f"the node has said nothing for {now_ms - self._quiet_ms} ms"
+            return Due.LEAVE, f"no response from the server for {now_ms - self._quiet_ms} ms"
         return (Due.PING if now_ms >= self._next_ping_ms else Due.NOTHING), ""
 
     def _lose_patience(self, now_ms: int) -> None:

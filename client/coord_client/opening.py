@@ -1,4 +1,4 @@
-"""How a program makes a client."""
+"""The ``connect`` function."""
 
 from __future__ import annotations
 
@@ -23,14 +23,21 @@ def connect(
     auth: Iterable[tuple[str, str | bytes]] = (),
     default_acl: Iterable[Acl] | None = None,
 ) -> Client:
-    """A client of the service at ``hosts``; use it with ``async with``, or start() and close().
+    """Create a client. Use it with ``async with``, or call ``start()`` and ``close()``.
 
-    ``hosts``: "h1:2181,h2:2181/app": any of the nodes, and a path that all paths lie under.
-    ``request_timeout_s``: default for each operation. ``session`` False: no session; only admin
-    calls and reads at ReadLevel.STALE, but they work on a node without quorum. ``auth``:
-    credentials as for :meth:`Client.add_auth`; if one is refused, start() raises AuthFailedError.
-    ``default_acl``: the ACL of znodes that are created without ``acl``, including missing parents
-    and the paths of new recipes.
+    ``hosts`` lists some or all servers and an optional chroot: "h1:2181,h2:2181/app".
+
+    ``session_timeout_s`` is how long the session outlives its last heartbeat. ``request_timeout_s``
+    is the default timeout of each operation.
+
+    With ``session=False`` the client supports only admin calls and ``ReadLevel.STALE`` reads, which
+    work without a quorum.
+
+    ``auth`` lists credentials as for :meth:`Client.add_auth`. If one is rejected, ``start()``
+    raises AuthFailedError.
+
+    ``default_acl`` is the ACL of znodes created without ``acl``, including missing parents and the
+    paths of new recipes.
     """
     return Client(
         hosts,

@@ -1,4 +1,4 @@
-"""One request on its way through the session machine, and who waits for it. Pure."""
+"""Tracks pending requests and their waiters in the session state machine. No I/O."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.model.requests import RESULT_OF, Admin, Request
 from coord.protocol.native.client import Reply
 
 NEVER_MS: Final = 1 << 62
-"""Deadline of an operation that waits as long as it takes."""
+"""The deadline of an operation without a timeout."""
 
 
 class Waiter(Protocol):
@@ -84,8 +84,8 @@ class Operation:
         """The caller's time is up; ``why`` is what the machine was waiting for."""
         name = type(self.request).__name__.lower()
         definite = not self.may_have_happened
-        hope = "it did not happen" if definite else "it may still happen"
-        text = f"{name}: no answer in time, {why}; {hope}"
+        hope = "the operation was not applied" if definite else "the operation may still be applied"
+        text = f"{name} timed out: {why}; {hope}"
         self.fail(OperationTimeoutError(text, definite=definite))
 
     def lose(self, why: str) -> None:

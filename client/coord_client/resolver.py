@@ -1,7 +1,7 @@
-"""Names to addresses, on threads of the client's own.
+"""Resolves host names on dedicated threads.
 
-A lookup cannot be ended, and lasts half a minute where the name server is silent. In the loop's
-executor such lookups take the threads that the rest of the program needs, and hold up its exit.
+A lookup cannot be cancelled and can take half a minute if DNS is down. In the event loop's executor
+it would occupy the application's threads and delay its exit.
 """
 
 from __future__ import annotations

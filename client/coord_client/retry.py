@@ -1,4 +1,4 @@
-"""When to try again: back-off as a pure function, and which refusals are worth a retry. Pure."""
+"""Retry policy: backoff delays and the classification of error codes. No I/O."""
 
 from __future__ import annotations
 
@@ -15,11 +15,10 @@ assert BACKOFF_MS_MIN << _DOUBLINGS_MAX >= BACKOFF_MS_MAX
 
 
 def backoff_ms(attempt: int, spread: float) -> int:
-    """Pause before retry number ``attempt`` (from 1), in milliseconds.
+    """Return the delay in milliseconds before retry ``attempt``, counted from 1.
 
-    Doubles from BACKOFF_MS_MIN to BACKOFF_MS_MAX. ``spread`` in [0, 1) is the caller's randomness:
-    the pause lies between half of the full value and the full value, so that a crowd of clients
-    comes apart.
+    It doubles from BACKOFF_MS_MIN to BACKOFF_MS_MAX. The random ``spread`` in [0, 1) scales it to
+    between 50 and 100 %, so that clients do not retry together.
     """
     assert attempt >= 1
     assert 0 <= spread < 1
@@ -37,13 +36,13 @@ NOT_SEQUENCED: Final = frozenset(
         errors.SequenceGapError,
     )
 )
-"""Refusals from before the log: the write had no effect and its sequence number is free again."""
+"""Rejected before reaching the log: the write had no effect and its sequence number is reusable."""
 
 TRANSIENT: Final = NOT_SEQUENCED - {errors.NoSpaceError.code}
-"""Refusals that pass by themselves: the client asks again until the caller's time is up."""
+"""Transient errors, retried until the operation times out."""
 
 SESSION_GONE: Final = frozenset({errors.SessionExpiredError.code, errors.SessionMovedError.code})
-"""Refusals of the session itself, whatever was asked."""
+"""Errors about the session, independent of the request."""
 
 MAYBE_SEQUENCED: Final = frozenset(
     error.code

@@ -1,22 +1,21 @@
-"""The session machine: what a client sends, sends again, and concludes. Sans-IO.
+"""The session state machine: sends and retries requests and determines their outcomes.
 
-It does no I/O and reads no clock: bytes and ``now_ms`` (milliseconds of a clock that keeps running
-while the machine sleeps) come in as arguments, bytes and resolved operations come out. An asyncio
-driver (``connection.py``) and a simulator run the same code. The driver's duties:
+It does no I/O. Received bytes and ``now_ms`` (a clock that counts system suspend) are arguments, so
+the asyncio driver in ``connection.py`` and the simulator run the same code. A driver must:
 
-1. When ``wants_connection``: dial a host; once the bytes can flow, call :meth:`Session.opened`.
-   If it also ``wants_survey``, first ask the hosts for their cluster id and set ``cluster``.
-2. Feed what arrives to :meth:`Session.receive`; pushes go to ``on_push`` in their order among the
-   replies, so that an event is known before any reply that reflects it.
-3. After any call, write :meth:`Session.take_output` to the connection.
-4. If ``drop_reason`` is set after a call: close the connection.
-5. When the connection is gone for whatever reason: :meth:`Session.lost`, then 1.
+1. Connect to a host when ``wants_connection`` is set, then call :meth:`Session.opened`. If
+   ``wants_survey`` is also set, first ask the hosts for their cluster id and set ``cluster``.
+2. Pass received bytes to :meth:`Session.receive`. Pushes reach ``on_push`` in order with replies,
+   so an event precedes any reply that reflects it.
+3. Write :meth:`Session.take_output` to the connection after every call.
+4. Close the connection if a call sets ``drop_reason``.
+5. Call :meth:`Session.lost` when the connection closes, and return to step 1.
 6. Call :meth:`Session.tick` no later than :attr:`Session.wake_at_ms`.
 
-Exactly-once (``docs/reference/protocol.md``): writes carry a dense number (seq), and everything up
-to ``acked`` has been answered. After a re-attach the server names the last seq it applied: writes
-up to it are sent again under their old number and answer their stored result; later ones certainly
-had no effect and are numbered afresh, in order.
+Writes are applied exactly once (``docs/reference/protocol.md``). They carry consecutive sequence
+numbers, and all up to ``acked`` have been answered. After a reconnect the server reports the last
+number that it applied. Writes up to it are resent unchanged and return their stored results. Later
+writes had no effect and are renumbered in order.
 """
 
 from __future__ import annotations
@@ -60,14 +59,14 @@ _PROBE: Final = Admin(MEMBERS, {})
 
 
 class ConnectionState(Enum):
-    """What a user of the client can count on."""
+    """The state of a client's connection and session."""
 
     CONNECTED = "connected"
-    """Attached to a node, which answers."""
+    """The session is connected to a server."""
     SUSPENDED = "suspended"
-    """No node answers now; the session, its ephemerals and holds may well live on."""
+    """Disconnected. The session, its ephemeral znodes and its locks may still be valid."""
     EXPIRED = "expired"
-    """The service has ended the session: its ephemerals are gone. A new one will be opened."""
+    """The session has ended and its ephemeral znodes are deleted. The client opens a new one."""
     CLOSED = "closed"
     """The client has been closed."""
 
@@ -219,10 +218,10 @@ class Session:
         if bounded and len(self._queue) >= self._settings.waiting_max:
             self._deadline_ms = 0  # The next tick withdraws what nobody waits for any more.
             raise errors.OverloadedError(
-                f"{len(self._queue)} operations wait in this client already; pause and retry"
+                f"the client's queue is full ({len(self._queue)} operations); retry later"
             )
         if operation.kind is Kind.WRITE and not self._settings.timeout_ms:
-            raise errors.MisuseError("this client has no session: it can read, not write")
+            raise errors.MisuseError("cannot write: this client has no session")
         self._deadline_ms = min(self._deadline_ms, operation.deadline_ms)
         if first:
             self._queue.appendleft(operation)
@@ -380,7 +379,7 @@ class Session:
             self._sweep(now_ms)
         if now_ms >= self._phase_deadline_ms:
             self._phase_deadline_ms = NEVER_MS
-            self._drop("the node did not answer in time when we attached")
+            self._drop("the server did not answer the handshake in time")
         if self._phase is not _Phase.ATTACHED:
             return
         if self._goes_back and now_ms >= self._paused_until_ms and not self._writes_flying:
@@ -436,13 +435,14 @@ class Session:
             else:
                 self._session_refused(reply)
         elif self._credentials.is_about(reply) and (refusal := self._credentials.judged(reply)):
-            self._drop(f"the node refused: {refusal}")
+            self._drop(f"the server refused the session: {refusal}")
 
     def _attached(self, reply: Reply, now_ms: int) -> None:
         session_id, secret, generation, timeout_ms, last_seq, info = reply.body
         if session_id == self.session_id and last_seq < self._applied_seq:
             raise errors.ProtocolError(
-                f"the node knows writes up to {last_seq}, {self._applied_seq} were answered"
+                f"the server's last write is {last_seq}, but write {self._applied_seq} was "
+                "acknowledged"
             )
         if self.epoch and session_id in self._ended_ids:
             # Callers detect a lost session by its id. This one owns nothing and will time out.
@@ -505,7 +505,7 @@ class Session:
         if seq > self._applied_seq:
             if code == errors.SequenceGapError.code and not self._refused_seq:
                 self._returned.append(operation)
-                self._drop("the node misses a write that we sent")
+                self._drop("the server reported a gap in the write sequence")
                 return
             self._refused_seq = min(self._refused_seq or seq, seq)
             self._window.pop(seq, None)
@@ -541,7 +541,7 @@ class Session:
             self._refusals += 1
             self._paused_until_ms = now_ms + backoff_ms(self._refusals, self._spread())
             if self._refusals >= REFUSALS_BEFORE_MOVING and code != errors.OverloadedError.code:
-                self._drop("the node keeps saying that it is not ready")
+                self._drop("the server is still not ready after repeated retries")
 
     def _requeue_returned(self) -> None:
         assert not self._writes_flying
@@ -556,7 +556,7 @@ class Session:
         if reply.code == errors.SessionExpiredError.code:
             self._expire()
         else:
-            self._drop(f"the node refused: {reply.error()}")
+            self._drop(f"the server refused a request: {reply.error()}")
 
     def _pushed(self, push: Incoming) -> None:
         if type(push) is not NoticePush:
@@ -564,7 +564,7 @@ class Session:
         elif push.reason == "expired":
             self._expire()
         else:
-            self._drop(f"the node says {push.reason}: {push.message}")
+            self._drop(f"disconnected by the server ({push.reason}): {push.message}")
 
     def _drop(self, reason: str) -> None:
         if self.drop_reason is None:
@@ -595,9 +595,9 @@ class Session:
 
     def _sweep(self, now_ms: int) -> None:
         """Fail what is overdue; what remains gives the next deadline."""
-        why = "the node is silent" if self.is_attached else "no node could be reached"
+        why = "the server is not responding" if self.is_attached else "no server could be reached"
         if self._returned:
-            why = "the service keeps refusing for now"
+            why = "the cluster is temporarily refusing requests"
         nearest = NEVER_MS
         for operation in self._all_operations():
             if operation.waiter.done():
@@ -642,7 +642,9 @@ class Session:
                 writes.append(operation)
             else:
                 operation.fail(
-                    errors.SessionExpiredError(f"session {ended:#x} has ended; it was not sent")
+                    errors.SessionExpiredError(
+                        f"session {ended:#x} has ended; the request was not sent"
+                    )
                 )
         self._returned = []
         self._pending = {}

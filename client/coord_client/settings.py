@@ -1,4 +1,4 @@
-"""What a session asks of the service, and how patient it is."""
+"""Timeouts and limits of a client session."""
 
 from __future__ import annotations
 
@@ -14,11 +14,10 @@ class SessionSettings(NamedTuple):
     timeout_ms: int = SESSION_TIMEOUT_MS
     client_name: str = ""
     attach_ms: int = 1_500
-    """How long a node may take to answer CONNECT before another is tried."""
+    """How long to wait for the CONNECT reply before trying another server."""
     probe_ms: int = PROBE_MS
-    """How long a node may owe an answer in silence before it is suspected of being frozen."""
+    """How long a server with outstanding requests may be silent before it is probed."""
     drift_ppm: int = 1_000
-    """Bound on how much faster a server's clock may run than ours, in millionths; the service may
-    ask for more."""
+    """Maximum drift of a server's clock, in parts per million. The server may raise it."""
     waiting_max: int = 16_384
-    """Operations waiting for room on the wire; one more is refused as OverloadedError."""
+    """Maximum queued operations. Further ones raise OverloadedError."""

@@ -1,4 +1,4 @@
-"""Operations on more than one node, made of single ones: not atomic, bounded in flight."""
+"""Multi-request operations on subtrees. They are not atomic, and limit the requests in flight."""
 
 from __future__ import annotations
 
@@ -66,10 +66,9 @@ class Tree(Protocol):
 async def all_names(
     ask: Callable[[Children], Awaitable[Reply]], request: Children, spread: Callable[[], float]
 ) -> list[str]:
-    """All names that ``request`` is the first page of, as of one revision: in one reply, which the
-    node makes once for all who ask, or in pages where none can hold them.
+    """Return all child names at one revision, using pages if one reply cannot hold them.
 
-    Too slow for the node that keeps that revision for us, it begins again, a few times.
+    A paginated listing that expires is restarted a limited number of times.
     """
     with contextlib.suppress(TooLargeError):
         names: list[str] = (await ask(request._replace(limit=0))).body[0]
@@ -83,7 +82,7 @@ async def all_names(
 
 
 async def create_above(create: Callable[[str], Awaitable[object]], path: str) -> None:
-    """Create what is missing above ``path`` (with the chroot), as far down as its parent."""
+    """Create the missing ancestors of ``path``, which includes the chroot."""
     missing: list[str] = []
     while (path := parent_of(path)) != ROOT:
         try:
@@ -102,7 +101,7 @@ async def create_above(create: Callable[[str], Awaitable[object]], path: str) ->
 async def set_or_create(
     client: Tree, path: str, data: bytes, make_parents: bool, timeout_s: float | None
 ) -> Stat:
-    """Set the node or create it, whatever others do to it meanwhile."""
+    """Set or create the znode, retrying after concurrent changes."""
     for _ in range(RACES_MAX):
         try:
             return await client.set(path, data, timeout_s=timeout_s)
@@ -118,7 +117,7 @@ async def set_or_create(
 async def delete_with_all_below(
     client: Tree, path: str, version: int, timeout_s: float | None
 ) -> None:
-    """Delete what is below ``path`` and then the node, however often others add to it."""
+    """Delete the subtree at ``path``, retrying if children are added concurrently."""
     for _ in range(RACES_MAX):
         await delete_below(client, path, timeout_s)
         with contextlib.suppress(NotEmptyError):
@@ -127,9 +126,9 @@ async def delete_with_all_below(
 
 
 async def delete_below(client: Tree, path: str, timeout_s: float | None) -> None:
-    """Delete everything below ``path``: try each child as a leaf, descend only where it is none.
+    """Delete the descendants of ``path``, descending only into children that are not empty.
 
-    Raises what else a delete may raise (NoAuthError…), after the batch it happened in.
+    Other errors, such as NoAuthError, are raised when the current batch has finished.
     """
     try:
         names = await client.children(path, timeout_s=timeout_s)
@@ -148,7 +147,7 @@ async def delete_below(client: Tree, path: str, timeout_s: float | None) -> None
 
 
 async def list_in_pages(client: Tree, subscription: Subscription, path: str) -> None:
-    """Read for a watch stream what one listing cannot hold."""
+    """Read a watch stream's listing when it is too large for one reply."""
     revision = subscription.listing_revision
     try:
         found = await walk(
@@ -162,9 +161,9 @@ async def list_in_pages(client: Tree, subscription: Subscription, path: str) -> 
 
 
 async def walk(client: Tree, path: str, *, recursive: bool, values: bool) -> list[ListedNode]:
-    """The node at ``path``, then what is below it (its children only, unless ``recursive``).
+    """List the znode at ``path`` and its descendants (only children without ``recursive``).
 
-    Read in pages: each node as of some revision at or after the call, not all as of one.
+    Entries are read in pages and may reflect different revisions, none older than the call.
     """
     found: list[ListedNode] = []
     paths, depth = [path], 0

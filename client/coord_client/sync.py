@@ -1,11 +1,13 @@
-"""The client for programs without an event loop: the same operations, blocking.
+"""The blocking client, for programs without an event loop.
+
+Example::
 
     with coord_client.sync.connect("h1:2181,h2:2181") as client:
         client.put("/a", b"x")
 
-A thin facade: one background thread runs the asynchronous client. Every method may be called from
-any thread, also inside a running event loop (which it then blocks) and while the interpreter
-exits. After a fork the child must make its own client: the parent's raises MisuseError.
+A background thread runs the asyncio client. Methods may be called from any thread, inside a running
+event loop (which they block), and during interpreter exit. A forked child must create its own
+client: using the parent's raises MisuseError.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ def connect(
     auth: Iterable[tuple[str, str | bytes]] = (),
     default_acl: Iterable[Acl] | None = None,
 ) -> SyncClient:
-    """A client of the service at ``hosts``; use it with ``with``, or start() and close().
+    """Create a blocking client. Use it with ``with``, or call ``start()`` and ``close()``.
 
     The arguments are those of :func:`coord_client.connect`.
     """
@@ -76,7 +78,7 @@ def connect(
 
 
 class SyncClient:
-    """Blocking twin of :class:`coord_client.Client`, which documents the operations."""
+    """The blocking version of :class:`coord_client.Client`, which documents the operations."""
 
     def __init__(self, make: Callable[[], Client]) -> None:
         """``make`` is called on the background thread."""
@@ -92,7 +94,7 @@ class SyncClient:
         handler closes the client meanwhile."""
         with self._starting:
             if self._background is not None:
-                raise MisuseError("the client has been started")
+                raise MisuseError("the client is already started")
             background = Background()
             try:
                 inner = self._inner = background.read(self._make)
@@ -106,9 +108,9 @@ class SyncClient:
         return self
 
     def close(self) -> None:
-        """End the session and the connection; fine if that was done or a fork lies between.
+        """Close the session and disconnect. Does nothing if already closed, or after a fork.
 
-        Raises MisuseError in a callback of the client, which stays open.
+        In a client callback, raises MisuseError and leaves the client open.
         """
         with self._starting:
             background, inner = self._background, self._inner
@@ -142,12 +144,12 @@ class SyncClient:
         return background, inner
 
     def call(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
-        """Anything the asynchronous client can do: ``client.call(lambda c: c.admin.status())``."""
+        """Run an operation of the asyncio client: ``client.call(lambda c: c.admin.status())``."""
         background, inner = self._started()
         return background.run(work(inner))
 
     def read(self, function: Callable[[Client], T]) -> T:
-        """Something of the asynchronous client that needs no waiting."""
+        """Call a non-blocking function with the asyncio client and return its result."""
         background, inner = self._started()
         return background.read(lambda: function(inner))
 
@@ -369,7 +371,7 @@ class SyncTransaction(Operations):
         self._inner = inner
 
     def commit(self, timeout_s: float | None = None) -> list[Result]:
-        """Perform all of it. Raises TransactionError if any operation refused: none happened."""
+        """Apply all operations. If one fails, applies none and raises TransactionError."""
         request = self.request()
 
         async def send(_: Client) -> list[Result]:
@@ -422,7 +424,7 @@ class SyncStream:
             yield batch
 
     def close(self) -> None:
-        """Stop listening."""
+        """Close the stream."""
         self._background.read(self._inner.close)
 
     def __enter__(self) -> Self:

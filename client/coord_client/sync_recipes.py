@@ -1,4 +1,4 @@
-"""Lock, election and group for programs without an event loop. Made by ``SyncClient``."""
+"""Blocking locks, elections and groups, created through ``SyncClient``."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class SyncHold:
         return self._inner.guard()
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
-        """Whether it was lost within ``timeout_s`` (None: waits for it)."""
+        """Wait up to ``timeout_s`` (None: no limit); return whether the hold was lost."""
 
         async def wait() -> bool:
             try:

@@ -1,4 +1,4 @@
-"""Transactions: operations of which all happen, in one revision, or none."""
+"""Transactions: several operations applied atomically at one revision."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from coord_client.arguments import checked_data, checked_path, ttl_ms_of
 from coord_client.values import Created
 
 Result = Created | Stat | None
-"""Of a create, of a set or set_acl, of anything else."""
+"""Created for a create, Stat for a set or set_acl, and None for other operations."""
 
 
 class Operations:
-    """Collects the operations of a transaction. Each method returns the collection itself."""
+    """A transaction builder. Methods return the builder, so calls can be chained."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Operations:
         self.default_acl = default_acl
         self._operations: list[Operation] = []
         self.results: list[Result] | None = None
-        """One for each operation, once committed."""
+        """The result of each operation, available after the commit."""
         self.was_tried = False
         """Whether a commit was asked for, whatever became of it."""
 
@@ -53,24 +53,24 @@ class Operations:
         if self.results is not None:
             raise MisuseError("this transaction has been committed")
         if len(self._operations) >= TXN_OPERATIONS_MAX:
-            raise TooLargeError(f"a transaction has at most {TXN_OPERATIONS_MAX} operations")
+            raise TooLargeError(f"a transaction can have at most {TXN_OPERATIONS_MAX} operations")
         self._operations.append(operation._replace(path=self.full(operation.path)))
         return self
 
     def check(self, path: str, version: int = -1) -> Self:
-        """The node exists, with this data version (−1: any)."""
+        """Require that the znode exists with this data version (-1 matches any)."""
         return self.add(Check(checked_path(path), version))
 
     def compare(self, path: str, field: str, relation: str, operand: int | bool | bytes) -> Self:
-        """``field`` of the node stands in ``relation`` to ``operand``.
+        """Require that a comparison of the znode's ``field`` with ``operand`` is true.
 
-        field: "exists" (bool), "value" (bytes), "version", "mzxid", "czxid", "children";
-        relation: "=", "!=", "<", ">". A missing node satisfies only exists = false.
+        ``field`` is "exists" (bool), "value" (bytes), "version", "mzxid", "czxid" or "children".
+        ``relation`` is "=", "!=", "<" or ">". A missing znode satisfies only exists = False.
         """
         return self.add(Compare(checked_path(path), field, relation, operand))
 
     def guard(self, path: str, token: int) -> Self:
-        """The hold recorded at ``path`` is still the grant ``token`` and its session is open."""
+        """Require that the holder znode at ``path`` has this ``token`` and an open session."""
         return self.add(Guard(checked_path(path), token))
 
     def create(
@@ -82,33 +82,33 @@ class Operations:
         acl: tuple[Acl, ...] | None = None,
         ttl_s: float | None = None,
     ) -> Self:
-        """Create a node; result: Created."""
+        """Create a znode. The result is a Created."""
         checked_path(path, sequential=mode.is_sequential)
         acl = self.default_acl if acl is None else acl
         create = Create(path, checked_data(data), acl, mode, ttl_ms_of(mode, ttl_s))
         return self.add(create)
 
     def set(self, path: str, data: bytes, *, version: int = -1) -> Self:
-        """Replace a node's data; result: Stat."""
+        """Replace a znode's data. The result is a Stat."""
         return self.add(Set(checked_path(path), checked_data(data), version))
 
     def set_acl(self, path: str, acl: tuple[Acl, ...], *, version: int = -1) -> Self:
-        """Replace a node's ACL; result: Stat."""
+        """Replace a znode's ACL. The result is a Stat."""
         return self.add(SetAcl(checked_path(path), acl, version))
 
     def delete(self, path: str, *, version: int = -1) -> Self:
-        """Delete a childless node; result: None."""
+        """Delete a znode that has no children. The result is None."""
         return self.add(Delete(checked_path(path), version))
 
     def request(self) -> Multi:
-        """What to send. Raises MisuseError if that was done."""
+        """Build the request. Raises MisuseError if called twice."""
         if self.results is not None:
             raise MisuseError("this transaction has been committed")
         self.was_tried = True
         return Multi(tuple(self._operations))
 
     def committed(self, reply: Reply) -> list[Result]:
-        """The results in ``reply``, which are kept."""
+        """Store and return the results in ``reply``."""
         self.results = [
             self._result(operation, body)
             for operation, body in zip(self._operations, reply.body, strict=True)
@@ -124,10 +124,10 @@ class Operations:
 
 
 class Transaction(Operations):
-    """Operations and :meth:`commit`, which sends them.
+    """A list of operations that :meth:`commit` applies atomically.
 
-    As a context manager it commits at the end of the block, unless :meth:`commit` was called inside
-    or the block raised.
+    As a context manager it commits when the block ends, unless the block raised or already called
+    :meth:`commit`.
     """
 
     def __init__(
@@ -142,7 +142,7 @@ class Transaction(Operations):
         self.send = send
 
     async def commit(self, timeout_s: float | None = None) -> list[Result]:
-        """Perform all of it. Raises TransactionError if any operation refused: none happened."""
+        """Apply all operations. If one fails, applies none and raises TransactionError."""
         return self.committed(await self.send(self.request(), timeout_s))
 
     async def __aenter__(self) -> Self:

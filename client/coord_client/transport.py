@@ -1,4 +1,4 @@
-"""A client's connections: dialling over TCP or TLS, and moving bytes."""
+"""The client's TCP and TLS transport."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class LinkOwner(Protocol):
 
 
 class Link(asyncio.Protocol):
-    """One connection: hands bytes to the connector and says when it is gone."""
+    """One connection. Reports received bytes and closure to its owner."""
 
     def __init__(self, connector: LinkOwner) -> None:
         self._connector = connector
@@ -61,7 +61,9 @@ class Link(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Part of asyncio.Protocol."""
-        self._gone(f"the connection was lost ({exc})" if exc else "the node closed the connection")
+        self._gone(
+            f"the connection was lost ({exc})" if exc else "the server closed the connection"
+        )
 
     def pause_writing(self) -> None:
         """Part of asyncio.Protocol."""
@@ -73,7 +75,7 @@ class Link(asyncio.Protocol):
         self._connector.flush_soon()
 
     def write(self, data: bytes) -> None:
-        """Send bytes; void once the connection is gone."""
+        """Send bytes. Does nothing if the connection is closed."""
         if self._transport is not None:
             self._transport.write(data)
 

@@ -1,4 +1,4 @@
-"""What the client returns: plain values. Paths are the caller's, without the chroot."""
+"""Result types of the client. Paths are relative to the chroot."""
 
 from __future__ import annotations
 
@@ -9,10 +9,7 @@ from coord.model.znode import Stat
 
 
 class Node(NamedTuple):
-    """A node as of ``revision``, the applied index the answer reflects.
-
-    ``data`` is None only in listings that were asked for without values.
-    """
+    """A znode as read at ``revision``. ``data`` is None only in listings without values."""
 
     path: str
     data: bytes
@@ -21,14 +18,14 @@ class Node(NamedTuple):
 
 
 class Created(NamedTuple):
-    """A node that a create made; ``path`` has the sequence suffix, if any."""
+    """The result of a create. ``path`` includes the sequence suffix, if any."""
 
     path: str
     stat: Stat
 
 
 class ListedNode(NamedTuple):
-    """One node of a listing; ``data`` is None without values."""
+    """One znode of a listing. ``data`` is None unless values were requested."""
 
     path: str
     data: bytes | None
@@ -36,9 +33,9 @@ class ListedNode(NamedTuple):
 
 
 class WatchChange(NamedTuple):
-    """One change. The optional fields are None unless the watch asked for values.
+    """One change. The optional fields are None unless the watch requested values.
 
-    ``prev_stat`` and ``prev_data`` describe the node before the change.
+    ``prev_stat`` and ``prev_data`` describe the znode before the change.
     """
 
     kind: ChangeKind
@@ -50,10 +47,10 @@ class WatchChange(NamedTuple):
 
 
 class WatchBatch(NamedTuple):
-    """All a watch hears of one revision: never a part of a transaction.
+    """The watched changes of one revision. A transaction is never split across batches.
 
-    ``listing`` is None as a rule. Otherwise the service no longer had what happened since the last
-    batch: forget what you know, this is everything there is at ``revision``; ``changes`` is empty.
+    ``listing`` is set if the stream could not resume from history. It then holds the complete state
+    at ``revision``, which replaces any cached state, and ``changes`` is empty.
     """
 
     revision: int
@@ -62,15 +59,17 @@ class WatchBatch(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """A subtree (or a node and its children) at one revision."""
+    """A subtree, or a znode and its children, at one revision."""
 
     revision: int
     nodes: tuple[ListedNode, ...]
 
 
 class Digest(NamedTuple):
-    """Checksum of a node's records as of ``revision``; ``samples`` at fixed revisions, so that
-    nodes can be compared. Hexadecimal."""
+    """The hexadecimal checksum of a server's state at ``revision``.
+
+    ``samples`` holds checksums at fixed revisions, for comparing servers.
+    """
 
     revision: int
     digest: str
@@ -78,7 +77,7 @@ class Digest(NamedTuple):
 
 
 class Members(NamedTuple):
-    """The cluster's members as maps; ``waiting`` are nodes that have asked to be let in."""
+    """The cluster's members. ``waiting`` lists servers that have asked to join."""
 
     members: list[dict[str, Any]]
     is_joint: bool

@@ -1,12 +1,10 @@
-"""Watch streams that lose nothing: each resumes after the last complete revision it delivered.
+"""Resumable watch streams.
 
-The server pushes (revision, part, complete, changes). A subscription collects parts and delivers a
-batch once the revision is complete. After a reconnect it asks again from the last complete
-revision; if the service no longer has that (``Compacted``), it asks for a fresh listing and
-delivers that as a batch. (A subtree too large for one listing is read in pages while events are
-held back: each node as of the listing's revision or later, and the events that follow bring all of
-them to the same.) A consumer that falls behind makes the subscription stop listening and
-resume later: memory is bounded, events are not lost.
+The server pushes (revision, part, complete, changes). A subscription collects the parts and
+delivers one batch per revision. After a reconnect it resumes from the last complete revision. If
+that has been compacted, it delivers a new listing instead. Large listings are read in pages while
+events are buffered. If the consumer falls behind, the subscription pauses and resumes later, which
+bounds memory.
 """
 
 from __future__ import annotations
@@ -386,7 +384,7 @@ class Subscription:
 
     async def _wait(self) -> None:
         if self._wake is not None and not self._wake.done():
-            raise MisuseError("two tasks read one watch stream")
+            raise MisuseError("two tasks cannot read one watch stream concurrently")
         self._wake = asyncio.get_running_loop().create_future()
         await self._wake
 
@@ -412,11 +410,10 @@ def _weight(batch: WatchBatch) -> tuple[int, int]:
 
 
 class WatchStream:
-    """Changes of a node or subtree as an async iterator of WatchBatch.
+    """An async iterator of WatchBatch for a znode or subtree.
 
-    It listens from the call that made it, in the order of the client's requests, and goes on
-    through reconnects, node failures and the end of the session. Close it when done (``async
-    with`` does).
+    The watch starts in order with the client's other requests and survives reconnects, server
+    failures and session expiry. Use ``async with``, or call :meth:`close` when done.
     """
 
     def __init__(self, subscription: Subscription) -> None:
@@ -438,25 +435,25 @@ class WatchStream:
         return self
 
     async def __anext__(self) -> WatchBatch:
-        """The next batch. Raises what the service refused the stream with (NoAuthError…)."""
+        """Return the next batch. Raises the server's error if the watch was rejected."""
         batch = await self._subscription.next_batch()
         if batch is None:
             raise StopAsyncIteration
         return batch
 
     async def wait_established(self) -> None:
-        """Until the service listens for us; raises what it refused with."""
+        """Wait until the server has registered the watch. Raises its error on rejection."""
         await self._subscription.wait_established()
 
     def next_nowait(self) -> WatchBatch | None:
-        """A batch that has arrived already, or None. Raises as ``anext`` does."""
+        """Return a buffered batch, or None. Raises the same errors as iteration."""
         return self._subscription.next_batch_nowait()
 
     def close(self) -> None:
-        """Stop listening; an iteration ends after what has arrived."""
+        """Close the stream. Iteration ends after the buffered batches."""
         self._subscription.close()
 
 
 def closed_error() -> ConnectionLostError:
-    """What a stream ends with when its client is closed."""
+    """The error that ends a stream when its client is closed."""
     return ConnectionLostError("the client was closed", definite=True)

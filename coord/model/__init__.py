@@ -1,6 +1,6 @@
-"""The shared vocabulary: paths, znodes, ACLs, requests, commands, events, errors, limits.
+"""Types and rules shared by the server and the client.
 
-Pure values without I/O, clock or randomness; imported by everybody, imports nobody. What a client
-asks for is in ``requests``; what enters the log is in ``commands``; what apply did is in
-``events``; every refusal is in ``errors``; every bound is in ``limits``.
+``requests`` defines client requests, ``commands`` log entries, ``events`` applied changes,
+``errors`` the exceptions and ``limits`` the limits. The package uses no I/O, clock or randomness
+and imports no other part of coord.
 """

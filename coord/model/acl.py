@@ -1,4 +1,4 @@
-"""Access control lists: who may do what to one node. Not inherited (ZooKeeper's model)."""
+"""Access control lists. As in ZooKeeper, an ACL covers one znode and not its descendants."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ALL: Final = 31
 
 
 class Acl(NamedTuple):
-    """``perms`` is a bit set of READ … ADMIN; scheme and id name who holds them."""
+    """An ACL entry: grants the ``perms`` bits (READ … ADMIN) to ``scheme`` and ``id``."""
 
     perms: int
     scheme: str
@@ -26,7 +26,7 @@ class Acl(NamedTuple):
 
 
 Identity = tuple[str, str]
-"""(scheme, id) proven by a connection; world:anyone is implied."""
+"""An authenticated (scheme, id) of a connection. world:anyone is implied."""
 
 SUPER: Final[Identity] = ("super", "")
 """Passes every ACL."""
@@ -35,7 +35,7 @@ READ_ONLY: Final[tuple[Acl, ...]] = (Acl(READ, "world", "anyone"),)
 
 
 def identities_of_address(address: str) -> tuple[Identity, ...]:
-    """What a caller has proven by connecting from "host:port": its ip identity, if it has one."""
+    """The ``ip`` identity, if any, of a client that connects from "host:port"."""
     return _identities_of_host(address.rpartition(":")[0])
 
 
@@ -51,9 +51,9 @@ _UNPACKED_KEPT: Final = 1_024
 
 
 def unpack(packed: bytes) -> tuple[Acl, ...]:
-    """An ACL from its stored form, msgpack [[perms, scheme, id], …]; b"" is OPEN.
+    """Decode a stored ACL: msgpack [[perms, scheme, id], …], or b"" for OPEN.
 
-    Trees have few different ACLs: those of up to 1 KiB are remembered.
+    A tree has few distinct ACLs, so those of up to 1 KiB are cached.
     """
     if not packed:
         return OPEN
@@ -73,9 +73,9 @@ def permits_packed(packed: bytes, wanted: int, identities: tuple[Identity, ...])
 
 
 def permits(acl: tuple[Acl, ...], wanted: int, identities: tuple[Identity, ...]) -> bool:
-    """Whether a caller with ``identities`` holds any of the ``wanted`` permissions.
+    """Whether a caller with ``identities`` has any of the ``wanted`` permissions.
 
-    An entry of scheme ip holds for every caller whose ip identity lies in its network.
+    An ``ip`` entry matches every address in its network.
     """
     if acl is OPEN or SUPER in identities:
         return True

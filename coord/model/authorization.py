@@ -90,14 +90,14 @@ def require_operator(who: Who, address: str, super_digest: str) -> None:
         return
     if super_digest:
         raise NoAuthError(
-            "this is for the super user, whose digest zookeeper.super_digest is: sign in as that"
-            " (coord: --auth-file or --auth-user)"
+            "permission denied: authenticate as the superuser set in "
+            "zookeeper.super_digest (coord: --auth-file or --auth-user)"
         )
     if not is_loopback(address.rpartition(":")[0]):
         raise NoAuthError(
-            "without a super user this is done from the node's own machine alone: do it there, or"
-            " set zookeeper.super_digest on every node to what `coord acl digest USER` prints, and"
-            " sign in as USER (coord: --auth-file or --auth-user)"
+            "permission denied: no superuser is configured. Run this on the server's host, "
+            "or set zookeeper.super_digest on every server to the output of `coord acl "
+            "digest USER` and authenticate as USER (coord: --auth-file or --auth-user)"
         )
 
 

@@ -1,11 +1,11 @@
-"""What enters the log: requests with time, identity and randomness already decided.
+"""Log commands: requests with their time, identity and random values already fixed.
 
 An entry's payload is ``stamp ‖ msgpack([kind, session, generation, seq, acked, who, *arguments])``.
-The stamp (two unsigned 64-bit integers, wall_ms and log_ms) is put there by the leader; the rest
-is packed once by the gateway that took the request and stays opaque until apply.
+The leader adds the stamp: wall_ms and log_ms as unsigned 64-bit integers. The receiving gateway
+encodes the rest, which stays opaque until apply.
 
-``who`` is None for a caller known only as world:anyone, else a list of (scheme, id) pairs that the
-gateway has proven. Commands without a session carry session = generation = seq = 0.
+``who`` lists the caller's authenticated (scheme, id) pairs, or is None for world:anyone. Commands
+without a session have session = generation = seq = 0.
 """
 
 from __future__ import annotations
@@ -59,30 +59,30 @@ def open_session(timeout_ms: int, secret_hash: bytes, address: str, client: str)
 def attach_session(
     session: int, nonce: bytes, timeout_ms: int, address: str, *, restart_seq: bool
 ) -> bytes:
-    """Attach an open session to the node that proposes this; its generation grows by one.
+    """Attach an open session to the proposing server and increment its generation.
 
-    ``nonce`` is random per attempt: apply ignores a repeat of the session's last nonce, so that a
-    resent attach is idempotent, and the gateway recognises its own. ``restart_seq`` (ZooKeeper
-    connections) makes the next write's seq 1 and forgets results. Result body: (nonce, last_seq).
+    ``nonce`` is random per attempt. It makes a resent attach idempotent and lets the gateway
+    recognise its own. ``restart_seq`` (ZooKeeper connections) resets the next seq to 1 and discards
+    stored results. Result body: (nonce, last_seq).
     """
     return _pack((ATTACH_SESSION, session, 0, 0, 0, None, nonce, timeout_ms, address, restart_seq))
 
 
 def close_session(session: int, generation: int, seq: int, acked: int) -> bytes:
-    """End a session at its client's wish; sequenced like a write."""
+    """Close a session at the client's request. Sequenced like a write."""
     return _pack((CLOSE_SESSION, session, generation, seq, acked, None))
 
 
 def expire_session(session: int, generation: int, reason: dict[str, Any]) -> bytes:
-    """End a session that went silent; void at apply if the generation has moved.
+    """Expire a session. Apply ignores the command if the generation has changed.
 
-    ``reason``: last_heard_ms (before now), deadline_ms, leader, pauses: kept for the post-mortem.
+    ``reason`` is stored for diagnosis: last_heard_ms (an age), deadline_ms, leader and pauses.
     """
     return _pack((EXPIRE_SESSION, session, generation, 0, 0, None, reason))
 
 
 def reap_node(path: str, mzxid: int, pzxid: int) -> bytes:
-    """Delete a TTL or container node if it still is as the leader saw it."""
+    """Delete a TTL or container znode, unless it changed after the leader checked it."""
     return _pack((REAP_NODE, 0, 0, 0, 0, None, path, mzxid, pzxid))
 
 
@@ -92,7 +92,7 @@ def raise_feature_level(level: int) -> bytes:
 
 
 def end_all_sessions() -> bytes:
-    """End every session: a cluster restored from another's state knows none of its clients."""
+    """End every session, after a restore."""
     return _pack((END_ALL_SESSIONS, 0, 0, 0, 0, None))
 
 
@@ -102,9 +102,9 @@ def stamped(stamp: bytes, command: bytes) -> bytes:
 
 
 def decode(payload: bytes) -> tuple[int, int, list[Any]]:
-    """(wall_ms, log_ms, [kind, session, generation, seq, acked, who, *arguments]).
+    """Decode to (wall_ms, log_ms, [kind, session, generation, seq, acked, who, *arguments]).
 
-    Raises CorruptionError: what was committed must decode on every member.
+    Raises CorruptionError, because a committed entry must always be valid.
     """
     try:
         wall_ms, log_ms = STAMP.unpack_from(payload)

@@ -4,5 +4,5 @@ from __future__ import annotations
 
 
 def is_compiled() -> bool:
-    """This module is compiled with the others, and speaks for them."""
+    """Whether this module, and therefore the build, is compiled."""
     return not __file__.endswith(".py")

@@ -1,25 +1,9 @@
-"""The exception tree. Every error says what happened, to what, and what to do next.
+"""The exceptions of coord. All derive from CoordError.
 
-    CoordError
-    ├── RequestError            the service answered: the operation certainly did not happen
-    │   ├── NoNodeError, NodeExistsError, BadVersionError, NotEmptyError,
-    │   │   NoChildrenForEphemeralsError, NoAuthError, InvalidAclError, AuthFailedError
-    │   ├── TransactionError    a check, compare or guard failed; carries each operation's result
-    │   ├── GuardError          the fencing token no longer holds
-    │   ├── BadArgumentsError, UnimplementedError, TooLargeError, QuotaExceededError, LimitError
-    │   ├── OverloadedError, NotReadyError, NoSpaceError, ListingExpiredError
-    │   ├── CompactedError, NoWatcherError
-    │   └── SessionExpiredError, SessionMovedError, SequenceGapError
-    ├── ConnectionLostError     no answer: unless ``definite`` it may have happened
-    ├── OperationTimeoutError   no answer in time: it may have happened
-    ├── ProtocolError           the peer broke the wire rules
-    ├── ConfigError             the configuration or the environment does not let the program start
-    ├── StorageError            disk: CorruptionError, ForeignDataError, DirectoryInUseError,
-    │                           NewerFormatError
-    └── MisuseError             the caller broke the library's rules (closed client, use after fork)
+A RequestError is a rejection by the server. ConnectionLostError and OperationTimeoutError mean that
+no reply arrived. ``definite`` is True if the operation certainly had no effect.
 
-``code`` is the number on the native wire, equal to ZooKeeper's where ZooKeeper has one.
-``definite`` says that the operation certainly did not happen.
+``code`` is the error's number in the native protocol, and equals ZooKeeper's where one exists.
 """
 
 from __future__ import annotations
@@ -28,63 +12,62 @@ from typing import ClassVar, Final
 
 OK: Final = 0
 UNFORESEEN: Final = (ValueError, TypeError, OverflowError, RecursionError)
-"""What Python raises for a client's value that nobody foresaw, and msgpack for bytes that are none
-(its own errors are ValueErrors)."""
+"""Exceptions that Python and msgpack raise for malformed client input."""
 
 
 class CoordError(Exception):
-    """Root of every error this product raises."""
+    """The base class of all coord errors."""
 
     code: ClassVar[int] = -1
     zookeeper_code: ClassVar[int] = -1
     definite: bool = False
-    """True: the operation certainly did not happen and a retry is safe."""
+    """True if the operation certainly had no effect, so that a retry is safe."""
 
 
 class RequestError(CoordError):
-    """The service answered with a refusal; nothing was changed."""
+    """The server rejected the request; nothing was changed."""
 
     definite = True
 
 
 class NoNodeError(RequestError):
-    """The node (or the parent of a node to create) does not exist."""
+    """The znode (or the parent of a znode to create) does not exist."""
 
     code = zookeeper_code = -101
 
 
 class NoAuthError(RequestError):
-    """The ACL does not let this caller do that."""
+    """The caller lacks the required permission."""
 
     code = zookeeper_code = -102
 
 
 class BadVersionError(RequestError):
-    """The node has another version than the caller named."""
+    """The znode's version differs from the expected version."""
 
     code = zookeeper_code = -103
 
 
 class NoChildrenForEphemeralsError(RequestError):
-    """An ephemeral node cannot have children."""
+    """An ephemeral znode cannot have children."""
 
     code = zookeeper_code = -108
 
 
 class NodeExistsError(RequestError):
-    """The node to create exists."""
+    """The znode already exists."""
 
     code = zookeeper_code = -110
 
 
 class NotEmptyError(RequestError):
-    """The node to delete has children."""
+    """The znode to delete has children."""
 
     code = zookeeper_code = -111
 
 
 class SessionExpiredError(RequestError):
-    """The session has ended. ``results`` can still be asked for during ten minutes."""
+    """The session has ended. Its write results are retained for ten minutes."""
 
     code = zookeeper_code = -112
 
@@ -102,13 +85,13 @@ class AuthFailedError(RequestError):
 
 
 class SessionMovedError(RequestError):
-    """The session is attached on another node; this connection is obsolete."""
+    """The session has moved to another server; this connection is obsolete."""
 
     code = zookeeper_code = -118
 
 
 class NotReadOnlyError(RequestError):
-    """A write to a node that serves reads alone, for want of a quorum."""
+    """The server is read-only because it has no quorum."""
 
     code = zookeeper_code = -119
 
@@ -120,7 +103,7 @@ class NoWatcherError(RequestError):
 
 
 class ReconfigDisabledError(RequestError):
-    """ZooKeeper's reconfig is not allowed here."""
+    """ZooKeeper's reconfig is disabled."""
 
     code = zookeeper_code = -123
 
@@ -138,7 +121,7 @@ class BadArgumentsError(RequestError):
 
 
 class UnimplementedError(RequestError):
-    """This server does not know the operation."""
+    """The server does not support the operation."""
 
     code = zookeeper_code = -6
 
@@ -155,14 +138,14 @@ class TransactionError(RequestError):
 
 
 class GuardError(RequestError):
-    """The fencing token is not the current grant: the hold was lost or handed over."""
+    """The fencing token is stale: the lock was lost or released."""
 
     code = -201
     zookeeper_code = -103
 
 
 class CompareError(RequestError):
-    """A compare of a transaction did not hold."""
+    """A comparison in a transaction was false."""
 
     code = -202
     zookeeper_code = -103
@@ -183,28 +166,28 @@ class LimitError(RequestError):
 
 
 class OverloadedError(RequestError):
-    """The node refuses new writes for the moment; retry after a pause."""
+    """The server or client is overloaded; retry after a delay."""
 
     code = -205
     zookeeper_code = -127
 
 
 class NotReadyError(RequestError):
-    """This node has no leader or is catching up; another node may answer."""
+    """The server has no leader or is catching up; try another server."""
 
     code = -206
     zookeeper_code = -4
 
 
 class NoSpaceError(RequestError):
-    """Free disk space or the data quota is below the reserve; deletes still pass."""
+    """Disk space or the data quota is exhausted; deletes are still accepted."""
 
     code = -207
     zookeeper_code = -125
 
 
 class CompactedError(RequestError):
-    """The requested revision is older than retained history; list afresh."""
+    """The requested revision is older than retained history; list again."""
 
     code = -208
     zookeeper_code = -8
@@ -225,7 +208,7 @@ class SequenceGapError(RequestError):
 
 
 class ResultUnknownError(RequestError):
-    """The first result of this repeated write is no longer kept."""
+    """The original result of this retried write is no longer stored."""
 
     code = -211
     zookeeper_code = -1
@@ -233,7 +216,7 @@ class ResultUnknownError(RequestError):
 
 
 class NotLeaderError(RequestError):
-    """The operation needs the leader and this node could not reach it."""
+    """The operation needs the leader, and the server could not reach it."""
 
     code = -212
     zookeeper_code = -4
@@ -247,7 +230,7 @@ class MembershipError(RequestError):
 
 
 class ConnectionLostError(CoordError):
-    """The connection ended before the answer came; ``definite`` if nothing had been sent."""
+    """The connection closed before the reply; ``definite`` if the request was never sent."""
 
     code = zookeeper_code = -4
 
@@ -257,7 +240,7 @@ class ConnectionLostError(CoordError):
 
 
 class OperationTimeoutError(CoordError):
-    """No answer within the caller's time; the operation may still happen."""
+    """The operation timed out; unless ``definite``, it may still be applied."""
 
     code = zookeeper_code = -7
 
@@ -267,7 +250,7 @@ class OperationTimeoutError(CoordError):
 
 
 class ProtocolError(CoordError):
-    """The other side broke the wire rules; the connection is closed."""
+    """The peer violated the protocol; the connection is closed."""
 
     code = zookeeper_code = -5
 
@@ -293,7 +276,7 @@ class CorruptionError(StorageError):
 
 
 class ForeignDataError(StorageError):
-    """The directory belongs to another cluster or node."""
+    """The directory belongs to another cluster or server."""
 
     code = -303
 
@@ -311,7 +294,7 @@ class NewerFormatError(StorageError):
 
 
 class MisuseError(CoordError):
-    """The caller broke a rule of the library; the message names it."""
+    """The library was used incorrectly, for example after close or fork."""
 
     code = -306
     definite = True
@@ -331,6 +314,6 @@ BY_CODE: Final[dict[int, type[CoordError]]] = _index(CoordError)
 
 
 def from_code(code: int, message: str) -> CoordError:
-    """The error a wire code stands for; an unknown code becomes a plain CoordError."""
+    """Build the error for a protocol code. An unknown code gives a plain CoordError."""
     cls = BY_CODE.get(code, CoordError)
     return cls(message)

@@ -1,4 +1,4 @@
-"""What apply did (Change) and what a watcher hears (WatchEvent)."""
+"""Changes produced by apply, and the watch events derived from them."""
 
 from __future__ import annotations
 
@@ -18,14 +18,13 @@ class ChangeKind(IntEnum):
 
 
 class Change(NamedTuple):
-    """One node changed by one entry. ``stat`` and ``prev_stat`` are packed Stats (68 bytes).
+    """A change to one znode. ``stat`` and ``prev_stat`` are packed Stats (68 bytes).
 
-    ``acl`` is the packed ACL (``acl.unpack``) that the node has afterwards, or had if it was
-    deleted: it decides who may hear of the change. It stays on the server.
+    ``acl`` is the packed ACL after the change, or before a deletion. It determines who receives the
+    event and is not sent to clients.
 
-    CREATED: prev_* are None. DELETED: stat and data are None. DATA: all four are set. ACL: both
-    stats, and no data, which may be a megabyte and which nobody is told.
-    CHILDREN is never recorded: a watcher derives it from CREATED and DELETED of a child.
+    CREATED has no prev_* fields, DELETED has no stat or data, DATA has all four, and ACL has only
+    the two stats. CHILDREN is never recorded: it is derived from a child's CREATED or DELETED.
     """
 
     kind: int

@@ -1,6 +1,6 @@
-"""What a membership change does to the number of failures a cluster survives: pure arithmetic.
+"""Computes the effect of a membership change on fault tolerance.
 
-A majority of voters must be up for a write (Raft §5.2), so n voters survive (n − 1) // 2 failures.
+A write needs a majority of voters (Raft §5.2), so n voters tolerate (n − 1) // 2 failures.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 @dataclass(frozen=True, slots=True)
 class Seat:
-    """One member as a change sees it. ``up`` is None where nobody knows."""
+    """A member's role and health. ``up`` is None if unknown."""
 
     id: int
     voter: bool
@@ -21,7 +21,7 @@ class Seat:
 
 @dataclass(frozen=True, slots=True)
 class Strength:
-    """How a set of seats stands."""
+    """The member counts and fault tolerance of a configuration."""
 
     voters: int
     learners: int
@@ -38,7 +38,7 @@ class Strength:
         return self.voters - len(self.down) - self.majority
 
     def describe(self) -> str:
-        """One line for people."""
+        """A one-line summary."""
         learners = f" and {_count(self.learners, 'learner')}" if self.learners else ""
         text = f"{_count(self.voters, 'voter')}{learners}, majority {self.majority}"
         if self.down:
@@ -50,7 +50,7 @@ class Strength:
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """Before and after a change, what to know about it, and whether it would stop the cluster."""
+    """Fault tolerance before and after a change, with warnings for the operator."""
 
     before: Strength
     after: Strength
@@ -66,38 +66,38 @@ def strength(seats: Sequence[Seat]) -> Strength:
 
 
 def added(seats: Sequence[Seat], member: int) -> Effect:
-    """Adding a member: it joins as a learner."""
+    """The effect of adding a member, which joins as a learner."""
     assert all(seat.id != member for seat in seats), "a member is added once"
-    remarks = ["it joins as a learner: nothing waits for it; promote it when it has caught up"]
+    remarks = ["the server joins as a learner and does not vote; promote it when it has caught up"]
     return _effect(seats, [*seats, Seat(member, voter=False, up=True)], remarks)
 
 
 def promoted(seats: Sequence[Seat], member: int) -> Effect:
-    """Making a learner a voter."""
+    """The effect of promoting a learner to voter."""
     changed = [replace(seat, voter=True) if seat.id == member else seat for seat in seats]
     return _effect(seats, changed, [])
 
 
 def removed(seats: Sequence[Seat], member: int) -> Effect:
-    """Taking a member out."""
+    """The effect of removing a member."""
     gone = next(seat for seat in seats if seat.id == member)
     remarks = []
     if gone.leader:
-        remarks.append("it leads now: another member takes over once the change has committed")
+        remarks.append("the server is the leader: another takes over after the change commits")
     if gone.voter and gone.up:
-        remarks.append("it is up: its clients reconnect to the others, sessions survive")
+        remarks.append("the server is up: its clients will reconnect and keep their sessions")
     return _effect(seats, [seat for seat in seats if seat.id != member], remarks)
 
 
 def transferred(seats: Sequence[Seat], member: int) -> Effect:
-    """Handing leadership over."""
+    """The effect of transferring leadership."""
     target = next(seat for seat in seats if seat.id == member)
     if target.leader:
-        remark = "it leads already"
+        remark = "the server is already the leader"
     elif not target.voter:
         remark = "a learner cannot lead: promote it first"
     elif target.up is False:
-        remark = "it cannot be reached and could not lead"
+        remark = "the server cannot be reached, so it cannot lead"
     else:
         remark = "writes pause for about one round trip"
     same = strength(seats)

@@ -1,4 +1,4 @@
-"""How many fell into which range: durations, counted without keeping them."""
+"""A fixed-bucket histogram for durations."""
 
 from __future__ import annotations
 
@@ -7,27 +7,26 @@ from collections.abc import Sequence
 
 
 class Histogram:
-    """Counts by upper bound. One thread observes; others may read a moment's counts."""
+    """Counts values by upper bound. One thread may record while others read."""
 
     __slots__ = ("bounds", "counts", "total")
 
     def __init__(self, bounds: Sequence[float]) -> None:
-        """``bounds``: growing, in whatever unit is observed."""
+        """``bounds`` are the ascending upper bounds of the buckets."""
         self.bounds = tuple(bounds)
         self.counts = [0] * (len(self.bounds) + 1)
-        """Of each bound, not of those below it; the last is of what is above all."""
+        """Non-cumulative bucket counts. The last is for values above all bounds."""
         self.total = 0.0
-        """Sum of what was observed."""
+        """The sum of all recorded values."""
 
     def observe(self, value: float) -> None:
-        """One more. A value that equals a bound counts there."""
+        """Record a value. Upper bounds are inclusive."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.total += value
 
 
 def quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> float | None:
-    """The bound that ``share`` of the values do not exceed; None of none, the last bound if they
-    do."""
+    """The upper bound of quantile ``share``, capped at the last bound. None if empty."""
     rest = share * sum(counts)
     if not rest:
         return None

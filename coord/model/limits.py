@@ -1,7 +1,4 @@
-"""Every size, count and time bound of the product, with its reason and its relations.
-
-Relations between bounds are asserted at import, so that changing one cannot quietly break another.
-"""
+"""Size, count and time limits. Dependencies between them are asserted at import."""
 
 from __future__ import annotations
 
@@ -15,9 +12,9 @@ NAME_BYTES_MAX: Final = 480
 """LMDB keys hold 511 bytes; a key is a 16-byte parent hash and the name."""
 PATH_BYTES_MAX: Final = 16 * KIB
 DATA_BYTES_MAX: Final = 0xFFFFF
-"""ZooKeeper's jute.maxbuffer default: what its users know as one megabyte."""
+"""The default of ZooKeeper's jute.maxbuffer."""
 INLINE_DATA_BYTES_MAX: Final = 1 * KIB
-"""Larger data lies apart, so that creating a child does not rewrite its parent's megabyte."""
+"""Larger values are stored separately, so that creating a child does not rewrite them."""
 ACL_ID_BYTES_MAX: Final = 1_024
 ACL_ENTRIES_MAX: Final = 256
 TTL_MS_MAX: Final = 2**40 - 1
@@ -26,11 +23,12 @@ TTL_MS_MAX: Final = 2**40 - 1
 TXN_OPERATIONS_MAX: Final = 1_000
 TXN_BYTES_MAX: Final = 1 * MIB
 TXN_HISTORY_BYTES_MAX: Final = 4 * MIB
-"""Of what a transaction's nodes were and are, small values and ACLs included. A short command may
-change a node with a large ACL a thousand times, and history keeps each state whole."""
+"""History written by one transaction, including inline values and ACLs. A short command can change
+a znode with a large ACL a thousand times, and history stores every state.
+"""
 FRAME_BYTES_MAX: Final = TXN_BYTES_MAX + 256 * KIB
 COMMAND_BYTES_MAX: Final = 2 * MIB
-"""A write as it enters the log: a request, who asks, and what ``auth`` stands for in its ACLs."""
+"""An encoded write: the request, the caller's identities and expanded ``auth`` ACL entries."""
 PEER_FRAME_BYTES_MAX: Final = 8 * MIB
 
 # --- sessions -----------------------------------------------------------------------------------
@@ -42,9 +40,9 @@ EPHEMERALS_PER_SESSION_MAX: Final = 10_000
 WRITES_IN_FLIGHT_MAX: Final = 256
 """Unacknowledged write results kept per session; one more is refused."""
 RESULT_BYTES_KEPT_MAX: Final = 4 * MIB
-"""The same for the bytes of what transactions answered: every node keeps them in memory."""
+"""Bytes of unacknowledged transaction results per session. Every server keeps them in memory."""
 RESULTS_AFTER_END_MS: Final = 10 * 60 * 1_000
-"""How long after its end a session's results answer *applied* or *not applied*."""
+"""How long write results are retained after a session ends."""
 SECRET_BYTES: Final = 16
 """Same length as ZooKeeper's session password, so that both protocols can carry it."""
 
@@ -54,11 +52,12 @@ JOURNAL_BLOCK_ENTRIES: Final = 64
 SESSION_FOLD_ENTRIES: Final = 1_024
 """Session rows are written at multiples of this index; the journal covers what came after."""
 DIGEST_SAMPLE_ENTRIES: Final = 4_096
-"""The state's digest is sampled at multiples of this index, but not again within
-``DIGEST_SAMPLE_MS`` of log time: a sample costs a fold of the tree."""
+"""The digest is sampled at multiples of this index, at most once per ``DIGEST_SAMPLE_MS`` of log
+time, because a sample flushes the tree.
+"""
 DIGEST_SAMPLE_MS: Final = 10_000
 DIGEST_SAMPLE_ENTRIES_MAX: Final = 32_768
-"""Sampled at multiples of this in any case: so much at most is applied again after a crash."""
+"""The digest is always sampled at multiples of this index, which bounds replay after a crash."""
 DIGEST_SAMPLES_KEPT: Final = 64
 HISTORY_ENTRIES_MAX: Final = 100_000
 HISTORY_BYTES_MAX: Final = 256 * MIB
@@ -68,18 +67,19 @@ HISTORY_AGE_MS_MAX: Final = 7 * 24 * 3_600 * 1_000
 CONNECTION_REQUESTS_MAX: Final = 1_024
 """Requests of one connection waiting for a reply; past it the socket is not read."""
 SESSIONLESS_IDLE_MS_MAX: Final = 30_000
-"""A connection without a session that asks nothing for so long is closed."""
+"""Idle timeout of a connection without a session."""
 WAITING_BYTES_MAX: Final = 4 * MIB
-"""Requests of one connection that wait for their turn; past it the socket is not read."""
+"""Queued requests per connection. Above this, the server stops reading the socket."""
 CONNECTION_OUTBOX_BYTES_MAX: Final = 16 * MIB
 """A reader slower than this is dropped; a native client resumes."""
 NODE_WRITES_IN_FLIGHT_MAX: Final = 20_000
 """Admission: past it user writes are refused as Overloaded; session traffic still passes."""
 NODE_BYTES_IN_FLIGHT_MAX: Final = 16 * MIB
-"""The same for the bytes of those writes. What seven nodes may have in flight finds room in their
-leader's queue: it refuses nobody, and nothing is sent twice."""
+"""Bytes of writes in flight per server. The leader's queue has room for seven servers' worth, so it
+need not reject forwarded writes.
+"""
 REPLY_BURST_BYTES: Final = 1 * MIB
-"""Replies handed to one socket before it must drain; what is asked beyond that waits."""
+"""Reply bytes written to a socket before further requests wait for it to drain."""
 WATCHES_PER_CONNECTION_MAX: Final = 100_000
 PAGE_CHILDREN_MAX: Final = 10_000
 PINNED_LISTINGS_MAX: Final = 16
@@ -92,12 +92,11 @@ ELECTION_TIMEOUT_MS_MIN: Final = 400
 ELECTION_TIMEOUT_MS_MAX: Final = 800
 LOG_ENTRIES_KEPT_MIN: Final = 10_000
 LOG_BYTES_KEPT_MAX: Final = 1024 * MIB
-"""Fewer entries are kept if they take more than this; a snapshot brings whoever is behind them."""
+"""Size limit of the retained log. A follower that is further behind receives a snapshot."""
 SNAPSHOT_LOG_BYTES_MIN: Final = 64 * MIB
 SNAPSHOT_CHUNK_BYTES: Final = 1 * MIB
 REDO_HALF_BYTES: Final = 4 * MIB
-"""Half of the log's redo file. As much of the log, twice at most, is in memory and replayed by a
-start."""
+"""Half of the redo file. Up to twice this much log is kept in memory and replayed at startup."""
 SPACE_RESERVE_BYTES: Final = 64 * MIB
 MAP_BYTES: Final = 64 * 1024 * MIB
 REVISION_MAX: Final = 2**53 - 1

@@ -1,6 +1,6 @@
-"""What scheme ``ip`` compares: addresses and networks (``10.0.0.0/8``, ``fd00::/8``, ``10.0.0.1``).
+"""Address and network matching for the ``ip`` ACL scheme (``10.0.0.0/8``, ``fd00::/8``).
 
-Apply uses this on every member: it depends on nothing but its arguments.
+Apply calls these functions, so they must be deterministic.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ _KEPT: Final = 4_096
 
 
 def ip_of(host: str) -> str | None:
-    """The IP address ``host`` in its usual form; None if it is a name or nothing.
+    """The canonical form of ``host``, or None if it is not an IP address.
 
-    IPv6 hosts come with or without brackets; an IPv4 address mapped into IPv6 is the IPv4 address.
+    IPv6 brackets are optional. An IPv4-mapped address is converted to IPv4.
     """
     found = _address(host.strip("[]"))
     return None if found is None else str(found)
 
 
 def is_loopback(host: str) -> bool:
-    """Whether ``host``, written as ``ip_of`` takes it, is this machine itself."""
+    """Whether ``host`` is a loopback address."""
     found = _address(host.strip("[]"))
     return found is not None and found.is_loopback
 
 
 def contains(network: str, address: str) -> bool:
-    """Whether ``address`` lies in ``network``; nothing lies in what is none."""
+    """Whether ``address`` is in ``network``. False if either is invalid."""
     among, found = _network(network), _address(address)
     return among is not None and found is not None and found in among
 
@@ -39,7 +39,7 @@ def is_network(text: str) -> bool:
 
 
 def is_everywhere(address: str) -> bool:
-    """Whether "host:port" is every address of a machine: to listen at, not to be reached at."""
+    """Whether "host:port" is a wildcard address, which is usable only for listening."""
     found = _address(address.rpartition(":")[0].strip("[]"))
     return found is not None and found.is_unspecified
 

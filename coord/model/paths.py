@@ -16,7 +16,7 @@ ROOT: Final = "/"
 CONFIG: Final = "/zookeeper/config"
 """Holds the servers' addresses, for clients that follow them."""
 QUOTA: Final = "/zookeeper/quota"
-"""Below it stands, under the path of each limited subtree, what it may hold and holds."""
+"""The root of the znodes that hold each quota's limits and usage."""
 RESERVED: Final = ("/zookeeper", CONFIG, QUOTA)
 SEQUENCE_WIDTH: Final = 10
 
@@ -25,14 +25,13 @@ _DOTS: Final = re.compile(r"/\.{1,2}(?=/|$)")
 _valid_cache: set[str] = set()
 _CACHE_MAX: Final = 65_536
 REMEMBERED_MAX: Final = 512
-"""Longest path that a cache keeps: anybody can ask for long ones that do not exist."""
+"""Longest cached path. Any client can request long paths that do not exist."""
 
 
 def check_path(path: str, *, sequential: bool = False) -> None:
-    """Refuse a path that the tree cannot hold.
+    """Raise BadArgumentsError, naming the violated rule, if ``path`` is invalid.
 
-    ``sequential`` allows a trailing ``/``: the suffix makes the last segment.
-    Raises BadArgumentsError naming the rule that is broken.
+    ``sequential`` allows a trailing ``/``, because the suffix becomes the last segment.
     """
     if path in _valid_cache:
         return
@@ -83,5 +82,5 @@ def join(parent: str, name: str) -> str:
 
 
 def sequence_suffix(counter: int) -> str:
-    """Suffix of a sequential node: ten digits, sign kept on overflow."""
+    """The suffix of a sequential znode: ten digits, signed after overflow."""
     return f"{counter:0{SEQUENCE_WIDTH}d}"

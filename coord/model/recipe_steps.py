@@ -223,7 +223,7 @@ async def release(
 def checked_member_name(name: str) -> str:
     """``name``, if a group member can have it. Raises BadArgumentsError."""
     if not name or "/" in name:
-        raise BadArgumentsError(f"{name[:64]!r} is not a member's name: use one path segment")
+        raise BadArgumentsError(f"invalid member name {name[:64]!r}: use one path segment")
     if kind := kind_of(name):
-        raise BadArgumentsError(f"{name[:64]!r} is not a member's name: it is reserved for {kind}")
+        raise BadArgumentsError(f"invalid member name {name[:64]!r}: reserved for {kind}")
     return name

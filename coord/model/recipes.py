@@ -1,8 +1,7 @@
-"""How recipes lie in the tree, and what else may lie there: the recipes of other libraries, told
-by their nodes' names.
+"""The znode layout of recipes, and detection of other libraries' recipes by znode name.
 
-kazoo's and Curator's recipes see only their own kind of contender, and we only ours: on one path
-both would grant. So ours look at every listing they make, and refuse what is not theirs.
+kazoo, Curator and coord each queue only behind their own contenders, so two of them could grant the
+same lock. coord's recipes therefore check every listing for foreign znodes.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from coord.model.paths import SEQUENCE_WIDTH
 CONTENDER: Final = "c-"
 HOLDER: Final = "holder"
 MARKS: Final = {kind: f"coord recipe {kind}".encode() for kind in ("lock", "election", "group")}
-"""Data of a recipe's node: what kind of recipe lives there."""
+"""The data that marks a znode as a recipe of each kind."""
 
 _NUMBER: Final = rf"-?\d{{{SEQUENCE_WIDTH - 1},}}"
 _OURS: Final = re.compile(rf"{CONTENDER}{_NUMBER}|{HOLDER}")
@@ -34,20 +33,20 @@ _KNOWN: Final = tuple(
         (r"_c_[0-9a-f-]{32,36}-.*", "a recipe of Curator"),
     )
 )
-"""How other libraries name the nodes of their recipes."""
+"""Znode name patterns of other libraries' recipes."""
 
 
 def sequence_of(name: str) -> int:
-    """The number a contender was given."""
+    """A contender's sequence number."""
     return int(name[-SEQUENCE_WIDTH:])
 
 
 class ForeignPathError(MisuseError):
-    """The path of a recipe holds something else, which the recipe could not exclude."""
+    """The recipe's path contains unrelated data or another recipe's znodes."""
 
 
 def kind_of(name: str) -> str | None:
-    """Whose recipe a node of this name belongs to, None if no library we know names them so."""
+    """Describe the recipe that uses znode names like this one; None if unknown."""
     return next((kind for pattern, kind in _KNOWN if pattern.fullmatch(name)), None)
 
 
@@ -66,16 +65,17 @@ def refuse_beside_members(path: str, names: Iterable[str]) -> None:
 
 
 def wrong_content(path: str, recipe: str, data: bytes, names: Iterable[str]) -> ForeignPathError:
-    """Why a path whose data is not the recipe's mark cannot become its home."""
+    """Build the error for a path whose data is not the recipe's marker."""
     for name in names:
         return _refusal(path, recipe, name)
     return ForeignPathError(
-        f"{path} holds {data[:40]!r}, not a {recipe}: give the {recipe} a path of its own"
+        f"{path} holds {data[:40]!r}, not a {recipe}: use a separate path for the {recipe}"
     )
 
 
 def _refusal(path: str, recipe: str, name: str) -> ForeignPathError:
     return ForeignPathError(
-        f"{path} holds {name!r}, {kind_of(name) or 'which is not ours'}: it and our {recipe} do not"
-        f" exclude each other. Give each a path of its own, or move all users of {path} to one kind"
+        f"{path} holds {name!r}, {kind_of(name) or 'an unrelated znode'}, which this "
+        f"{recipe} cannot exclude. Use separate paths, or use the same recipe in all "
+        f"clients of {path}"
     )

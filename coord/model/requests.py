@@ -1,7 +1,7 @@
-"""What a client can ask for: one value per request, the same whichever protocol carried it.
+"""Client requests, independent of the protocol that carried them.
 
-NamedTuples, because a node makes 100,000 of them a second. Codecs validate; what is built here
-is well-formed (paths checked, sizes within ``limits``).
+They are NamedTuples because those are cheap to create. The codecs validate paths and sizes before
+building a request.
 """
 
 from __future__ import annotations
@@ -57,10 +57,10 @@ CONNECT: Final = 300
 
 
 class Create(NamedTuple):
-    """Create a node. Replies (path, stat).
+    """Create a znode. Replies (path, stat).
 
-    ``acl``: in a command it may be a text, the reason why what the client sent is no ACL: the
-    refusal has its place behind other errors.
+    In a command, ``acl`` may be the error message for an invalid ACL, so that apply can report
+    errors of higher precedence first.
     """
 
     path: str
@@ -71,14 +71,14 @@ class Create(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """Delete a childless node; ``version`` −1 matches any. Replies ()."""
+    """Delete a childless znode; ``version`` −1 matches any. Replies ()."""
 
     path: str
     version: int
 
 
 class Set(NamedTuple):
-    """Replace a node's data; ``version`` −1 matches any. Replies (stat,)."""
+    """Replace a znode's data; ``version`` −1 matches any. Replies (stat,)."""
 
     path: str
     data: bytes
@@ -86,7 +86,7 @@ class Set(NamedTuple):
 
 
 class SetAcl(NamedTuple):
-    """Replace a node's ACL; ``version`` is compared with aversion. Replies (stat,).
+    """Replace a znode's ACL; ``version`` is compared with aversion. Replies (stat,).
 
     ``acl``: see Create.
     """
@@ -97,17 +97,17 @@ class SetAcl(NamedTuple):
 
 
 class Check(NamedTuple):
-    """Inside Multi: the node exists with this version (−1: any)."""
+    """Inside Multi: the znode exists with this version (−1: any)."""
 
     path: str
     version: int
 
 
 class Compare(NamedTuple):
-    """Inside Multi: ``field`` of the node stands in relation ``relation`` to ``operand``.
+    """Inside Multi: compare the znode's ``field`` with ``operand``.
 
-    field: "exists" (operand bool), "value" (bytes), "version", "mzxid", "czxid", "children".
-    relation: "=", "!=", "<", ">". A missing node satisfies only exists = false.
+    ``field`` is "exists" (bool), "value" (bytes), "version", "mzxid", "czxid" or "children".
+    ``relation`` is "=", "!=", "<" or ">". A missing znode satisfies only exists = False.
     """
 
     path: str
@@ -124,10 +124,7 @@ class Guard(NamedTuple):
 
 
 class Refuse(NamedTuple):
-    """Inside Multi: an operation that its front door found malformed; it fails with ``code``.
-
-    It takes part in the order of the others: what fails before it wins.
-    """
+    """Inside Multi: a malformed operation. Fails with ``code`` unless an earlier one fails."""
 
     code: int
     reason: str
@@ -146,7 +143,7 @@ Write = Create | Delete | Set | SetAcl | Multi
 
 
 class Get(NamedTuple):
-    """Read a node's data. Replies (data, stat). ``watch``: arm a one-shot watch."""
+    """Read a znode's data. Replies (data, stat). ``watch``: arm a one-shot watch."""
 
     path: str
     watch: bool
@@ -154,7 +151,7 @@ class Get(NamedTuple):
 
 
 class Exists(NamedTuple):
-    """Read a node's stat. Replies (stat,) or NoNode."""
+    """Read a znode's stat. Replies (stat,) or NoNode."""
 
     path: str
     watch: bool
@@ -162,7 +159,7 @@ class Exists(NamedTuple):
 
 
 class Children(NamedTuple):
-    """List a node's children by name after ``after``, ``limit`` at most (0: all).
+    """List a znode's children by name after ``after``, ``limit`` at most (0: all).
 
     Replies (names, stat, more). ``revision`` names the first page's revision for the next pages.
     """
@@ -176,7 +173,7 @@ class Children(NamedTuple):
 
 
 class GetAcl(NamedTuple):
-    """Read a node's ACL. Replies (acl, stat)."""
+    """Read a znode's ACL. Replies (acl, stat)."""
 
     path: str
     level: int
@@ -190,25 +187,25 @@ class MultiRead(NamedTuple):
 
 
 class Ephemerals(NamedTuple):
-    """Paths of the caller's own ephemeral nodes that start with ``prefix``. Replies (paths,)."""
+    """Paths of the caller's own ephemeral znodes that start with ``prefix``. Replies (paths,)."""
 
     prefix: str
 
 
 class CountDescendants(NamedTuple):
-    """How many nodes lie below ``path``. Replies (count,) or NoNode."""
+    """Count the descendants of ``path``. Replies (count,) or NoNode."""
 
     path: str
 
 
 class WhoAmI(NamedTuple):
-    """Replies ([(scheme, user name)],) of what this connection has proven, its address included."""
+    """List the connection's identities, including its address. Replies ([(scheme, name)],)."""
 
 
 class Auth(NamedTuple):
-    """Prove an identity for this connection. Replies () or AuthFailed.
+    """Authenticate the connection. Replies () or AuthFailed.
 
-    ``scheme`` "digest": ``credential`` is b"user:password".
+    For scheme "digest", ``credential`` is b"user:password".
     """
 
     scheme: str
@@ -220,7 +217,7 @@ class Auth(NamedTuple):
 
 
 class Sync(NamedTuple):
-    """Barrier: everything acknowledged before this was sent is applied here afterwards."""
+    """Wait until the server has applied every previously acknowledged write."""
 
     path: str
 
@@ -236,7 +233,7 @@ class Close(NamedTuple):
 class Watch(NamedTuple):
     """Open a watch stream.
 
-    mode: 0 one-shot, 1 persistent (the node and its list of children), 2 recursive.
+    mode: 0 one-shot, 1 persistent (the znode and its list of children), 2 recursive.
     resume: (history id, revision) of the last complete revision seen, or None for "from now".
     """
 
@@ -288,9 +285,9 @@ class CheckWatches(NamedTuple):
 
 
 class SetWatches(NamedTuple):
-    """ZooKeeper's re-arming after a reconnect: what changed after ``revision`` fires at once.
+    """Restore ZooKeeper watches after a reconnect. Replies ().
 
-    Replies ().
+    Watches on znodes that changed after ``revision`` fire immediately.
     """
 
     revision: int
@@ -311,7 +308,7 @@ class Reconfig(NamedTuple):
 
 
 class HangUp(NamedTuple):
-    """What a front door could not take: answered with ``error`` in its place, then closed."""
+    """An invalid request. The server replies with ``error``, in order, and disconnects."""
 
     error: CoordError
 
@@ -327,7 +324,7 @@ class Connect(NamedTuple):
 
 
 class Admin(NamedTuple):
-    """A request about the node or cluster itself; ``op`` is STATUS … SESSIONS, HISTORY, …"""
+    """A request about the server or cluster. ``op`` is an opcode such as STATUS or HISTORY."""
 
     op: int
     arguments: dict[str, object]

@@ -1,6 +1,6 @@
-"""Integer identities that must not be mixed up, and the two ways a read may be served.
+"""Identifier types and read consistency levels.
 
-Plain ``NewType`` integers: they cost nothing at run time and mypy keeps them apart.
+The identifiers are ``NewType`` integers, so that mypy distinguishes them.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import NewType
 
 Revision = NewType("Revision", int)
-"""Raft index = zxid = revision: one number for everything; it only grows."""
+"""A Raft log index, which is also the zxid. It only increases."""
 
 SessionId = NewType("SessionId", int)
 """The index of the entry that created the session; 0 means no session."""
@@ -18,17 +18,16 @@ Generation = NewType("Generation", int)
 """Grows with every attach of a session; a command of an older generation has no effect."""
 
 Seq = NewType("Seq", int)
-"""Dense number of a session's write, from 1: apply accepts last + 1 only."""
+"""A write's number in its session, from 1. Apply accepts only the next number."""
 
 NO_SESSION = SessionId(0)
 
 
 class ReadLevel(IntEnum):
-    """What a read may miss.
+    """The consistency of a read.
 
-    LINEARIZABLE: nothing acknowledged before the read was sent (a ReadIndex round).
-    SESSION: nothing this session has seen, on any node; served from local state.
-    STALE: whatever this node has applied.
+    LINEARIZABLE reflects every write acknowledged before the read was sent. SESSION reflects at
+    least everything that this session has seen. STALE returns the server's local state.
     """
 
     LINEARIZABLE = 0

@@ -1,6 +1,4 @@
-"""A node's metadata. The packed form is ZooKeeper's ``Stat``: 68 bytes, big-endian, as every
-reply carries it, on both wires and on disk.
-"""
+"""Znode metadata. Both protocols and the disk use ZooKeeper's 68-byte big-endian ``Stat``."""
 
 from __future__ import annotations
 
@@ -14,7 +12,7 @@ assert STAT_BYTES == 68
 
 
 class CreateMode(IntEnum):
-    """Kinds of node; the values are ZooKeeper's create flags."""
+    """The type of a znode. The values are ZooKeeper's create flags."""
 
     PERSISTENT = 0
     EPHEMERAL = 1
@@ -26,12 +24,12 @@ class CreateMode(IntEnum):
 
     @property
     def is_ephemeral(self) -> bool:
-        """Dies with its session."""
+        """Whether the znode is deleted when its session ends."""
         return self in (CreateMode.EPHEMERAL, CreateMode.EPHEMERAL_SEQUENTIAL)
 
     @property
     def is_sequential(self) -> bool:
-        """The tree appends a growing ten-digit suffix."""
+        """Whether the server appends a ten-digit sequence number to the name."""
         return self in (
             CreateMode.PERSISTENT_SEQUENTIAL,
             CreateMode.EPHEMERAL_SEQUENTIAL,
@@ -40,7 +38,7 @@ class CreateMode(IntEnum):
 
     @property
     def has_ttl(self) -> bool:
-        """Reaped when childless and unmodified for its time to live."""
+        """Whether the znode is deleted once it is childless and unmodified for its TTL."""
         return self in (CreateMode.PERSISTENT_TTL, CreateMode.PERSISTENT_SEQUENTIAL_TTL)
 
 

@@ -1,14 +1,13 @@
 #!/bin/sh
-# One of many machines makes the nightly report: takes a lock over HTTP, writes under its fencing
-# token, and gives the lock up. Needs curl and jq. COORD lists the nodes' HTTP addresses.
+# Runs a nightly report on one machine at a time: takes a lock over HTTP, writes under its fencing
+# token, and releases the lock. Needs curl and jq. COORD lists the servers' HTTP addresses.
 set -eu
 
 COORD=${COORD:-"127.0.0.1:2381 127.0.0.1:2382 127.0.0.1:2383"}
 LOCK=/v1/locks/locks/report
 RESULT=/v1/nodes/reports/nightly
 
-# Ask one node after the other until one answers; what it says is the answer. (A node that is not
-# in quorum says 503, and the next is asked.)
+# Try each server until one answers. A server without a quorum returns 503 and is skipped.
 coord() {
     method=$1 path=$2 body=${3:-}
     for node in $COORD; do
@@ -26,7 +25,7 @@ coord() {
             *) printf '%s\n' "$answer" >&2 && return 1 ;;
         esac
     done
-    echo "no node answers" >&2
+    echo "no server is available" >&2
     return 1
 }
 
@@ -35,8 +34,7 @@ opened=$(coord POST /v1/sessions '{"timeout_ms": 10000, "client": "nightly-repor
 SESSION=$(printf '%s' "$opened" | jq --raw-output .handle)
 ID=${SESSION%%.*}
 
-# The session lives as long as somebody says so every third of its timeout; nobody does once this
-# script is gone, however it ended.
+# Send a heartbeat every third of the session timeout, until this script exits or is killed.
 while sleep 3 && kill -0 $$ 2>/dev/null; do
     coord POST "/v1/sessions/$ID/keep-alive" '{}' >/dev/null || exit
 done &
@@ -54,7 +52,7 @@ echo "granted with token $TOKEN"
 
 coord POST /v1/nodes/reports/nightly '{"make_parents": true}' >/dev/null 2>&1 || true
 
-# However long this takes: if the lock was lost meanwhile, the write below is refused (412).
+# If the lock is lost during this step, the write below is refused (412).
 REPORT=$(date)
 
 value=$(printf '%s' "$REPORT" | jq --raw-input --slurp '{value: .}')

@@ -241,7 +241,7 @@ async def test_connections_and_expiries_are_logged(
         await client.sync()
 
     texts = [record.getMessage() for record in caplog.records]
-    assert sum("attached through" in text for text in texts) == 3
+    assert sum("connected to" in text for text in texts) == 3
     assert any("reset by peer" in text for text in texts)
     assert any("has expired" in text for text in texts)
 

@@ -25,9 +25,9 @@ FOREIGN = {
     "latch-0000000003": "Curator",
     f"_c_{UUID}-__WRIT__0000000003": "Curator",
     f"_c_{UUID}-anything": "Curator",
-    "n_0000000001": "not ours",
-    "leases": "not ours",
-    "c-": "not ours",
+    "n_0000000001": "an unrelated znode",
+    "leases": "an unrelated znode",
+    "c-": "an unrelated znode",
 }
 
 

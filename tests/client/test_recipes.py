@@ -456,7 +456,7 @@ async def test_acquire_nowait_ends_in_an_outage(cluster: FakeCluster) -> None:
     async with client_of(cluster) as client:
         for host in HOSTS:
             cluster.kill(host)
-        with pytest.raises(OperationTimeoutError, match="not done within 5 s"):
+        with pytest.raises(OperationTimeoutError, match="timed out after 5 s"):
             await Lock(client, "/x").acquire_nowait(timeout_s=5)
         cluster.down.clear()
         async with Lock(client, "/x"):
@@ -480,7 +480,7 @@ async def test_lock_object_is_not_reentrant(cluster: FakeCluster) -> None:
     async with client_of(cluster) as client:
         lock = Lock(client, "/x")
         async with lock:
-            with pytest.raises(MisuseError, match="through this object"):
+            with pytest.raises(MisuseError, match="already holds or is waiting"):
                 await lock.__aenter__()
 
 

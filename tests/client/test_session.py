@@ -257,7 +257,7 @@ def test_gap_without_a_refusal_means_attach_again() -> None:
     world.to_server.clear()
     world.session.receive(NativeCodec.error(2, 5, -210, "gap"), world.now_ms)
 
-    assert world.session.drop_reason == "the node misses a write that we sent"
+    assert world.session.drop_reason == "the server reported a gap in the write sequence"
     world.flush()
     world.settle()
     assert outcome.reply is not None
@@ -302,7 +302,7 @@ def test_server_that_forgot_answered_writes_is_refused() -> None:
     world.server.last_seq = 0
     world.connect()
     world.serve(2)
-    with pytest.raises(ProtocolError, match="answered"):
+    with pytest.raises(ProtocolError, match="was acknowledged"):
         world.deliver()
 
 
@@ -384,7 +384,7 @@ def test_frozen_node_is_probed_and_left() -> None:
     world.flush()
 
     assert drop_time(world, answered=rq.Close) == 600
-    assert world.session.drop_reason == "the node has said nothing for 600 ms"
+    assert world.session.drop_reason == "no response from the server for 600 ms"
 
 
 def test_a_probe_writes_no_tree() -> None:

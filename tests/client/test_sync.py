@@ -242,7 +242,7 @@ def test_closed_client_is_refused(cluster: FakeCluster) -> None:
         client.get("/")
     with client:
         session = client.session_id
-        with pytest.raises(MisuseError, match="has been started"):
+        with pytest.raises(MisuseError, match="already started"):
             client.start()
     client.close()
 

@@ -71,7 +71,7 @@ def test_removing_the_leader_says_who_takes_over() -> None:
     """The remark prepares for the change of leader."""
     effect = ft.removed(_voters(3), 3)
 
-    assert any("leads now" in remark for remark in effect.remarks)
+    assert any("is the leader" in remark for remark in effect.remarks)
 
 
 def test_the_last_voter_stays() -> None:

@@ -1,8 +1,7 @@
-"""Recipes: what services build on the tree. Each file imports the client, never the reverse.
+"""Locks, leader election and group membership, built on the client.
 
-``sequence.py`` (standing in line) and ``hold.py`` (what is granted) carry ``lock.py`` and
-``election.py``; ``group.py`` stands alone. The layout is ``coord.model.recipes``, the user's guide
-``docs/guide/recipes.md``.
+``lock.py`` and ``election.py`` use ``sequence.py`` (the wait queue) and ``hold.py`` (ownership).
+``coord.model.recipes`` defines the znode layout. See ``docs/guide/recipes.md``.
 """
 
 from __future__ import annotations

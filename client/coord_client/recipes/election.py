@@ -1,4 +1,4 @@
-"""Leader election: one leader at a time, whose writes can be fenced, and a view of who it is."""
+"""Leader election with fencing tokens."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from coord_client.recipes.sequence import claim, first_of
 
 
 class LeaderElection(Lock):
-    """``async with LeaderElection(client, "/app/leader", "node-1") as leadership: …``
+    """Elects one leader: ``async with LeaderElection(client, path, "web-1") as leadership``.
 
-    Enters once this candidate is elected; leaving resigns. A leadership survives reconnects, node
-    failures and changes of the Raft leader: it ends with the session, by resigning, or when this
-    process's own clock says that the service may elect another.
+    Entering waits until this candidate is elected, and leaving resigns. Leadership survives
+    reconnects, server failures and Raft leader changes. It is lost when the session ends or, by the
+    local clock, may have expired.
     """
 
     KIND = "election"
@@ -27,7 +27,7 @@ class LeaderElection(Lock):
     def __init__(
         self, client: Client, path: str, identity: str, *, acl: Iterable[Acl] | None = None
     ) -> None:
-        """``identity`` is what others see as the leader's name. ``acl``: as for :class:`Lock`."""
+        """``identity`` is the name that other clients see. ``acl``: as for :class:`Lock`."""
         super().__init__(client, path, identity.encode(), acl=acl)
 
     async def campaign(self, timeout_s: float | None = None) -> Hold:
@@ -35,14 +35,14 @@ class LeaderElection(Lock):
         return await self.acquire(timeout_s)
 
     async def leader(self) -> str | None:
-        """The leader's identity, None between leaders."""
+        """Return the leader's identity, or None if there is no leader."""
         holder = await self.holder()
         return None if holder is None else holder.data.decode()
 
     async def run(self, work: Callable[[Hold], Awaitable[None]]) -> None:
-        """Campaign; while leading, run ``work``, which is cancelled when leadership is lost.
+        """Wait to be elected, then run ``work`` until it returns.
 
-        Returns when ``work`` does while still leading; campaigns again after a loss.
+        If leadership is lost, cancel ``work`` and campaign again.
         """
         while True:
             async with self as leadership:
@@ -51,9 +51,9 @@ class LeaderElection(Lock):
                     return
 
     async def leaders(self) -> AsyncIterator[Holder | None]:
-        """The leader now, and again after each change; None between leaders.
+        """Yield the current leader and then each change; None means that there is no leader.
 
-        Raises ForeignPathError if candidates of another library stand on the path.
+        Raises ForeignPathError if another library's candidates use the path.
         """
         await claim(self._client, self._path, self.KIND, self._acl)
         refuse_beside_line(self._path, self.KIND, await self._client.children(self._path))

@@ -1,4 +1,4 @@
-"""Group membership: who is there now, live."""
+"""Group membership for service discovery."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from coord_client.watches import WatchStream
 
 
 class Group:
-    """Members are ephemeral nodes below ``path``, by name, with data of their own."""
+    """A set of named members with data, stored as ephemeral znodes under ``path``."""
 
     KIND = "group"
 
@@ -46,10 +46,10 @@ class Group:
         self._path = path
 
     async def join(self, name: str, data: bytes = b"", *, wait: bool = False) -> Membership:
-        """Become a member; the membership is renewed if the session ends and another begins.
+        """Join the group. The member rejoins automatically after a session expiry.
 
-        ``wait``: if the name is taken (by the process that ran before us, whose session has not
-        ended yet), wait until it is free; otherwise that raises NodeExistsError.
+        Raises NodeExistsError if the name is taken. With ``wait``, waits for the name instead, for
+        example until the previous session of a restarted process expires.
         """
         checked_path(join(self._path, checked_member_name(name)))
         await claim(self._client, self._path, self.KIND, self._acl)
@@ -60,8 +60,10 @@ class Group:
         return membership
 
     async def members(self) -> dict[str, bytes]:
-        """Name → data, as of one revision. Raises ForeignPathError if other recipes' nodes are
-        among them."""
+        """Return each member's data by name, at one revision.
+
+        Raises ForeignPathError if the path contains another recipe's znodes.
+        """
         try:
             listing, stream = await self._client.list_and_watch(self._path)
         except NoNodeError:
@@ -97,11 +99,11 @@ class Membership:
 
     @property
     def is_member(self) -> bool:
-        """Whether the service counts us as a member, as far as we know."""
+        """Whether the member is registered, according to the client's latest information."""
         return self._stat is not None and self._stat.ephemeral_owner == self._client.session_id
 
     async def enter(self, *, wait: bool) -> None:
-        """Create the member's node; once in, stay in."""
+        """Create the member's znode, and recreate it whenever it is lost."""
         await self._create(wait=wait)
         self._keeper = self._client.spawn(self._keep(), "coord-group-keeper")
 
@@ -140,7 +142,7 @@ class Membership:
                 refusals += 1
                 if refusals == 1:
                     log.warning(
-                        "member %s: refused, retrying until it is there again: %s",
+                        "member %s: rejoin refused, retrying: %s",
                         self._path,
                         error,
                     )
@@ -156,7 +158,7 @@ class Membership:
         await self._create(wait=True)
 
     async def update(self, data: bytes) -> None:
-        """Change this member's data; if the session has just ended, it joins again with them."""
+        """Change the member's data. If the session has ended, the member rejoins with this data."""
         self._data = checked_data(data)
         if self._stat is not None and self.is_member:
             await self._tell(self._stat)
@@ -176,10 +178,9 @@ class Membership:
         self._told = data
 
     async def leave(self, timeout_s: float | None = None) -> None:
-        """Stop being a member. If the session has ended, returns at once.
+        """Leave the group. Returns immediately if the session has ended.
 
-        If the service cannot be reached in time, leaving goes on in the background and this raises
-        OperationTimeoutError.
+        On a timeout, raises OperationTimeoutError and continues in the background.
         """
         if self._keeper is None:
             return
@@ -230,8 +231,11 @@ class GroupView:
 
     @property
     def members(self) -> Mapping[str, bytes]:
-        """Name → data, with every change that has arrived. Raises ForeignPathError if nodes of
-        other recipes are among them, and what ended the view: the client was closed, say."""
+        """Each member's data by name, including all changes received so far.
+
+        Raises ForeignPathError if the path contains another recipe's znodes. If the view has
+        failed, for example because the client was closed, raises that error.
+        """
         while self._stream is not None and (batch := self._stream.next_nowait()) is not None:
             self._apply(batch)
         refuse_beside_members(self._path, self._foreign)
@@ -240,13 +244,15 @@ class GroupView:
         return self._told
 
     async def wait_changed(self) -> Mapping[str, bytes]:
-        """The members after the next change that ``members`` has not shown yet. Raises MisuseError
-        once the view has been left."""
+        """Wait for a change that ``members`` has not yet returned; return the members.
+
+        Raises MisuseError if the view is closed.
+        """
         assert self._stream is not None, "use `async with group.view() as view`"
         before = self._told
         while self.members == before:
             if self._follower is None or self._follower.done():
-                raise MisuseError(f"the view of {self._path} has been left")
+                raise MisuseError(f"the view of {self._path} is closed")
             self._changed.clear()
             await self._changed.wait()
         return self.members

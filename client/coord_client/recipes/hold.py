@@ -1,4 +1,4 @@
-"""A hold: what a lock or a leadership grants, and how its holder learns that it is over."""
+"""Ownership of a lock or leadership, and detection of its loss."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ T = TypeVar("T")
 
 
 async def outcome_of(work: asyncio.Task[T]) -> T:
-    """What ``work`` of the client's returns; it goes on whatever becomes of the caller.
+    """Return the result of ``work``, shielding it from cancellation of the caller.
 
-    Raises ConnectionLostError if the client is closed, which cancels ``work`` and not the caller.
+    Raises ConnectionLostError if closing the client cancels ``work``.
     """
     try:
         return await asyncio.shield(work)
@@ -38,10 +38,10 @@ async def outcome_of(work: asyncio.Task[T]) -> T:
 async def give_back(
     client: Client, work: asyncio.Task[None], what: str, timeout_s: float | None
 ) -> None:
-    """Wait for ``work``, which goes on whatever becomes of the caller. A client that is closed
-    meanwhile has given everything back.
+    """Wait for the release ``work``, shielding it from cancellation of the caller.
 
-    Raises OperationTimeoutError if it takes longer than ``timeout_s`` (None: the client's default).
+    Closing the client counts as success. Raises OperationTimeoutError after ``timeout_s`` (None:
+    the client's default).
     """
     try:
         async with asyncio.timeout(client.limit_s(timeout_s)):
@@ -50,17 +50,17 @@ async def give_back(
         if client.state is not ConnectionState.CLOSED:
             raise
     except TimeoutError:
-        text = f"{what}: no answer in time; it goes on in the background"
+        text = f"{what} timed out; it continues in the background"
         raise OperationTimeoutError(text) from None
 
 
 class Hold:
-    """Held from the grant until it is released or lost; lost is for good.
+    """Ownership of a lock or leadership, until it is released or lost. A loss is permanent.
 
-    It is lost, as far as we can tell, when (send time of the session's last confirmed heartbeat) +
-    timeout, less the drift bound, has passed on our own clock: the service gives it to nobody else
-    before that moment. A machine that was paused reads its clock too late: there only the token
-    protects, in a :meth:`guard` or checked by the resource that the hold is for.
+    The hold counts as lost once the session could have expired: one session timeout, less a margin
+    for clock drift, after the last acknowledged heartbeat was sent. A paused process may notice
+    this too late, so protect writes with :meth:`guard` or have the external resource check
+    ``token``.
     """
 
     def __init__(self, client: Client, record: Created, contender: str) -> None:
@@ -72,15 +72,15 @@ class Hold:
         self._is_released = False
         self._releases_on_loss = True
         self.path = record.path
-        """The holder record."""
+        """The path of the holder znode."""
         self.token = record.stat.mzxid
-        """Fencing token: the revision of the grant. Later grants have greater ones."""
+        """The fencing token: the revision of the grant. It increases with every grant."""
         self._stop_listening = client.on_state(self._state_changed)
         self._watchdog = client.spawn(self._watch(), "coord-hold-watchdog")
 
     @property
     def is_held(self) -> bool:
-        """Whether nobody else can hold it now. Ask right before acting, every time."""
+        """Whether the hold is still valid. Check it immediately before each protected action."""
         if not self._is_over and (
             self._client.session_id != self._session_id or self._client.hold_remaining_s <= 0
         ):
@@ -89,15 +89,15 @@ class Hold:
 
     @property
     def remaining_s(self) -> float:
-        """Seconds for which nobody else can hold it, if no further heartbeat is confirmed."""
+        """Seconds for which the hold stays valid without another acknowledged heartbeat."""
         return self._client.hold_remaining_s if self.is_held else 0.0
 
     def guard(self) -> Guard:
-        """For ``Transaction.add``: the transaction happens only if this is still the grant."""
+        """Return a condition for ``Transaction.add`` that fails unless this grant is current."""
         return Guard(self.path, self.token)
 
     async def wait_lost(self, margin_s: float = 0.0) -> None:
-        """Until it is released or lost, or could be lost within ``margin_s`` seconds."""
+        """Wait until the hold is released or lost, or could be lost within ``margin_s`` seconds."""
         while (remaining_s := self.remaining_s) > margin_s:
             self._changed.clear()
             with contextlib.suppress(TimeoutError):
@@ -112,10 +112,9 @@ class Hold:
         self._releases_on_loss = False
 
     async def release(self, timeout_s: float | None = None) -> None:
-        """Give it up; the next in line is granted it. If it is lost already, returns at once.
+        """Release the hold to the next waiter. Returns immediately if it is already lost.
 
-        If the service cannot be reached in time, the release goes on in the background and this
-        raises OperationTimeoutError.
+        On a timeout, raises OperationTimeoutError and continues in the background.
         """
         was_held = self.is_held
         self._end()

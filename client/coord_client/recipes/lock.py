@@ -1,4 +1,4 @@
-"""A lock: at most one holder at a time, granted in the order of asking, with a fencing token."""
+"""A fair, exclusive lock with fencing tokens."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from coord_client.recipes.sequence import acquire, acquire_nowait
 
 
 class Holder(NamedTuple):
-    """Who holds: what it said of itself, and its grant."""
+    """The current owner of a lock or leadership."""
 
     data: bytes
     token: int
@@ -27,10 +27,10 @@ class Holder(NamedTuple):
 
 
 class Lock:
-    """``async with Lock(client, "/locks/report") as hold: …``
+    """A fair, exclusive lock: ``async with Lock(client, "/locks/report") as hold``.
 
-    The path belongs to the lock alone. Not reentrant; tasks that share a Lock object must each
-    call :meth:`acquire`, or have an object of their own.
+    Use the path for nothing else. The lock is not reentrant. Tasks that share a Lock object must
+    call :meth:`acquire` instead of using ``async with``.
     """
 
     KIND = "lock"
@@ -38,11 +38,10 @@ class Lock:
     def __init__(
         self, client: Client, path: str, data: bytes = b"", *, acl: Iterable[Acl] | None = None
     ) -> None:
-        """``data`` tells others who holds.
+        """``data`` identifies the holder. ``acl`` applies to every znode that the lock creates.
 
-        ``acl`` is given to every znode that the lock creates. By default its ephemeral znodes
-        inherit the ACL of ``path``. A missing ``path`` gets the client's ``default_acl``, or
-        inherits from its nearest existing ancestor.
+        By default its ephemeral znodes inherit the ACL of ``path``. A missing ``path`` gets the
+        client's ``default_acl``, or inherits from its nearest existing ancestor.
         """
         self._client = client
         self._path = path
@@ -52,10 +51,10 @@ class Lock:
         self._hold: Hold | None = None
 
     async def acquire(self, timeout_s: float | None = None) -> Hold:
-        """Wait in line, for ``timeout_s`` seconds at most (None: as long as it takes).
+        """Wait for the lock for up to ``timeout_s`` seconds (None: no limit).
 
-        Raises OperationTimeoutError, and ForeignPathError if contenders of another library stand
-        there: nothing is held then and our place is given up.
+        Raises OperationTimeoutError, or ForeignPathError if another library's contenders use the
+        path. In both cases the client leaves the queue without the lock.
         """
         try:
             async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
@@ -64,10 +63,10 @@ class Lock:
             raise self._client.timed_out(f"acquire {self._path}", timeout_s) from None
 
     async def acquire_nowait(self, timeout_s: float | None = None) -> Hold | None:
-        """The hold if nobody has it or waits for it, else None.
+        """Acquire the lock if it has no holder or waiter; otherwise return None.
 
-        Raises OperationTimeoutError if the service does not say which within ``timeout_s`` (None:
-        the client's default): nothing is held then.
+        Raises OperationTimeoutError, without the lock, if there is no reply within ``timeout_s``
+        (None: the client's default).
         """
         limit_s = self._client.limit_s(timeout_s)
         try:
@@ -79,7 +78,7 @@ class Lock:
             raise self._client.timed_out(f"acquire {self._path}", limit_s) from None
 
     async def holder(self) -> Holder | None:
-        """Who holds it now."""
+        """Return the current holder, or None."""
         try:
             node = await self._client.get(join(self._path, HOLDER))
         except NoNodeError:
@@ -88,7 +87,7 @@ class Lock:
 
     async def __aenter__(self) -> Hold:
         if self._is_entered:
-            raise MisuseError(f"the lock {self._path} is held or waited for through this object")
+            raise MisuseError(f"this Lock object already holds or is waiting for {self._path}")
         self._is_entered = True
         try:
             self._hold = await self.acquire()
