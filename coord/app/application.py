@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import coord
-from coord.app import binding, fatal_signals, http_door, logs, wiring, words
+from coord.app import binding, fatal_signals, http_listener, logs, wiring, words
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
 from coord.app.parts import Parts
@@ -70,7 +70,7 @@ def run(
     Raises ConfigError or StorageError if it cannot start.
     """
     if sys.flags.optimize:
-        raise ConfigError("coord does not run under -O: its assertions are part of the product")
+        raise ConfigError("coord cannot run under python -O: its safety checks use assertions")
     config = wiring.with_secrets(config)
     logs.set_up(config.node.id, config.log.format, config.log.level)
     _raise_descriptor_limit(config.limits.connections_max)
@@ -81,10 +81,10 @@ def run(
         http = None
         if config.node.http:
             http = sockets.enter_context(binding.bind(config.node.http, "HTTP"))
-            http_door.load()
+            http_listener.load()
         if config.peers.insecure:
             log.warning(
-                "peers are not authenticated: whoever reaches the peer port can change data"
+                "peers are not authenticated: any host that can reach the peer port can change data"
             )
         suspicion = sockets.enter_context(fatal_signals.remembered(config.node.dir))
         application = Application(
@@ -120,7 +120,7 @@ def _raise_descriptor_limit(connections_max: int) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
         if allowed < wanted:
             log.warning(
-                "fewer connections possible than configured",
+                "the open file limit is too low for limits.connections_max",
                 extra={"limits.connections_max": connections_max, "descriptors": allowed},
             )
 
@@ -176,7 +176,7 @@ class Application:
         hello = wiring.hello_of(config, store)
         moved = wiring.moved_members(config, hello)
         if moved:
-            log.warning("configured with other peer addresses than the cluster knows", extra=moved)
+            log.warning("configured peer addresses differ from the cluster membership", extra=moved)
         transport = wiring.make_transport(config, hello, self._parts, self._fatal)
         decision = None
         if store.is_empty():
@@ -202,7 +202,7 @@ class Application:
         await _listening(listener.start(client), config.node.client, "client")
         facts = {"version": coord.__version__, "compiled": is_compiled()}
         log.info("serving", extra={"client": config.node.client, **facts})
-        door = await http_door.opened(config, node, http)
+        http_server = await http_listener.start(config, node, http)
         self._watch_readiness(loop, node)
         self._feed_watchdog(loop)
         scrubber = self._make_scrubber(node, store)
@@ -210,7 +210,7 @@ class Application:
         await self._stop_asked.wait()
         scrubber.stop()
         code = await self._stop(node, listener, transport, writer, store)
-        await http_door.close(door)
+        await http_listener.close(http_server)
         return code
 
     # --- starting ---------------------------------------------------------------------------------
@@ -344,7 +344,7 @@ class Application:
         }
         with contextlib.suppress(OSError):  # Nobody may be reading, and nothing depends on it.
             print(json.dumps(line), flush=True)  # noqa: T201 - for supervisors
-        self._notifier.tell("READY=1", f"STATUS=in quorum, node {node.raft.leader} leads")
+        self._notifier.tell("READY=1", f"STATUS=in quorum, server {node.raft.leader} is the leader")
         log.info("ready", extra={"leader": int(node.raft.leader), "term": int(node.raft.term)})
 
     def _feed_watchdog(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -362,7 +362,9 @@ class Application:
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._stop_asked.is_set():
-            log.warning("second signal: ending at once", extra={"signal": int(number)})
+            log.warning(
+                "second signal received: exiting immediately", extra={"signal": int(number)}
+            )
             self._end(128 + number)
         log.info("stopping", extra={"signal": signal.Signals(number).name})
         self._ask_to_stop()
@@ -371,7 +373,7 @@ class Application:
         assert self._parent_fd is not None
         if parent_has_ended(self._parent_fd):
             asyncio.get_running_loop().remove_reader(self._parent_fd)
-            log.info("stopping: the parent process has ended")
+            log.info("stopping: the parent process exited")
             self._parent_ended = True
             self._ask_to_stop()
 
@@ -384,7 +386,7 @@ class Application:
         means that its state is not what it should be."""
         error, message = context.get("exception"), context.get("message", "")
         if message.startswith(_NOT_ACCEPTED):
-            log.warning("out of descriptors or memory for a connection: %s", error)
+            log.warning("cannot accept a connection: out of descriptors or memory: %s", error)
         elif error is None:
             log.error("event loop: %s", message)
         else:
@@ -436,7 +438,7 @@ class Application:
 
     def _on_stop_overdue(self) -> None:
         """On the timer's thread: the loop may be waiting for the disk."""
-        log.warning("stopping takes too long: ending without a final sync")
+        log.warning("shutdown timed out: exiting without a final sync")
         self._end(OK)
 
 

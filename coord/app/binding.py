@@ -50,12 +50,12 @@ def explained(error: OSError, address: str, purpose: str) -> ConfigError:
         )
     if error.errno == errno.EACCES:
         return ConfigError(
-            f"{purpose} address {address}: no permission: ports below 1024 are for root"
+            f"{purpose} address {address}: permission denied: ports below 1024 require root"
         )
     if error.errno == errno.EADDRNOTAVAIL:
         return ConfigError(
-            f"{purpose} address {address} is not this machine's: listen on one of its own, and "
-            "advertise the other"
+            f"{purpose} address {address} is not a local address: listen on a local address and"
+            " advertise this one"
         )
     return ConfigError(f"{purpose} address {address}: {error.strerror or error}")
 

@@ -57,7 +57,7 @@ class LeadersFile:
 def _leadership(term: int, leader: int, since_ms: int, reason: str) -> Leadership:
     """Raises TypeError for members of other types."""
     if not all(type(number) is int for number in (term, leader, since_ms)):
-        raise TypeError("a number is none")
+        raise TypeError("term, leader and since_ms must be integers")
     return Leadership(term, leader, since_ms, str(reason))
 
 

@@ -80,9 +80,9 @@ class Scrubber:
         try:
             if await self._is_sound(meta):
                 self._found_sound = meta
-                log.warning("snapshot %d is sound here: its way or the follower is not", meta.index)
+                log.warning("snapshot %d is intact: check the network and the follower", meta.index)
         except (StorageError, OSError) as error:
-            log.warning("what is on disk could not be checked: %s", error)
+            log.warning("cannot verify the snapshot: %s", error)
 
     async def _run(self) -> None:
         while True:
@@ -95,7 +95,7 @@ class Scrubber:
                 self._on_damage(error)
                 return
             except (StorageError, OSError) as error:
-                log.warning("what is on disk could not be checked: %s", error)
+                log.warning("cannot verify the data files: %s", error)
 
     async def _check_tree(self) -> None:
         generation = self._store.log.trust.generation
@@ -105,7 +105,7 @@ class Scrubber:
         except CorruptionError:
             if self._store.log.trust.generation == generation:
                 raise
-            log.info("the tree was replaced while it was checked")
+            log.info("verification skipped: the tree was replaced during the check")
 
     async def _check_environment(self, kind: str, place: Path) -> None:
         module = "coord.store.datadir.verify_files"
@@ -137,7 +137,9 @@ async def _unless_it_grows(file: Path, check: Coroutine[Any, Any, None]) -> None
     try:
         while not checking.done():
             if _size_of(file) > size_max:
-                raise StorageError(f"{file}: grows too much while it is read, from {size} bytes")
+                raise StorageError(
+                    f"{file}: verification cancelled: the file grew too much from {size} bytes"
+                )
             await asyncio.wait({checking}, timeout=_LOOK_EVERY_S)
     finally:
         checking.cancel()

@@ -46,7 +46,7 @@ def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
         )
     # The size of any other cluster is unknown, so one of its servers counts as a majority.
     others = ", ".join(
-        f"node {peer} belongs to cluster {cluster}"
+        f"server {peer} belongs to cluster {cluster}"
         for peer, cluster in sorted(clusters.items())
         if cluster != former.cluster
     )

@@ -70,9 +70,8 @@ def open_store(config: Config, parts: Parts) -> MemberStore:
     except CorruptionError as error:
         hosts = ",".join(m.client for m in config.cluster.initial if m.id != config.node.id)
         raise CorruptionError(
-            f"{error}\n  This node's data is damaged, so it does not start. Its peers hold the"
-            " data; to join them again:"
-            f" coord repair --dir {config.node.dir} --hosts {hosts or 'A_PEER'}"
+            f"{error}\n  The server cannot start because its data is damaged. To recover from its"
+            f" peers, run: coord repair --dir {config.node.dir} --hosts {hosts or 'A_PEER'}"
         ) from error
     _refuse_copy(config.node.dir, store)
     return store
@@ -85,11 +84,10 @@ def _refuse_copy(directory: Path, store: MemberStore) -> None:
     if len(membership.members) > 1 and origin.is_copy(directory):
         store.close(clean=False)
         raise ForeignDataError(
-            f"{directory}: is a copy of the directory that this node wrote.\n"
-            "  If it was put back, the node has forgotten what it acknowledged since, and writes"
-            " could be lost: empty it, and the node gets everything from the others.\n"
-            "  If it was moved while the node was down, and the original has not been used since:"
-            f" coord repair --dir {directory} --moved"
+            f"{directory}: is a copy of this server's data directory.\n  An old copy may lack"
+            " acknowledged writes: empty the directory, and the server will get the data from its"
+            " peers.\n  If the directory was moved while the server was stopped, and the original"
+            f" has not been used since, run: coord repair --dir {directory} --moved"
         )
     origin.claim(directory)
 
@@ -207,7 +205,7 @@ def with_secrets(config: Config) -> Config:
     except ValueError:
         digest = ""
     if not digest:
-        raise ConfigError(f"zookeeper.super_digest_file: {file} does not hold one USER:DIGEST")
+        raise ConfigError(f"zookeeper.super_digest_file: {file} must contain one USER:DIGEST")
     return replace(config, zookeeper=replace(config.zookeeper, super_digest=digest))
 
 

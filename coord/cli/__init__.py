@@ -1,9 +1,5 @@
-"""The command ``coord``.
+"""The ``coord`` command.
 
-Each module holds one group of commands and is imported only when one of them runs; inside a
-command, what it needs is imported only then, so that ``coord get`` starts in the time of Python,
-click and the client library. ``main.py`` names every command in one table.
-
-Commands talk to the service through ``coord_client``; ``serve`` alone composes a node. Nothing
-imports this package.
+``root.py`` lists the commands and imports each one only when it runs, to keep startup fast.
+Commands use ``coord_client`` to reach a cluster; only ``serve`` builds a server.
 """

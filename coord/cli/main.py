@@ -11,13 +11,16 @@ _EX_CONFIG: Final = 78
 def main() -> None:
     """Run the command line. Refuses ``python -O``: the assertions are part of the product."""
     if sys.flags.optimize:
-        _refuse("refusing to run under -O: it removes the product's assertions")
+        _refuse("cannot run under python -O: coord's safety checks use assertions")
     try:
         from coord.cli.root import root
     except ModuleNotFoundError as error:
         if error.name != "click":
             raise
-        _refuse("the command line needs the extra 'cli': pip install 'coord[cli]'")
+        _refuse(
+            "the command line needs the extra 'cli'; in your coord checkout, run: pip install"
+            " '.[cli]'"
+        )
     root(prog_name="coord")
 
 

@@ -24,50 +24,46 @@ class Entry(NamedTuple):
 
 
 SECTIONS: Final[dict[str, dict[str, Entry]]] = {
-    "Run nodes": {
-        "dev": Entry("dev.command", "dev_command", "Run a local cluster, supervised."),
-        "serve": Entry("server.serve", "serve_command", "Run one node."),
-        "config": Entry(
-            "server.config", "config_group", "Show the settings and where each comes from."
-        ),
+    "Servers": {
+        "dev": Entry("dev.command", "dev_command", "Run a local cluster for development."),
+        "serve": Entry("server.serve", "serve_command", "Run one server."),
+        "config": Entry("server.config", "config_group", "Show server settings and their sources."),
     },
-    "The tree": {
-        "get": Entry("data.znodes", "get_command", "Print a node's value."),
-        "set": Entry("data.znodes", "set_command", "Replace a node's value."),
-        "create": Entry("data.znodes", "create_command", "Create a node."),
-        "delete": Entry("data.znodes", "delete_command", "Delete a node."),
-        "ls": Entry("data.listing", "ls_command", "List a node's children."),
-        "tree": Entry("data.listing", "tree_command", "Draw a subtree."),
-        "stat": Entry("data.znodes", "stat_command", "Print a node's metadata."),
+    "Znodes": {
+        "get": Entry("data.znodes", "get_command", "Print a znode's value."),
+        "set": Entry("data.znodes", "set_command", "Replace a znode's value."),
+        "create": Entry("data.znodes", "create_command", "Create a znode."),
+        "delete": Entry("data.znodes", "delete_command", "Delete a znode."),
+        "ls": Entry("data.listing", "ls_command", "List a znode's children."),
+        "tree": Entry("data.listing", "tree_command", "Print a subtree."),
+        "stat": Entry("data.znodes", "stat_command", "Print a znode's metadata."),
         "watch": Entry("data.watch", "watch_command", "Print changes as they happen."),
-        "acl": Entry("data.acl", "acl_group", "Show and change who may do what to a node."),
-        "txn": Entry("data.txn", "txn_command", "Run several operations, all or none."),
-        "sync": Entry("data.znodes", "sync_command", "Wait until this node has caught up."),
-        "history": Entry(
-            "data.history", "history_command", "Who changed a node, when, and what it was."
+        "acl": Entry("data.acl", "acl_group", "Show and change a znode's ACL."),
+        "txn": Entry("data.txn", "txn_command", "Run several operations atomically."),
+        "sync": Entry(
+            "data.znodes", "sync_command", "Wait until the connected server has caught up."
         ),
+        "history": Entry("data.history", "history_command", "Show a znode's past changes."),
     },
-    "Coordinate": {
+    "Coordination": {
         "elect": Entry("locks.commands", "elect_command", "Run a command as the elected leader."),
         "lock": Entry("locks.commands", "lock_command", "Run a command while holding a lock."),
-        "why-session": Entry("data.history", "why_session_command", "Why a session ended."),
+        "why-session": Entry("data.history", "why_session_command", "Show why a session ended."),
     },
-    "The cluster": {
+    "Cluster": {
         "status": Entry(
-            "cluster.status", "status_command", "Who is up, who leads, and what is wrong."
+            "cluster.status", "status_command", "Show cluster health and diagnose problems."
         ),
         "digest": Entry("cluster.status", "digest_command", "Compare the replicas' contents."),
         "member": Entry("cluster.member", "member_group", "List and change the members."),
-        "repair": Entry("server.repair", "repair_command", "Heal a node whose data is damaged."),
+        "repair": Entry("server.repair", "repair_command", "Check and repair a data directory."),
         "restore": Entry(
             "server.restore",
             "restore_command",
-            "Begin a new cluster from a backup or a surviving node.",
+            "Create a cluster from a backup or data directory.",
         ),
-        "snapshot": Entry("cluster.status", "snapshot_command", "Take a snapshot of one node now."),
-        "bench": Entry(
-            "bench.command", "bench_command", "Put load on a cluster and say what it took."
-        ),
+        "snapshot": Entry("cluster.status", "snapshot_command", "Take a snapshot on one server."),
+        "bench": Entry("bench.command", "bench_command", "Measure throughput and latency."),
         "version": Entry("version", "version_command", "Print versions."),
     },
 }
@@ -169,7 +165,8 @@ def _missing_extra(command: str, error: ModuleNotFoundError) -> MissingExtraErro
     if extra is None:
         raise error
     return MissingExtraError(
-        f"'coord {command}' needs the extra '{extra}': pip install 'coord[{extra}]'"
+        f"'coord {command}' needs the extra '{extra}'; in your coord checkout, run: pip install"
+        f" '.[{extra}]'"
     )
 
 
@@ -177,9 +174,9 @@ def _missing_extra(command: str, error: ModuleNotFoundError) -> MissingExtraErro
     cls=Root,
     epilog="\b\n"
     + exits.HELP
-    + "\n\nCOORD_HOSTS names the nodes, as in h1:2181,h2:2181/app; COORD_AUTH or COORD_AUTH_FILE"
-    " says who asks.",
+    + "\n\nSet COORD_HOSTS to the server addresses, such as h1:2181,h2:2181/app, and COORD_AUTH or"
+    " COORD_AUTH_FILE to authenticate.",
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 def root() -> None:
-    """Coordinate services: elect leaders, take locks, share configuration, see who is alive."""
+    """A coordination service for leader election, locks, configuration and service discovery."""

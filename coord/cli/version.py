@@ -1,4 +1,4 @@
-"""``coord version``."""
+"""``coord version``: print the coord and Python versions and the build type."""
 
 from __future__ import annotations
 

@@ -111,7 +111,7 @@ def _from_flags(flags: Mapping[str, tuple[Any, str]], problems: list[str]) -> _L
     for key, (value, name) in flags.items():
         if OPTIONS[key].is_secret and value:
             problems.append(
-                f"{key} (flag {name}): everybody on this machine can read a command line. Use"
+                f"{key} (flag {name}): other users can read secrets on a command line. Use"
                 f" {key}_file, {OPTIONS[key].variable}, or the configuration file"
             )
         else:
@@ -181,7 +181,7 @@ def _broken_relations(values: Mapping[str, Any]) -> list[str]:
     if values["zookeeper.super_digest"] and values["zookeeper.super_digest_file"]:
         found.append("zookeeper.super_digest and zookeeper.super_digest_file are both set: use one")
     if values["node.id"] in values["peers.dial"]:
-        found.append(f"peers.dial names node {values['node.id']}, which is this node")
+        found.append(f"peers.dial must not include this server ({values['node.id']})")
     return found + _nowhere(values) + _exposed(values)
 
 
@@ -196,9 +196,9 @@ def _advertised(values: Mapping[str, Any], kind: str) -> str:
 def _nowhere(values: Mapping[str, Any]) -> list[str]:
     """Who dials such an address reaches itself: a member that advertises it gets no log."""
     return [
-        f"{who} would be told to reach this node at {address}, which is no address of one machine:"
-        f" use --advertise-{kind} (node.advertise_{kind}) with a name or address that they can dial"
-        for kind, who in (("peer", "other nodes"), ("client", "clients"))
+        f"{who} cannot connect to the wildcard address {address}: use --advertise-{kind}"
+        f" (node.advertise_{kind}) to set a reachable address"
+        for kind, who in (("peer", "other servers"), ("client", "clients"))
         if is_everywhere(address := _advertised(values, kind))
     ]
 
@@ -209,11 +209,13 @@ def _exposed(values: Mapping[str, Any]) -> list[str]:
         return []
     places = [("node.peer", values["node.peer"])]
     places += [
-        (f"cluster.initial, node {member.id}", member.peer) for member in values["cluster.initial"]
+        (f"cluster.initial, server {member.id}", member.peer)
+        for member in values["cluster.initial"]
     ]
     return [
-        f"{key} = {address} is not loopback and peers are not authenticated: anybody who reaches "
-        "it can change the data. Use --insecure-peers (peers.insecure) on a network you trust"
+        f"{key} = {address} is not loopback and peers are not authenticated: any host that can"
+        " reach it can change the data. Use --insecure-peers (peers.insecure) on a network you"
+        " trust"
         for key, address in places
         if not is_loopback(address)
     ]

@@ -94,7 +94,7 @@ def switch(raw: Any) -> bool:
 def text(raw: Any) -> str:
     """Text that is not empty."""
     if not isinstance(raw, str) or not raw:
-        raise ValueError("must be text")
+        raise ValueError("must be a non-empty string")
     return raw
 
 
@@ -103,7 +103,7 @@ def directory(raw: Any) -> Path:
     try:
         return Path(text(raw)).expanduser()
     except RuntimeError:
-        raise ValueError("that home directory is not known: write the path in full") from None
+        raise ValueError("unknown home directory: use an absolute path") from None
 
 
 def address(raw: Any) -> str:
@@ -113,7 +113,7 @@ def address(raw: Any) -> str:
     if not colon or not host or not port.isdigit() or not 0 < int(port) < 65_536:
         raise ValueError(f"{value!r} is not host:port")
     if ":" in host and not (host.startswith("[") and host.endswith("]")):
-        raise ValueError(f"{value!r}: an IPv6 address goes in brackets, as in [::1]:2181")
+        raise ValueError(f"{value!r}: an IPv6 address must be in brackets, as in [::1]:2181")
     return value
 
 
@@ -140,7 +140,7 @@ def networks(raw: Any) -> tuple[str, ...]:
     found = names(raw)
     for each in found:
         if not is_network(each):
-            raise ValueError(f"{each!r} is no network, such as 10.0.0.0/8")
+            raise ValueError(f"{each!r} is not a network such as 10.0.0.0/8")
     return found
 
 
@@ -156,7 +156,7 @@ def words(known: Collection[str]) -> Parser:
             return tuple(sorted(known))
         strangers = sorted(wanted.difference(known))
         if strangers:
-            raise ValueError(f"{strangers[0]!r} is none of {', '.join(sorted(known))}")
+            raise ValueError(f"{strangers[0]!r} is not one of {', '.join(sorted(known))}")
         return tuple(sorted(wanted))
 
     return parse
@@ -179,7 +179,7 @@ def optional_digest(raw: Any) -> str:
         size = 0
     if not user or not colon or size != _SHA1_BYTES:
         raise ValueError(
-            "must be USER:DIGEST, the digest being BASE64(SHA1(USER:PASSWORD)) of 28 characters"
+            "must be USER:DIGEST, where DIGEST is BASE64(SHA1(USER:PASSWORD)), 28 characters"
         )
     return f"{user}:{digest}"
 
@@ -239,10 +239,10 @@ def _pairs(raw: Any) -> dict[int, Any]:
     for key, value in items:
         node = _node_id(key)
         if node in found:
-            raise ValueError(f"node {node} is named twice")
+            raise ValueError(f"server {node} is listed twice")
         found[node] = value
     if not found:
-        raise ValueError("names nobody")
+        raise ValueError("must list at least one server")
     return found
 
 
@@ -250,17 +250,17 @@ def _node_id(raw: Any) -> int:
     try:
         return int(integer(1, NODE_ID_MAX)(raw.strip() if isinstance(raw, str) else raw))
     except ValueError as error:
-        raise ValueError(f"{raw!r} is not a node id: {error}") from None
+        raise ValueError(f"{raw!r} is not a server id: {error}") from None
 
 
 def _member(node: int, value: Any) -> InitialMember:
     parts = str(value).strip().split("/")
     if len(parts) > 3:
-        raise ValueError(f"node {node}: at most three addresses, peer/client/http")
+        raise ValueError(f"server {node}: expected at most three addresses (peer/client/http)")
     try:
         checked = [address(parts[0]), *(optional_address(part) for part in parts[1:])]
     except ValueError as error:
-        raise ValueError(f"node {node}: {error}") from None
+        raise ValueError(f"server {node}: {error}") from None
     return InitialMember(node, *checked)
 
 

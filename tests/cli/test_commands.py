@@ -13,7 +13,13 @@ from click.testing import CliRunner, Result
 from coord.cli.common import exits
 from coord.cli.root import root
 from coord.model import requests
-from coord.model.errors import BadVersionError, ConnectionLostError, TransactionError
+from coord.model.errors import (
+    BadVersionError,
+    ConnectionLostError,
+    NoAuthError,
+    NoNodeError,
+    TransactionError,
+)
 from coord.model.events import ChangeKind
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
@@ -229,16 +235,50 @@ def test_tree_draws_the_subtree() -> None:
         "│   └── b",
         "│       └── c",
         "└── d",
-        "4 nodes",
+        "4 znodes",
     ]
     assert "└── c = deep" in _run(client, "tree", "/a/b", "-v").stdout
+
+
+def _failing_at(method, failing_path, error):
+    client = FakeClient(TREE)
+    original = getattr(client, method)
+
+    async def read(path, *, level):
+        if path == failing_path:
+            raise error(path)
+        return await original(path, level=level)
+
+    setattr(client, method, read)
+    return client
+
+
+@pytest.mark.parametrize("method", ["get", "children"])
+def test_tree_marks_an_unreadable_znode_and_continues(method):
+    """The exit code still reports that the output is incomplete."""
+    client = _failing_at(method, "/a", NoAuthError)
+    text, lines = _run(client, "tree"), _run(client, "tree", "--json")
+
+    assert text.stdout.splitlines() == ["/", "├── a [permission denied]", "└── d", "2 znodes"]
+    assert text.exit_code == lines.exit_code == exits.REFUSED
+    assert [line.get("error") for line in _json(lines)] == [None, "NoAuth", None]
+    assert json.loads(lines.stderr)["error"]["name"] == "NoAuth"
+
+
+@pytest.mark.parametrize("method", ["get", "children"])
+def test_tree_tolerates_a_concurrent_delete(method):
+    """A znode can disappear between any two requests."""
+    result = _run(_failing_at(method, "/a", NoNodeError), "tree")
+
+    assert result.exit_code == exits.OK
+    assert "└── d" in result.stdout
 
 
 def test_tree_stops_at_its_depth() -> None:
     """What lies deeper is counted, not hidden."""
     shown = _run(FakeClient(TREE), "tree", "--depth", "1").stdout.splitlines()
 
-    assert shown == ["/", "├── a (+1)", "└── d", "2 nodes"]
+    assert shown == ["/", "├── a (+1)", "└── d", "2 znodes"]
 
 
 def test_tree_as_json_is_one_node_per_line() -> None:

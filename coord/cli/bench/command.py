@@ -1,4 +1,4 @@
-"""``coord bench``: put load on a cluster and say what it took."""
+"""``coord bench``: run workloads against a cluster and report throughput and latency."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from coord.cli.bench.load import WORKS, Load, Outcome, Plan
-from coord.cli.common import context, exits, output
-from coord.cli.common import signals as waiting
+from coord.cli.common import context, exits, output, signals
 from coord.cli.common.arguments import PATH, level_option
 from coord.cli.common.context import Opener, Target
 from coord.model.errors import CoordError, NodeExistsError, NotEmptyError
@@ -37,7 +36,7 @@ CLEAN_UP_S: Final = 120.0
     default=8,
     show_default=True,
     metavar="N",
-    help="Sessions to open, over the nodes of --hosts.",
+    help="Number of sessions, spread over the servers in --hosts.",
 )
 @click.option(
     "--depth",
@@ -52,7 +51,7 @@ CLEAN_UP_S: Final = 120.0
     type=click.FloatRange(min=0.1),
     default=5.0,
     show_default=True,
-    help="For each kind of work, after half a second of warm-up.",
+    help="Duration of each workload, after a 0.5 s warm-up.",
 )
 @click.option(
     "--size",
@@ -60,14 +59,14 @@ CLEAN_UP_S: Final = 120.0
     default=100,
     show_default=True,
     metavar="BYTES",
-    help="Of each value.",
+    help="Size of each value.",
 )
 @click.option(
     "--path",
     type=PATH,
     default="/coord-bench",
     show_default=True,
-    help="Where to work: must not exist, or be empty.",
+    help="Parent of the benchmark's znodes. It must be empty or not exist.",
 )
 @level_option
 @context.data_options
@@ -81,16 +80,18 @@ def bench_command(
     path: str,
     level: ReadLevel,
 ) -> None:
-    """Put load on a cluster: set, get, create, and mixed (nine gets to a set); all by default.
+    """Measure a cluster's throughput and latency.
 
-    Works below --path and deletes what it made there. Every failed request is counted,
-    none is hidden. The generator is one Python process: a cluster with cores of its own
-    can do more than one generator asks for; run several, or look at the nodes' own load.
+    The workloads are set, get, create and mixed (90% get, 10% set); all run by default. Znodes are
+    created under --path and deleted afterwards. Failed requests are counted as errors.
+
+    The load generator is one Python process and may be the bottleneck. To saturate a cluster, run
+    several, each with its own --path.
     """
     if connections * depth > IN_FLIGHT_MAX:
-        raise click.UsageError(f"--connections × --depth is at most {IN_FLIGHT_MAX}")
+        raise click.UsageError(f"--connections × --depth must be at most {IN_FLIGHT_MAX}")
     if path == "/":
-        raise click.UsageError("--path is a node that can be deleted afterwards, not the root")
+        raise click.UsageError("--path cannot be the root znode")
     plan = Plan(path, depth, seconds, size, level)
     open_client = context.opener()
     outcomes: list[Outcome] = []
@@ -109,7 +110,7 @@ async def _until_signal(work: Coroutine[Any, Any, None]) -> int:
     The exit code.
     """
     code = exits.OK
-    with waiting.signals() as arrived:
+    with signals.signals() as arrived:
         working = asyncio.create_task(work)
         while not working.done():
             asked = asyncio.create_task(arrived.get())
@@ -171,7 +172,8 @@ async def _workplace(client: Client, load: Load, path: str) -> AsyncIterator[Loa
         found = await client.get(path, level=ReadLevel.LINEARIZABLE)
         if found.data or found.stat.num_children:
             raise NotEmptyError(
-                f"{path} is not empty: name another --path, or delete it if a bench left it"
+                f"{path} is not empty: use another --path, or delete it if an earlier benchmark"
+                " left it"
             ) from None
         is_ours = False
     try:
@@ -183,15 +185,15 @@ async def _workplace(client: Client, load: Load, path: str) -> AsyncIterator[Loa
 async def _clean(client: Client, load: Load, path: str, *, with_root: bool) -> None:
     """Delete what was made; a failure is told and does not hide what went before."""
     if sys.stderr.isatty():
-        output.note(f"deleting what was made below {path}")
+        output.note(f"deleting the benchmark's znodes under {path}")
     try:
         async with asyncio.timeout(CLEAN_UP_S):
             await load.clean()
             if with_root:
                 await client.delete(path)
     except (CoordError, TimeoutError) as error:
-        why = str(error) or f"it took more than {CLEAN_UP_S:g} s"
-        output.note(f"not all was deleted, `coord delete --recursive {path}` does it: {why}")
+        why = str(error) or f"timed out after {CLEAN_UP_S:g} s"
+        output.note(f"cleanup failed: {why}; run `coord delete --recursive {path}`")
 
 
 # --- what is shown ------------------------------------------------------------------------------
@@ -247,7 +249,7 @@ def _as_json(outcome: Outcome, plan: Plan, connections: int) -> dict[str, Any]:
 
 
 def _show(outcomes: Sequence[Outcome]) -> None:
-    table = output.Table(("work", "ops/s", "p50 ms", "p99 ms", "max ms", "errors"))
+    table = output.Table(("workload", "ops/s", "p50 ms", "p99 ms", "max ms", "errors"))
     for one in outcomes:
         took = one.latencies
         table.add(
@@ -260,13 +262,11 @@ def _show(outcomes: Sequence[Outcome]) -> None:
     for one in outcomes:
         if one.errors:
             listed = ", ".join(f"{count} {name}" for name, count in one.errors.most_common())
-            output.note(f"{one.work}: {listed}; the first: {one.first_error}")
+            output.note(f"{one.work}: {listed}; first error: {one.first_error}")
     busiest = max(one.cpu_share for one in outcomes)
     meaning = (
-        "it was the limit, not the cluster"
+        "it was probably the bottleneck"
         if busiest > BUSY_SHARE
-        else "if the cluster's nodes were not busy, it was the limit all the same"
+        else "it may still be the bottleneck if the servers were not busy"
     )
-    output.note(
-        f"the generator, one Python process, used {busiest:.0%} of a core at most: {meaning}"
-    )
+    output.note(f"the load generator used up to {busiest:.0%} of one core: {meaning}")

@@ -1,4 +1,4 @@
-"""Load for ``coord bench``: many requests in flight over a few connections, and what they took."""
+"""Generate pipelined requests for ``coord bench`` and record their latencies."""
 
 from __future__ import annotations
 

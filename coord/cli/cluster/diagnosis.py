@@ -1,7 +1,4 @@
-"""From what each node says to what is wrong and what to do: pure, so that every case is a test.
-
-A node's own answer is a map; :meth:`NodeView.of` is the only place that knows its keys.
-"""
+"""Derive cluster health and advice from the servers' status replies, without I/O."""
 
 from __future__ import annotations
 
@@ -111,9 +108,9 @@ def _alarms(fields: dict[str, Any]) -> list[str]:
     """What a node knows to be wrong with itself."""
     found = []
     if fields.get("digest_alarm"):
-        found.append("its contents disagree with the other replicas")
+        found.append("its data differs from the other replicas")
     if not fields.get("writes_allowed", True):
-        found.append("it refuses writes: free disk space or the quota is used up")
+        found.append("writes are refused: the disk is nearly full or the quota is exceeded")
     if fields.get("last_snapshot_error"):
         found.append(f"its last snapshot failed: {fields['last_snapshot_error']}")
     return found
@@ -183,11 +180,11 @@ def _nobody(views: Sequence[NodeView]) -> Diagnosis:
         serving=False,
         healthy=False,
         leader=0,
-        headline="no node answers",
+        headline="no server is reachable",
         reasons=tuple(f"{view.address}: {view.error}" for view in views),
         advice=(
-            "start the nodes, or name them with --hosts or COORD_HOSTS",
-            "a local cluster is one command: coord dev",
+            "start the servers, or set their addresses with --hosts or COORD_HOSTS",
+            "to start a local cluster, run `coord dev`",
         ),
     )
 
@@ -198,9 +195,9 @@ def _several_clusters(up: Sequence[NodeView]) -> Diagnosis:
         healthy=False,
         leader=0,
         headline="these addresses belong to different clusters",
-        reasons=tuple(f"{view.address} is of cluster {view.cluster}" for view in up),
+        reasons=tuple(f"{view.address} belongs to cluster {view.cluster}" for view in up),
         advice=(
-            "name the nodes of one cluster with --hosts or COORD_HOSTS",
+            "list the servers of only one cluster in --hosts or COORD_HOSTS",
             "after a restore, stop the other cluster's servers and start them empty with --join",
         ),
     )
@@ -211,25 +208,25 @@ def _led(answered: Sequence[NodeView], leader: int, members: Sequence[MemberView
     up = [view for view in answered if view.id in ids]
     # One that knows members without being one was removed; the others wait to be added.
     removed = [view.id for view in answered if view.id not in ids and view.members]
-    reasons = [f"node {view.id}: {alarm}" for view in up for alarm in view.alarms]
-    advice = ["read that node's log; `coord digest` compares the replicas"] if reasons else []
-    headline = f"healthy, led by node {leader}"
+    reasons = [f"server {view.id}: {alarm}" for view in up for alarm in view.alarms]
+    advice = ["check that server's log; `coord digest` compares the replicas"] if reasons else []
+    headline = f"healthy, led by server {leader}"
     if reasons:
-        headline = f"serving, led by node {leader}, with alarms"
+        headline = f"serving, led by server {leader}, with alarms"
     down = sorted(ids - {view.id for view in up})
     if down:
-        headline = f"serving, led by node {leader}, with members missing"
+        headline = f"serving, led by server {leader}, with members missing"
         reasons.append(f"{_nodes(down)} cannot be reached from here")
-        advice.append(f"start {_nodes(down)}, or replace for good with `coord member`")
+        advice.append(f"start {_nodes(down)}, or use `coord member` to replace a lost server")
     unsettled = _unsettled(up, leader, members)
     if unsettled:
         headline = unsettled[0]
         reasons += unsettled[1:]
-        advice.append("wait until this says healthy before you stop or replace the next node")
-    advice += [f"node {node} is no longer a member: stop it" for node in removed]
+        advice.append("wait for a healthy status before you stop or replace another server")
+    advice += [f"server {node} is no longer a member: stop it" for node in removed]
     voters = {member.id for member in members if member.voter}
     if (down or unsettled) and len(voters.intersection(down)) >= (len(voters) - 1) // 2:
-        reasons.append("one more lost voter stops the cluster")
+        reasons.append("the cluster loses its quorum if one more voter fails")
     return Diagnosis(
         serving=True,
         healthy=not reasons,
@@ -248,25 +245,25 @@ def _unsettled(up: Sequence[NodeView], leader: int, members: Sequence[MemberView
     for member in members:
         view = views.get(member.id)
         if member.joining:
-            found[member.id] = "does not vote before it has caught up"
+            found[member.id] = "cannot vote until it has caught up"
         elif view is None:
             continue
         elif view.leader != leader:
-            found[member.id] = f"does not follow node {leader}"
+            found[member.id] = f"does not follow server {leader}"
         elif view.applied_term != term:
-            found[member.id] = f"has applied nothing of term {term}"
+            found[member.id] = f"has not applied an entry of term {term}"
         elif commit - view.applied > BEHIND_MAX:
             found[member.id] = f"has {commit - view.applied} committed entries to apply"
     if found:
         verb = "is" if len(found) == 1 else "are"
         return [
-            f"{_nodes(list(found))} {verb} catching up: do not touch another one",
-            *(f"node {node} {why}" for node, why in found.items()),
+            f"{_nodes(list(found))} {verb} catching up: do not stop another server",
+            *(f"server {node} {why}" for node, why in found.items()),
         ]
     if any(view.is_joint for view in up):
         return [
-            "the members are changing: do not touch any node",
-            "the change is not committed everywhere",
+            "a membership change is in progress: do not stop any server",
+            "the change is not yet committed on every server",
         ]
     return []
 
@@ -276,17 +273,16 @@ def _waiting(waiting: Sequence[NodeView]) -> Diagnosis:
         serving=False,
         healthy=False,
         leader=0,
-        headline="the cluster has not been founded yet",
-        reasons=tuple(f"node {view.id} waits: {view.waiting}" for view in waiting),
-        advice=("a new cluster starts once all its first members are up and empty",),
+        headline="the cluster has not been bootstrapped yet",
+        reasons=tuple(f"server {view.id}: {view.waiting}" for view in waiting),
+        advice=("to bootstrap, start all initial members with empty data directories",),
     )
 
 
-_MEANWHILE: Final = (
-    "nothing acknowledged is lost meanwhile, and reads at level stale still work here"
-)
+_MEANWHILE: Final = "acknowledged writes are safe, and reachable servers still serve stale reads"
 _GONE: Final = (
-    "begin a new cluster with what is left: `coord restore`, see docs/operations/recovery.md"
+    "create a new cluster from the remaining data with `coord restore` (see"
+    " docs/operations/recovery.md)"
 )
 
 
@@ -299,7 +295,7 @@ def _leaderless(up: Sequence[NodeView], voters: Sequence[int], up_ids: set[int])
         headline = f"no leader: {len(voting)} of {len(voters)} voters reachable, {needed} needed"
         reasons = [f"{_nodes(missing)} cannot be reached from here"] if missing else []
         if emptied:
-            reasons.append(f"{_nodes(sorted(emptied))} answered without data, which cannot vote")
+            reasons.append(f"{_nodes(sorted(emptied))} cannot vote: no data")
         advice = [_GONE]
         if len(missing) >= needed - len(voting):
             start = f"start any {needed - len(voting)} of {_nodes(missing)}"
@@ -326,9 +322,9 @@ def _leaderless(up: Sequence[NodeView], voters: Sequence[int], up_ids: set[int])
         serving=False,
         healthy=False,
         leader=0,
-        headline="no leader at this moment: an election is under way",
-        reasons=(f"{_nodes(voting)} are up, which is enough",),
-        advice=("ask again in a second; if it stays so, read the nodes' logs",),
+        headline="no leader: an election is in progress",
+        reasons=(f"a quorum is up: {_nodes(voting)}",),
+        advice=("try again in a second; if there is still no leader, check the server logs",),
     )
 
 
@@ -338,9 +334,9 @@ def _cut_links(up: Sequence[NodeView], voting: Sequence[int]) -> list[str]:
     for view in up:
         silent = [m.id for m in view.members if m.id in voting and not m.reachable]
         if silent and view.id in voting:
-            cut.append(f"node {view.id} has no link to {_nodes(silent)}")
+            cut.append(f"server {view.id} is not connected to {_nodes(silent)}")
     return cut
 
 
 def _nodes(ids: Sequence[int]) -> str:
-    return f"node{'' if len(ids) == 1 else 's'} {listed(ids)}"
+    return f"server{'' if len(ids) == 1 else 's'} {listed(ids)}"

@@ -1,4 +1,4 @@
-"""``coord member``: list and change the members, after saying what that does."""
+"""``coord member``: list and change the membership, and show the effect on fault tolerance."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ from coord.model.errors import (
 from coord.model.fault_tolerance import Effect, Seat
 
 dry_run_option = click.option(
-    "--dry-run", is_flag=True, help="Say what it does to fault tolerance; change nothing."
+    "--dry-run", is_flag=True, help="Only show the effect on fault tolerance."
 )
-force_option = click.option("--force", is_flag=True, help="Do it even if the cluster would stop.")
+force_option = click.option(
+    "--force", is_flag=True, help="Proceed even if the cluster would lose its quorum."
+)
 
 
 @click.group("member")
@@ -53,12 +55,12 @@ def seats_of(views: Sequence[NodeView]) -> list[Seat]:
 @member_group.command("list")
 @context.options
 def list_command(target: Target) -> None:
-    """List the members and say how many failures they survive."""
+    """List the members and how many failures the cluster tolerates."""
     views = _views(target)
     by_id = {view.id: view for view in views if view.is_up}
     seats = {seat.id: seat for seat in seats_of(views)}
     strength = fault_tolerance.strength(list(seats.values()))
-    table = output.Table(("node", "role", "client", "peer", "state", "applied"))
+    table = output.Table(("server", "role", "client", "peer", "state", "applied"))
     for member in diagnosis.members_of(views):
         seat, view = seats[member.id], by_id.get(member.id)
         role = "voter" if member.voter else "learner"
@@ -77,7 +79,7 @@ def list_command(target: Target) -> None:
             continue
         state = output.Cell("up", output.GOOD)
         if not seat.up:
-            state = output.Cell("without data" if view else "not reachable", output.BAD)
+            state = output.Cell("no data" if view else "not reachable", output.BAD)
         leads = " (leader)" if seat.leader else ""
         applied = view.applied if view else ""
         table.add(member.id, role + leads, member.client, member.peer, state, applied)
@@ -87,7 +89,7 @@ def list_command(target: Target) -> None:
             output.json_line({"id": one["id"], "role": "waiting", "peer": one.get("peer", "")})
         return
     for one in waiting:
-        table.add(one["id"], "none", "", one.get("peer", ""), "waits to be added", "")
+        table.add(one["id"], "none", "", one.get("peer", ""), "waiting to be added", "")
     table.show()
     click.echo(strength.describe())
 
@@ -187,14 +189,15 @@ def _change(
 @dry_run_option
 @context.data_options
 def add_command(target: Target, member: int, dry_run: bool) -> None:
-    """Add the node MEMBER as a learner; `promote` makes it a voter when it has caught up.
+    """Add server MEMBER as a learner.
 
-    Start it first, with an empty directory, --join and this cluster's peer addresses:
-    `member list` then shows it as waiting.
+    Start the server first, with an empty data directory, --join and this cluster's peer addresses;
+    `coord member list` then shows it as waiting. Once it has caught up, make it a voter with `coord
+    member promote`.
     """
     seats = seats_of(_views(target))
     if any(seat.id == member for seat in seats):
-        raise click.UsageError(f"{member} is a member already")
+        raise click.UsageError(f"server {member} is already a member")
     effect = fault_tolerance.added(seats, member)
     request = (requests.MEMBER_CHANGE, {"action": "add", "id": member})
     _carry_out(target, effect, f"add {member}", request, dry_run=dry_run, force=False)
@@ -217,7 +220,7 @@ def promote_command(target: Target, member: int, dry_run: bool, force: bool) -> 
 @force_option
 @context.data_options
 def remove_command(target: Target, member: int, dry_run: bool, force: bool) -> None:
-    """Take MEMBER out of the cluster."""
+    """Remove server MEMBER from the cluster."""
     effect_of = fault_tolerance.removed
     _change(target, member, "remove", effect_of, dry_run=dry_run, force=force)
 
@@ -227,7 +230,7 @@ def remove_command(target: Target, member: int, dry_run: bool, force: bool) -> N
 @dry_run_option
 @context.data_options
 def transfer_command(target: Target, member: int, dry_run: bool) -> None:
-    """Hand leadership to MEMBER."""
+    """Transfer leadership to server MEMBER."""
     seats = seats_of(_views(target))
     _known(seats, member)
     effect = fault_tolerance.transferred(seats, member)

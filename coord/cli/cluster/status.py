@@ -1,4 +1,4 @@
-"""About nodes: status, digest, snapshot."""
+"""``coord status``, ``digest`` and ``snapshot``: query servers directly, without a session."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
 @click.command("status")
 @context.options
 def status_command(target: Target) -> None:
-    """Say who is up, who leads, and what is wrong.
+    """Show each server's state and diagnose problems.
 
-    Works against nodes without a leader. Exits with 69 when no write can succeed.
+    Works without a leader. Exits with 69 if the cluster cannot commit writes.
     """
     answers = context.run(gather(target, requests.STATUS))
     views = sorted(map(NodeView.of, answers), key=lambda view: view.id or sys.maxsize)
@@ -98,7 +98,7 @@ def plain(value: Any) -> Any:
 
 def _table(views: Sequence[NodeView], found: Diagnosis) -> output.Table:
     table = output.Table(
-        ("node", "address", "role", "term", "applied", "sessions", "watches", "up for", "version")
+        ("server", "address", "role", "term", "applied", "sessions", "watches", "uptime", "version")
     )
     for view in views:
         if not view.is_up:
@@ -164,10 +164,10 @@ def compare_digests(views: Sequence[DigestView]) -> tuple[list[int], list[int]]:
 @click.command("digest")
 @context.options
 def digest_command(target: Target) -> None:
-    """Compare the replicas' contents by their digests. Exits with 1 if two disagree.
+    """Compare the replicas' data by digest.
 
-    Digests are compared at the indexes that more than one node still knows. Exits with 78 if the
-    servers belong to different clusters.
+    Digests are compared at every log index for which at least two servers have one. Exits with 1 if
+    they differ, and with 78 if the servers belong to different clusters.
     """
     answers = context.run(gather(target, requests.DIGEST))
     views = [view for view in map(DigestView.of, answers) if view is not None]
@@ -212,13 +212,13 @@ def _digest_verdict(agreed: Sequence[int], differing: Sequence[int]) -> None:
     elif agreed:
         click.echo(output.styled(f"the replicas agree at index {max(agreed)}", output.GOOD))
     else:
-        click.echo("no index is known to two nodes at the moment: ask again")
+        click.echo("no two servers have a digest at the same index: try again")
 
 
 @click.command("snapshot")
 @context.data_options
 def snapshot_command(target: Target) -> None:
-    """Take a snapshot of the first node named by --hosts, now, and verify it."""
+    """Take and verify a snapshot on the first server in --hosts."""
     address, *others = ask.addresses_of(target.hosts)
     if others:
         answers = context.run(gather(target, requests.STATUS))

@@ -66,7 +66,8 @@ def level_option(function: F) -> F:
         default="linearizable",
         show_default=True,
         callback=lambda _ctx, _param, value: LEVELS[value],
-        help="What the read may miss: nothing; nothing this session saw; whatever is not here yet.",
+        help="Read consistency. linearizable sees every acknowledged write; the other levels read"
+        " the server's local state, which may lag.",
     )(function)
 
 
@@ -77,7 +78,7 @@ def version_option(function: F) -> F:
         type=int,
         default=-1,
         metavar="N",
-        help="Only if the node's version is N.",
+        help="Fail unless the znode's version is N.",
     )(function)
 
 
@@ -95,5 +96,5 @@ def value_of(value: str | None, file: Path | None) -> bytes:
 file_option: Final = click.option(
     "--file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Take the value from this file.",
+    help="Read the value from this file.",
 )

@@ -1,8 +1,4 @@
-"""Questions about one node, asked of that node without a session: they need no quorum.
-
-``status`` and ``digest`` must work exactly when the client library cannot: against a node that
-has no leader.
-"""
+"""Send administrative requests to one server. Unlike the client library, this needs no leader."""
 
 from __future__ import annotations
 
@@ -79,7 +75,7 @@ async def ask(
     finally:
         writer.close()
     if not reply.body:
-        raise ProtocolError(f"{address} sent an empty answer")
+        raise ProtocolError(f"{address} sent an empty reply")
     return reply.body
 
 
@@ -95,7 +91,7 @@ async def _reply(reader: asyncio.StreamReader, codec: ClientCodec, xid: int, add
         for message in codec.feed(data):
             if isinstance(message, Reply) and message.xid == xid:
                 return message
-    raise ConnectionLostError(f"{address} closed the connection without an answer")
+    raise ConnectionLostError(f"{address} closed the connection without replying")
 
 
 async def answer_of(

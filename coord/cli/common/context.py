@@ -1,4 +1,4 @@
-"""What every command that talks to the service shares: options, connection, time limit."""
+"""Common options, connection setup and timeouts for commands that contact a cluster."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def options(function: Callable[..., None]) -> Callable[..., None]:
         default=DEFAULT_HOSTS,
         show_default=True,
         metavar="H:P,…",
-        help="Nodes to ask, with an optional path that all paths are below. [COORD_HOSTS]",
+        help="Server addresses, optionally followed by a chroot path. [COORD_HOSTS]",
     )
     @click.option(
         "--timeout",
@@ -68,7 +68,7 @@ def options(function: Callable[..., None]) -> Callable[..., None]:
         default=DEFAULT_TIMEOUT_S,
         show_default=True,
         metavar="SECONDS",
-        help="Give up when a request has had no answer for so long.",
+        help="Timeout for each request.",
     )
     @click.option("--json", "as_json", is_flag=True, help="Print JSON, one value per line.")
     @functools.wraps(function)

@@ -1,6 +1,6 @@
-"""Who the command is: credentials from a file, the environment or a prompt, never the command line.
+"""Read credentials from a file, the environment or a prompt.
 
-Arguments of a process are there for every user of the machine to read.
+They are never accepted as arguments, which other users of the host can read.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ def auth_options(function: F) -> F:
             "--auth-file",
             type=click.Path(exists=True, dir_okay=False, path_type=Path),
             envvar="COORD_AUTH_FILE",
-            help="Credentials, one SCHEME:CREDENTIAL a line, as digest:user:password; COORD_AUTH "
-            "holds such lines itself. [COORD_AUTH_FILE]",
+            help="File with one SCHEME:CREDENTIAL per line, such as digest:user:password."
+            " COORD_AUTH can hold the same lines. [COORD_AUTH_FILE]",
         ),
         click.option(
             "--auth-user",
             metavar="USER",
-            help="Ask for this user's password (scheme digest).",
+            help="Authenticate as USER (digest scheme); prompts for the password.",
         ),
     ):
         function = decorate(function)
@@ -69,12 +69,12 @@ def text_of(file: Path) -> str:
     except OSError as error:
         raise ConfigError(f"cannot read {file}: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise ConfigError(f"{file} is not text in UTF-8") from error
+        raise ConfigError(f"{file} is not valid UTF-8") from error
 
 
 def asked_password(user: str, *, confirm: bool = False) -> str:
     """The password that a person types, unseen."""
-    prompt = f"password of {user}"
+    prompt = f"Password for {user}"
     typed: str = click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
     return typed
 
@@ -86,6 +86,6 @@ def _parsed(text: str, origin: str) -> Iterator[Credential]:
         scheme, colon, credential = line.strip().partition(":")
         if not scheme or not colon or (scheme == "digest" and ":" not in credential):
             raise ConfigError(
-                f"{origin}, line {number}: it must be SCHEME:CREDENTIAL, as digest:user:password"
+                f"{origin}, line {number}: expected SCHEME:CREDENTIAL, such as digest:user:password"
             )
         yield scheme, credential

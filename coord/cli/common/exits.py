@@ -1,6 +1,6 @@
-"""Exit codes of the command, and which error ends in which.
+"""Map errors and signals to exit codes.
 
-Codes below 64 are ours; 64 and above follow sysexits.h. Scripts may rely on them.
+Codes 64 to 78 follow sysexits.h. Scripts may rely on all of them.
 """
 
 from __future__ import annotations
@@ -54,9 +54,17 @@ _BY_ERROR: Final[tuple[tuple[type[errors.CoordError], int], ...]] = (
 )
 
 HELP: Final = """\
-Exit codes: 0 done · 1 refused, nothing happened · 2 wrong usage · 3 no answer, it may have
-happened · 4 no such node · 69 service unavailable, nothing happened · 75 hold lost or not
-obtained · 76 not a coord server · 78 cannot start as configured · 130 interrupted."""
+Exit codes:
+  0    success
+  1    request refused; nothing was changed
+  2    usage error
+  3    no reply; the operation may have been applied
+  4    no such znode
+  69   service unavailable; nothing was changed
+  75   lock or leadership lost, or not obtained
+  76   not a coord server
+  78   invalid configuration
+  130  interrupted"""
 
 
 def of_error(error: errors.CoordError) -> int:

@@ -1,8 +1,7 @@
-"""What the commands print: JSON lines for programs, tables and colour for people.
+"""Print results as JSON lines, tables or coloured text.
 
-Rich is imported only when something is drawn on a terminal: a pipe gets plain, aligned text.
-Every function here escapes control characters. ``click.echo`` does not: use it only for lines that
-are put together from escaped parts.
+Rich is imported only for a terminal; a pipe gets plain, aligned text. Every function here escapes
+control characters. ``click.echo`` does not: use it only for text that is already escaped.
 """
 
 from __future__ import annotations

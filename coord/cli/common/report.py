@@ -1,4 +1,4 @@
-"""How a failed command says so: one line what happened, one line what to do."""
+"""Print a command's error, with a hint on how to fix it."""
 
 from __future__ import annotations
 
@@ -10,16 +10,19 @@ from coord.model import errors
 from coord.model.text import printable, printable_json
 
 HINTS: Final[tuple[tuple[type[errors.CoordError], str], ...]] = (
-    (errors.ConnectionLostError, "`coord status` says which nodes are reachable"),
-    (errors.OperationTimeoutError, "`coord status` says who leads; --timeout waits longer"),
-    (errors.NoAuthError, "`coord acl get PATH` shows who may; --auth-file proves who you are"),
-    (errors.NotReadyError, "`coord status` says why this node has no leader"),
-    (errors.NotLeaderError, "`coord status` says why there is no leader"),
-    (errors.OverloadedError, "wait a moment and run it again: nothing was changed"),
-    (errors.NoSpaceError, "free disk space or delete nodes; deletes still pass"),
-    (errors.BadVersionError, "`coord stat PATH` prints the version it has now"),
-    (errors.NotEmptyError, "`coord delete --recursive PATH` deletes what is below it too"),
-    (errors.MembershipError, "`coord member list` shows the members as they are"),
+    (errors.ConnectionLostError, "`coord status` shows which servers are reachable"),
+    (errors.OperationTimeoutError, "check the cluster with `coord status`, or raise --timeout"),
+    (
+        errors.NoAuthError,
+        "authenticate with --auth-user or --auth-file; `coord acl get PATH` shows the ACL",
+    ),
+    (errors.NotReadyError, "`coord status` shows why the server is not ready"),
+    (errors.NotLeaderError, "`coord status` shows why there is no leader"),
+    (errors.OverloadedError, "nothing was changed; try again later"),
+    (errors.NoSpaceError, "free disk space or delete znodes; deletes are still allowed"),
+    (errors.BadVersionError, "`coord stat PATH` shows the current version"),
+    (errors.NotEmptyError, "`coord delete --recursive PATH` also deletes the descendants"),
+    (errors.MembershipError, "`coord member list` shows the current membership"),
 )
 
 

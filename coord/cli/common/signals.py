@@ -1,4 +1,4 @@
-"""Waiting for signals inside a loop, even for those that were inherited as ignored."""
+"""Receive stop signals on the event loop, even if they were inherited as ignored."""
 
 from __future__ import annotations
 

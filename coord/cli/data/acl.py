@@ -1,4 +1,4 @@
-"""``coord acl``: who may do what to a node."""
+"""``coord acl``: show and replace ACLs, and compute digest identities."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class EntryType(click.ParamType[Acl]):
 
 @click.group("acl")
 def acl_group() -> None:
-    """Show and change who may do what to a node."""
+    """Show and change a znode's access control list (ACL)."""
 
 
 @acl_group.command("get")
@@ -42,7 +42,10 @@ def acl_group() -> None:
 @level_option
 @context.data_options
 def get_command(target: Target, path: str, level: ReadLevel) -> None:
-    """Print the ACL of the node at PATH, one entry a line, as `coord acl set` takes them."""
+    """Print the ACL of the znode at PATH.
+
+    Each line is one entry, in the format that `coord acl set` accepts.
+    """
     entries, stat = context.call(target, lambda client: client.get_acl(path, level=level))
     if target.as_json:
         acl = [
@@ -63,21 +66,21 @@ def get_command(target: Target, path: str, level: ReadLevel) -> None:
     type=int,
     default=-1,
     metavar="N",
-    help="Only if the ACL's version is N, as `coord stat` prints it.",
+    help="Fail unless the ACL version is N (see `coord stat`).",
 )
 @context.data_options
 def set_command(target: Target, path: str, entries: tuple[Acl, ...], version: int) -> None:
-    r"""Replace the ACL of the node at PATH by the entries given.
+    r"""Replace the ACL of the znode at PATH.
+
+    ENTRY is scheme:id:perms. The permissions are c (create children), d (delete children),
+    r (read), w (write) and a (admin: change the ACL). Children do not inherit an ACL.
 
     \b
-    ENTRY is scheme:id:perms; perms are letters of cdrwa: create and delete children,
-    read, write, admin (change the ACL).
-      world:anyone:r                 everybody may read
-      auth::cdrwa                    whoever I have proven to be may do everything
-      digest:USER:HASH:cdrwa         a user; `coord acl digest USER` prints digest:USER:HASH
-      ip:10.0.0.0/8:rw               clients of a network
-
-    An ACL is of its node alone: it is not inherited.
+    Examples:
+      world:anyone:r          anyone can read
+      auth::cdrwa             full access for this command's authenticated identities
+      digest:USER:HASH:cdrwa  full access for one user (see `coord acl digest`)
+      ip:10.0.0.0/8:rw        clients in this network can read and write
     """
     stat = context.call(target, lambda client: client.set_acl(path, entries, version=version))
     if target.as_json:
@@ -85,7 +88,7 @@ def set_command(target: Target, path: str, entries: tuple[Acl, ...], version: in
     else:
         output.echo(f"acl version {stat.aversion}")
     if not any(entry.perms & ADMIN for entry in entries):
-        output.note("no entry has a (admin): only the super user can change this ACL again")
+        output.note("no entry grants admin (a): only the superuser can change this ACL again")
 
 
 @acl_group.command("digest")
@@ -93,17 +96,18 @@ def set_command(target: Target, path: str, entries: tuple[Acl, ...], version: in
 @click.option(
     "--password-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help=f"Take the password from the first line of this file ({PASSWORD_VARIABLE} holds one too).",
+    help=f"Read the password from this file's first line instead of {PASSWORD_VARIABLE}.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def digest_command(user: str, password_file: Path | None, as_json: bool) -> None:
-    r"""Print digest:USER:HASH, which stands for USER and a password in an ACL.
+    r"""Print the ACL identity digest:USER:HASH for a user and password.
+
+    Prompts for the password unless --password-file or COORD_PASSWORD is set. Does not contact a
+    server.
 
     \b
     Example:
       coord acl set /app "$(coord acl digest alice):cdrwa" world:anyone:r
-
-    Without a file or variable it asks for the password. Nothing is sent anywhere.
     """
     from coord_client import digest_id
 

@@ -1,4 +1,4 @@
-"""ACL entries as text: ``scheme:id:perms``, as in ``world:anyone:r`` and ``auth::cdrwa``."""
+"""Parse and format ACL entries written as ``scheme:id:perms``."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ def parse(text: str) -> Acl:
     scheme, colon, rest = text.partition(":")
     who, second, letters = rest.rpartition(":")
     if not colon or not second:
-        raise BadArgumentsError(f"{text!r}: an entry is scheme:id:perms, as world:anyone:r")
+        raise BadArgumentsError(f"{text!r}: expected scheme:id:perms, such as world:anyone:r")
     check = _CHECKS.get(scheme)
     if check is None:
-        raise BadArgumentsError(f"{text!r}: the scheme is one of {', '.join(_CHECKS)}")
+        raise BadArgumentsError(f"{text!r}: the scheme must be one of {', '.join(_CHECKS)}")
     complaint = check(who)
     if complaint:
         raise BadArgumentsError(f"{text!r}: {complaint}")
@@ -57,16 +57,20 @@ def _permissions(text: str, letters: str) -> int:
         if permissions:
             return permissions
     raise BadArgumentsError(
-        f"{text!r}: perms are letters of cdrwa (create, delete, read, write, admin), once each"
+        f"{text!r}: perms must be distinct letters of cdrwa (create, delete, read, write, admin)"
     )
 
 
 def _world(who: str) -> str:
-    return "" if who == "anyone" else "the only id of scheme world is anyone"
+    return "" if who == "anyone" else "the id for scheme world must be anyone"
 
 
 def _auth(who: str) -> str:
-    return "" if not who else "scheme auth takes no id: it means everything this session has proven"
+    return (
+        ""
+        if not who
+        else "scheme auth takes no id: it stands for the session's authenticated identities"
+    )
 
 
 def _digest(who: str) -> str:
@@ -77,19 +81,19 @@ def _digest(who: str) -> str:
         is_hash = False
     if user and is_hash:
         return ""
-    return "an id of scheme digest is user:hash, never a password; `coord acl digest USER` makes it"
+    return "a digest id must be user:hash, never a password; see `coord acl digest USER`"
 
 
 def _ip(who: str) -> str:
     try:
         ipaddress.ip_network(who, strict=False)
     except ValueError:
-        return "an id of scheme ip is an address or a network, as 10.0.0.0/8"
+        return "an ip id must be an address or a network, such as 10.0.0.0/8"
     return ""
 
 
 def _x509(who: str) -> str:
-    return "" if who else "an id of scheme x509 is a certificate's subject"
+    return "" if who else "an x509 id must be a certificate subject"
 
 
 _CHECKS: Final = {"world": _world, "auth": _auth, "digest": _digest, "ip": _ip, "x509": _x509}

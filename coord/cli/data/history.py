@@ -1,4 +1,4 @@
-"""What is past: history of a node, why a session ended."""
+"""``coord history`` and ``why-session``: show past changes and why a session ended."""
 
 from __future__ import annotations
 
@@ -37,13 +37,22 @@ def record_fields(record: dict[str, Any]) -> dict[str, Any]:
 
 @click.command("history")
 @path_argument
-@click.option("-n", "--limit", type=click.IntRange(min=1), default=20, show_default=True)
-@click.option("--before", type=NUMBER, metavar="REVISION", help="Older than this revision only.")
+@click.option(
+    "-n",
+    "--limit",
+    type=click.IntRange(min=1),
+    default=20,
+    show_default=True,
+    help="Maximum number of changes.",
+)
+@click.option(
+    "--before", type=NUMBER, metavar="REVISION", help="Show only changes before this revision."
+)
 @context.data_options
 def history_command(target: Target, path: str, limit: int, before: int | None) -> None:
-    """Print who changed the node at PATH, when, from where, and to what; newest first.
+    """Show the changes to the znode at PATH, newest first.
 
-    History is kept for a bounded number, size and age of changes, the same on every node.
+    History is limited by count, size and age, and is the same on every server.
     """
 
     async def read(client: Client) -> list[dict[str, Any]]:
@@ -55,9 +64,9 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
             output.json_line(record_fields(record))
         return
     if not records:
-        output.echo(f"no change of {path} is kept")
+        output.echo(f"no history is retained for {path}")
         return
-    table = output.Table(("revision", "when (UTC)", "what", "session", "from", "value"))
+    table = output.Table(("revision", "time (UTC)", "change", "session", "client", "value"))
     for record in records:
         table.add(
             record.get("revision", ""),
@@ -74,9 +83,9 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
 @click.argument("session", type=NUMBER)
 @context.data_options
 def why_session_command(target: Target, session: int) -> None:
-    """Explain SESSION: whether it is open, and if not, why it ended and what it owned.
+    """Show whether SESSION is open, or why it ended, and its ephemeral znodes.
 
-    What is known of an ended session is kept for ten minutes.
+    Ended sessions are retained for ten minutes.
     """
 
     async def read(client: Client) -> dict[str, Any]:

@@ -1,11 +1,11 @@
-"""Several nodes at once: ls and tree."""
+"""``coord ls`` and ``coord tree``: list a znode's children or descendants."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -13,12 +13,14 @@ from coord.cli.common import context, output
 from coord.cli.common.arguments import PathType, level_option
 from coord.cli.common.context import Target
 from coord.model import paths
-from coord.model.errors import NoNodeError
+from coord.model.errors import NoAuthError, NoNodeError
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 
 if TYPE_CHECKING:
     from coord_client import Client, Node
+
+T = TypeVar("T")
 
 READS_AT_ONCE: Final = 64
 """Requests in flight while a subtree is read: enough to hide the round trip, not a burst."""
@@ -32,13 +34,19 @@ async def _node(client: Client, path: str, level: ReadLevel) -> Node | None:
         return None
 
 
-async def _nodes(client: Client, found: list[str], level: ReadLevel) -> list[Node]:
-    nodes: list[Node] = []
-    for start in range(0, len(found), READS_AT_ONCE):
-        batch = found[start : start + READS_AT_ONCE]
-        read = await asyncio.gather(*(_node(client, path, level) for path in batch))
-        nodes += [node for node in read if node is not None]
-    return nodes
+async def _read_each(
+    read: Callable[[Client, str, ReadLevel], Awaitable[T | None]],
+    client: Client,
+    parent: str,
+    names: list[str],
+    level: ReadLevel,
+) -> list[T]:
+    found: list[T] = []
+    for start in range(0, len(names), READS_AT_ONCE):
+        batch = [paths.join(parent, name) for name in names[start : start + READS_AT_ONCE]]
+        results = await asyncio.gather(*(read(client, path, level) for path in batch))
+        found += [result for result in results if result is not None]
+    return found
 
 
 def _colour_of(stat: Stat) -> str | None:
@@ -49,17 +57,23 @@ def _colour_of(stat: Stat) -> str | None:
 
 @click.command("ls")
 @click.argument("path", default="/", type=PathType())
-@click.option("-l", "--long", "detailed", is_flag=True, help="With version, size, time and owner.")
+@click.option(
+    "-l",
+    "--long",
+    "detailed",
+    is_flag=True,
+    help="Also show version, size, modification time and owner.",
+)
 @level_option
 @context.data_options
 def ls_command(target: Target, path: str, detailed: bool, level: ReadLevel) -> None:
-    """List the children of the node at PATH, by name."""
+    """List the children of the znode at PATH, by name."""
 
     async def read(client: Client) -> tuple[list[str], list[Node]]:
         names = await client.children(path, level=level)
         if not detailed:
             return names, []
-        return names, await _nodes(client, [paths.join(path, name) for name in names], level)
+        return names, await _read_each(_node, client, path, names, level)
 
     names, nodes = context.call(target, read)
     if not detailed:
@@ -97,29 +111,50 @@ def _as_json(node: Node) -> dict[str, Any]:
 
 @dataclass(slots=True)
 class Branch:
-    """A node of the drawing; ``hidden`` counts children below the depth asked for."""
+    """A znode in the output. ``node`` is None if permission to read it was denied.
 
-    node: Node
+    ``hidden`` counts the children beyond the depth limit.
+    """
+
+    path: str
+    node: Node | None
     children: list[Branch] = field(default_factory=list)
     hidden: int = 0
+
+    @property
+    def child_count(self) -> int:
+        """0 for an unreadable znode."""
+        return self.node.stat.num_children if self.node else 0
+
+
+async def _branch(client: Client, path: str, level: ReadLevel) -> Branch | None:
+    try:
+        node = await _node(client, path, level)
+    except NoAuthError:
+        return Branch(path, None)
+    return None if node is None else Branch(path, node)
 
 
 async def _grow(client: Client, root: Node, depth: int, level: ReadLevel) -> Branch:
     """Read a subtree level by level, so that each level costs a few round trips."""
-    trunk = Branch(root)
+    trunk = Branch(root.path, root)
     tips = [trunk]
     while tips and depth > 0:
-        parents = [branch for branch in tips if branch.node.stat.num_children]
+        parents = [branch for branch in tips if branch.child_count]
         tips = []
         for parent in parents:
-            path = parent.node.path
-            names = await client.children(path, level=level)
-            nodes = await _nodes(client, [paths.join(path, name) for name in names], level)
-            parent.children = [Branch(node) for node in nodes]
+            try:
+                names = await client.children(parent.path, level=level)
+            except NoAuthError:  # The ACL changed after the znode was read.
+                parent.node = None
+                continue
+            except NoNodeError:
+                continue
+            parent.children = await _read_each(_branch, client, parent.path, names, level)
             tips += parent.children
         depth -= 1
     for branch in tips:
-        branch.hidden = branch.node.stat.num_children
+        branch.hidden = branch.child_count
     return trunk
 
 
@@ -134,6 +169,8 @@ def drawing(branch: Branch, *, values: bool, indent: str = "") -> Iterator[str]:
 
 def _label(branch: Branch, *, values: bool) -> str:
     node = branch.node
+    if node is None:
+        return output.styled(f"{paths.name_of(branch.path)} [permission denied]", output.BAD)
     text = output.styled(paths.name_of(node.path) or node.path, _colour_of(node.stat))
     if values and node.data:
         text += output.styled(f" = {output.shown(node.data)}", output.QUIET)
@@ -150,12 +187,23 @@ def _walk(branch: Branch) -> Iterator[Branch]:
 
 @click.command("tree")
 @click.argument("path", default="/", type=PathType())
-@click.option("-d", "--depth", type=click.IntRange(min=1), default=20, show_default=True)
-@click.option("-v", "--values", is_flag=True, help="Show each node's value.")
+@click.option(
+    "-d",
+    "--depth",
+    type=click.IntRange(min=1),
+    default=20,
+    show_default=True,
+    help="Maximum depth below PATH.",
+)
+@click.option("-v", "--values", is_flag=True, help="Show each znode's value.")
 @level_option
 @context.data_options
 def tree_command(target: Target, path: str, depth: int, values: bool, level: ReadLevel) -> None:
-    """Draw the subtree at PATH. It is read in many requests: not one point in time."""
+    """Print the subtree at PATH.
+
+    The subtree is read in several requests, so it is not a consistent snapshot. Descendants that
+    you cannot read are marked, and the exit code is then 1.
+    """
 
     async def read(client: Client) -> Branch:
         return await _grow(client, await client.get(path, level=level), depth, level)
@@ -164,9 +212,18 @@ def tree_command(target: Target, path: str, depth: int, values: bool, level: Rea
     branches = list(_walk(trunk))
     if target.as_json:
         for branch in branches:
-            output.json_line(_as_json(branch.node))
-        return
-    output.echo(path if not values else f"{path} {output.shown(trunk.node.data)}".rstrip())
-    for line in drawing(trunk, values=values):
-        click.echo(line)
-    click.echo(f"{len(branches) - 1} nodes")
+            if branch.node is None:
+                output.json_line({"path": branch.path, "error": "NoAuth"})
+            else:
+                output.json_line(_as_json(branch.node))
+    else:
+        value = output.shown(trunk.node.data) if values and trunk.node else ""
+        output.echo(f"{path} {value}" if value else path)
+        for line in drawing(trunk, values=values):
+            click.echo(line)
+        count = len(branches) - 1
+        click.echo(f"{count} znode{'' if count == 1 else 's'}")
+    denied = [branch.path for branch in branches if branch.node is None]
+    if denied:
+        others = f" and {len(denied) - 1} more" if len(denied) > 1 else ""
+        raise NoAuthError(f"permission denied: cannot read {denied[0]}{others}")

@@ -1,4 +1,4 @@
-"""A session's story in sentences: whether it is open, and if not, why it ended. Pure."""
+"""Format a session's record for ``coord why-session``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from coord.cli.common import output
 _HOW: Final = {
     "closed": "was closed by its client",
     "expired": "expired",
-    "all ended": "was ended together with all others, when the cluster was restored",
+    "all ended": "was ended by a cluster restore",
 }
 
 
@@ -36,7 +36,7 @@ def _lines(facts: Iterator[tuple[str, str]]) -> list[str]:
 def _open_facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield from _who(found)
     if found.get("here"):
-        yield "attached", "to the node that was asked"
+        yield "attached", "to the server that answered"
     yield from _timeout(found)
     if found.get("ephemeral_count"):
         yield "owns", _owned(found)
@@ -44,13 +44,13 @@ def _open_facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _ended_facts(found: dict[str, Any], reason: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if "last_heard_ms" in reason:
-        yield "heard", f"nothing for {output.elapsed(reason['last_heard_ms'])} before it ended"
+        yield "silent", f"for {output.elapsed(reason['last_heard_ms'])} before it ended"
     yield from _timeout(found)
     if reason.get("leader"):
-        yield "decided", f"by node {reason['leader']}, leading then"
+        yield "leader", f"server {reason['leader']} ended the session"
     for ago_ms, gap_ms in reason.get("pauses") or ():
         gap, ago = output.elapsed(gap_ms), output.elapsed(ago_ms)
-        yield "pause", f"that node itself had stood still for {gap}, {ago} before"
+        yield "pause", f"the leader stalled for {gap}, {ago} earlier"
     yield from _who(found)
     opened = output.moment(int(found.get("opened_wall_ms") or 0))
     if opened:
@@ -58,7 +58,7 @@ def _ended_facts(found: dict[str, Any], reason: dict[str, Any]) -> Iterator[tupl
     for revision, wall_ms, address in found.get("attaches") or ():
         yield "attached", f"{output.moment(wall_ms)}, revision {revision}, from {address}"
     if found.get("ephemeral_count"):
-        yield "owned", f"{_owned(found)}; deleted with it"
+        yield "owned", f"{_owned(found)}; deleted with the session"
 
 
 def _who(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
@@ -77,5 +77,5 @@ def _owned(found: dict[str, Any], shown: int = 10) -> str:
     paths = found["ephemerals"][:shown]
     more = found["ephemeral_count"] - len(paths)
     if not paths:
-        return f"{more} nodes where you may not list them"
+        return f"{more} znodes that you have no permission to list"
     return ", ".join(paths) + (f" and {more} more" if more else "")

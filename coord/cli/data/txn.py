@@ -1,4 +1,4 @@
-"""``coord txn``: several operations, all or none."""
+"""``coord txn``: run several operations as one atomic transaction."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 @click.argument("operations", nargs=-1)
 @context.data_options
 def txn_command(target: Target, operations: tuple[str, ...]) -> None:
-    r"""Run OPERATIONS as one transaction: all of them happen, or none.
+    r"""Run OPERATIONS as one atomic transaction.
 
     \b
     Each argument (or line of standard input, without arguments) is one of
-      check PATH [VERSION]                 the node exists, with this version
+      check PATH [VERSION]                 the znode exists, with this version
       compare PATH FIELD RELATION OPERAND  FIELD: exists value version mzxid czxid children
-      guard PATH TOKEN                     the fencing token still holds
+      guard PATH TOKEN                     the fencing token is still valid
       create [-s] PATH [VALUE]             -s: sequential
       set PATH VALUE [VERSION]
       delete PATH [VERSION]
@@ -78,6 +78,6 @@ def _explain(target: Target, parsed: list[Operation], error: TransactionError) -
         return
     for operation, code in zip(parsed, error.results, strict=False):
         cause = BY_CODE.get(code)
-        text = (cause.__doc__ or "").partition("\n")[0] if cause else "not carried out"
+        text = (cause.__doc__ or "").partition("\n")[0] if cause else "not applied"
         mark = output.styled("failed", output.BAD) if cause else "-"
         click.echo(f"{mark}  {_name(operation)} {printable(operation.path)}  {text}", err=True)

@@ -1,4 +1,4 @@
-"""The little language of ``coord txn``: one operation per line, words as a shell splits them.
+"""Parse the operations of ``coord txn``: one per line, with shell quoting.
 
     check PATH [VERSION]                 compare PATH FIELD RELATION OPERAND
     guard PATH TOKEN                     create [-s] PATH [VALUE]
@@ -43,7 +43,7 @@ def parse_line(line: str) -> Operation:
     maker = _MAKERS.get(words[0]) if words else None
     if maker is None:
         known = ", ".join(_MAKERS)
-        raise BadArgumentsError(f"{line.strip()!r}: an operation is one of {known}")
+        raise BadArgumentsError(f"{line.strip()!r}: the operation must be one of {known}")
     try:
         return maker(words[1:])
     except (BadArgumentsError, ValueError) as error:
@@ -53,7 +53,7 @@ def parse_line(line: str) -> Operation:
 def _split(words: list[str], usage: str, least: int, most: int) -> list[str]:
     """The arguments, their number and the path checked."""
     if not least <= len(words) <= most:
-        raise BadArgumentsError(f"write it as {usage}")
+        raise BadArgumentsError(f"expected {usage}")
     paths.check_path(words[0])
     return words
 
@@ -74,16 +74,16 @@ def _compare(words: list[str]) -> Operation:
     usage = "compare PATH FIELD RELATION OPERAND"
     path, field, relation, operand = _split(words, usage, 4, 4)
     if relation not in RELATIONS:
-        raise BadArgumentsError(f"relation {relation!r} is none of = != < >")
+        raise BadArgumentsError(f"relation {relation!r} must be one of = != < >")
     if field == "value":
         return Compare(path, field, relation, operand.encode())
     if field == "exists":
         if operand not in _TRUTH:
-            raise BadArgumentsError("exists is compared with true or false")
+            raise BadArgumentsError("exists must be compared with true or false")
         return Compare(path, field, relation, _TRUTH[operand])
     if field not in NUMBER_FIELDS:
         known = ", ".join(["exists", "value", *sorted(NUMBER_FIELDS)])
-        raise BadArgumentsError(f"field {field!r} is none of {known}")
+        raise BadArgumentsError(f"field {field!r} must be one of {known}")
     return Compare(path, field, relation, _number(operand, field))
 
 

@@ -1,4 +1,4 @@
-"""``coord watch``: changes as they happen."""
+"""``coord watch``: print the changes to a znode or subtree as they happen."""
 
 from __future__ import annotations
 
@@ -60,16 +60,16 @@ def changes_of(batch: WatchBatch) -> tuple[WatchChange, ...]:
 
 @click.command("watch")
 @path_argument
-@click.option("-r", "--recursive", is_flag=True, help="Everything below PATH as well.")
-@click.option("--no-values", is_flag=True, help="Leave out values and previous values.")
-@click.option("-n", "--count", type=click.IntRange(min=1), help="End after so many changes.")
+@click.option("-r", "--recursive", is_flag=True, help="Also watch all descendants of PATH.")
+@click.option("--no-values", is_flag=True, help="Omit new and previous values.")
+@click.option("-n", "--count", type=click.IntRange(min=1), help="Exit after this many changes.")
 @context.data_options
 def watch_command(
     target: Target, path: str, recursive: bool, no_values: bool, count: int | None
 ) -> None:
-    """Print changes of the node at PATH and of its list of children, until interrupted.
+    """Print changes to the znode at PATH and its list of children, until interrupted.
 
-    No change is lost through reconnects and leader changes.
+    The watch resumes without losing changes after a reconnect or leader change.
     """
 
     async def follow(client: Client) -> None:
@@ -79,8 +79,8 @@ def watch_command(
             async for batch in stream:
                 if batch.listing is not None:
                     output.note(
-                        f"changes before revision {batch.revision} are no longer kept;"
-                        " what exists now follows"
+                        f"changes before revision {batch.revision} are no longer kept; listing the"
+                        " current state"
                     )
                 for change in changes_of(batch):
                     if target.as_json:

@@ -1,4 +1,4 @@
-"""Single nodes: get, set, create, delete, stat, sync."""
+"""Commands for a single znode: get, set, create, delete, stat and sync."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coord.cli.common import context, exits, output
-from coord.cli.common import signals as waiting
+from coord.cli.common import context, exits, output, signals
 from coord.cli.common.arguments import (
     PathType,
     file_option,
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 @level_option
 @context.data_options
 def get_command(target: Target, path: str, level: ReadLevel) -> None:
-    """Print the value of the node at PATH.
+    """Print the value of the znode at PATH.
 
     A pipe or file gets it byte for byte. On a terminal, control characters are escaped.
     """
@@ -54,14 +53,14 @@ def get_command(target: Target, path: str, level: ReadLevel) -> None:
 @click.argument("value", required=False)
 @file_option
 @version_option
-@click.option("-c", "--create", is_flag=True, help="Create the node if it does not exist.")
+@click.option("-c", "--create", is_flag=True, help="Create the znode if it does not exist.")
 @context.data_options
 def set_command(
     target: Target, path: str, value: str | None, file: Path | None, version: int, create: bool
 ) -> None:
-    """Replace the value of the node at PATH by VALUE (- reads standard input)."""
+    """Set the znode at PATH to VALUE (- reads standard input)."""
     if create and version >= 0:
-        raise click.UsageError("--create writes whatever is there; it does not go with --version")
+        raise click.UsageError("--create cannot be combined with --version")
     if value is None and file is None:
         raise click.UsageError("give VALUE, - for standard input, or '' for an empty value")
     data = value_of(value, file)
@@ -80,9 +79,9 @@ def set_command(
 
 def _mode(*, ephemeral: bool, sequential: bool, container: bool, ttl_s: float | None) -> CreateMode:
     if sum((ephemeral, container, ttl_s is not None)) > 1:
-        raise click.UsageError("--ephemeral, --container and --ttl exclude each other")
+        raise click.UsageError("--ephemeral, --container and --ttl are mutually exclusive")
     if container and sequential:
-        raise click.UsageError("a container node cannot be sequential")
+        raise click.UsageError("a container znode cannot be sequential")
     if container:
         return CreateMode.CONTAINER
     if ephemeral:
@@ -96,12 +95,12 @@ async def _keep(client: Client, created: Created) -> bool:
     """Hold an ephemeral node until a signal. False if it has gone before, with its session."""
     from coord_client.recipes.sequence import first_of, wait_session_end
 
-    output.note("held while this command runs; end it with Ctrl-C")
+    output.note("the znode exists until this command exits; press Ctrl-C to delete it")
     owner = created.stat.ephemeral_owner
-    await first_of(waiting.interrupted(), wait_session_end(client, owner))
+    await first_of(signals.interrupted(), wait_session_end(client, owner))
     if client.session_id == owner:
         return True
-    output.note(f"{created.path} is gone: its session has ended")
+    output.note(f"{created.path} was deleted: its session has ended")
     return False
 
 
@@ -109,20 +108,24 @@ async def _keep(client: Client, created: Created) -> bool:
 @click.argument("path", type=PathType(sequential=True))
 @click.argument("value", required=False)
 @file_option
-@click.option("-s", "--sequential", is_flag=True, help="Append a growing ten-digit number.")
+@click.option("-s", "--sequential", is_flag=True, help="Append a ten-digit sequence number.")
 @click.option(
     "-e",
     "--ephemeral",
     is_flag=True,
-    help="Keep the node while this command runs; delete it when it ends.",
+    help="Keep running, and delete the znode on exit.",
 )
-@click.option("--container", is_flag=True, help="Deleted by itself after its last child.")
+@click.option(
+    "--container",
+    is_flag=True,
+    help="Delete the znode automatically after its last child is deleted.",
+)
 @click.option(
     "--ttl",
     "ttl_s",
     type=click.FloatRange(min=0, min_open=True),
     metavar="SECONDS",
-    help="Deleted by itself when childless and unmodified for so long.",
+    help="Delete the znode once it has no children and has been unmodified for this long.",
 )
 @click.option("-p", "--parents", is_flag=True, help="Create missing parents.")
 @context.data_options
@@ -137,10 +140,10 @@ def create_command(
     ttl_s: float | None,
     parents: bool,
 ) -> None:
-    """Create a node at PATH with VALUE (- reads standard input) and print its path."""
+    """Create a znode at PATH with VALUE (- reads standard input) and print its path."""
     mode = _mode(ephemeral=ephemeral, sequential=sequential, container=container, ttl_s=ttl_s)
     if path.endswith("/") and not sequential:
-        raise click.UsageError("PATH ends with /: add --sequential, or name the node")
+        raise click.UsageError("PATH ends with /: add a znode name or --sequential")
     data = value_of(value, file)
 
     async def create(client: Client) -> bool:
@@ -158,13 +161,13 @@ def create_command(
 @click.command("delete")
 @path_argument
 @version_option
-@click.option("-r", "--recursive", is_flag=True, help="Delete what is below it too.")
-@click.option("-f", "--force", is_flag=True, help="Succeed if there is no such node.")
+@click.option("-r", "--recursive", is_flag=True, help="Also delete all descendants.")
+@click.option("-f", "--force", is_flag=True, help="Succeed if there is no such znode.")
 @context.data_options
 def delete_command(target: Target, path: str, version: int, recursive: bool, force: bool) -> None:
-    """Delete the node at PATH."""
+    """Delete the znode at PATH."""
     if recursive and version >= 0:
-        raise click.UsageError("--version names one node; it does not go with --recursive")
+        raise click.UsageError("--version cannot be combined with --recursive")
 
     async def delete(client: Client) -> bool:
         try:
@@ -199,7 +202,7 @@ def _stat_rows(path: str, stat: Stat) -> list[tuple[str, str]]:
 @level_option
 @context.data_options
 def stat_command(target: Target, path: str, level: ReadLevel) -> None:
-    """Print the metadata of the node at PATH."""
+    """Print the metadata of the znode at PATH."""
     stat = context.call(target, lambda client: client.exists(path, level=level))
     if stat is None:
         raise NoNodeError(f"{path} does not exist")
@@ -214,10 +217,10 @@ def stat_command(target: Target, path: str, level: ReadLevel) -> None:
 @click.argument("path", default="/", type=PathType())
 @context.data_options
 def sync_command(target: Target, path: str) -> None:
-    """Wait until the node asked has applied everything acknowledged before now.
+    """Wait until the connected server has caught up with the leader.
 
-    The barrier for readers at lower levels: what any client had written when this
-    command began is visible on that node when it ends.
+    Afterwards, reads at any level on that server see every write that was acknowledged before this
+    command started.
     """
 
     async def barrier(client: Client) -> None:

@@ -1,4 +1,4 @@
-"""Child processes that must not outlive their parent."""
+"""Make child processes exit when their parent dies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``coord dev``: a local cluster of real nodes, supervised."""
+"""``coord dev``: start a local cluster and report its events."""
 
 from __future__ import annotations
 
@@ -15,12 +15,11 @@ from typing import Any
 
 import click
 
-from coord.cli.common import context, exits, output
-from coord.cli.common import signals as waiting
-from coord.cli.dev import settings as dev_settings
+from coord.cli.common import context, exits, output, signals
 from coord.cli.dev.control import served
 from coord.cli.dev.layout import NODES_MAX, TLS_PORT_OFFSET, Layout
 from coord.cli.dev.nodes import start_command, stop_command
+from coord.cli.dev.settings import check_settings
 from coord.cli.dev.supervisor import READY_WITHIN_S, Supervisor
 from coord.model.errors import ConfigError
 from coord.model.text import printable
@@ -29,31 +28,38 @@ PORT_MAX = 65_535
 
 
 @click.group("dev", invoke_without_command=True)
-@click.option("--nodes", type=click.IntRange(1, NODES_MAX), default=3, show_default=True)
+@click.option(
+    "--nodes",
+    type=click.IntRange(1, NODES_MAX),
+    default=3,
+    show_default=True,
+    help="Number of servers.",
+)
 @click.option(
     "--dir",
     "directory",
     type=click.Path(file_okay=False, path_type=Path),
     default=Path(".coord"),
     show_default=True,
-    help="Where the data and the logs are kept from one run to the next.",
+    help="Directory for data and logs; kept between runs.",
 )
 @click.option(
     "--port",
     type=click.IntRange(1, PORT_MAX - TLS_PORT_OFFSET - NODES_MAX),
     default=2181,
     show_default=True,
-    help="Node k serves clients on PORT+k−1, peers 100 above, HTTP 200 above.",
+    help="Client port of server 1; the others count up. Peer ports are 100 higher, HTTP ports 200"
+    " higher.",
 )
-@click.option("--no-restart", is_flag=True, help="Leave a node that ends as it is.")
+@click.option("--no-restart", is_flag=True, help="Do not restart a server that exits.")
 @click.option(
     "--set",
     "settings",
     multiple=True,
     metavar="KEY=VALUE",
-    help="A setting of every node; `coord config keys` explains them. Can be repeated.",
+    help="Apply a setting to every server (see `coord config keys`). Repeatable.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON lines: ready, exits, restarts.")
+@click.option("--json", "as_json", is_flag=True, help="Print events as JSON lines.")
 @click.pass_context
 def dev_command(
     ctx: click.Context,
@@ -64,25 +70,29 @@ def dev_command(
     settings: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Run a local cluster until interrupted, and restart a node that ends after a second.
+    """Run a local cluster until interrupted.
 
-    The nodes are real `coord serve` processes on loopback, good for killing. They end
-    with this command, however it ends. Running it again finds the data. From another
-    shell, `coord dev stop 2` stops node 2 until `coord dev start 2`.
+    Each server is a `coord serve` process on loopback, and is restarted one second after it exits.
+    All servers stop when this command exits or is killed. Data is kept for the next run.
+
+    From another shell, `coord dev stop 2` stops server 2 and `coord dev start 2` starts it again.
     """
     if ctx.invoked_subcommand is not None:
         _refuse_options_of_run(ctx)
         return
     ctx.find_root().meta["coord.json"] = as_json
     if importlib.util.find_spec("lmdb") is None:
-        raise ConfigError("'coord dev' needs the extra 'server': pip install 'coord[server]'")
+        raise ConfigError(
+            "'coord dev' needs the extra 'server'; in your coord checkout, run: pip install"
+            " '.[server]'"
+        )
     layout = Layout.of(directory, port, nodes, settings)
-    dev_settings.check(layout)
+    check_settings(layout)
     layout.prepare()
     layout.check_ports()
     was_asked = context.run(_supervise(layout, restart=not no_restart, as_json=as_json))
     if not as_json:
-        output.note(f"all nodes have stopped; the data is in {directory}")
+        output.note(f"all servers have stopped; the data is in {directory}")
     if not was_asked:
         ctx.exit(exits.REFUSED)
 
@@ -98,7 +108,7 @@ def _refuse_options_of_run(ctx: click.Context) -> None:
         given = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
         if given and name != "directory":
             raise click.UsageError(
-                f"{parameter.opts[0]} is for running a cluster, not for {ctx.invoked_subcommand!r}"
+                f"{parameter.opts[0]} cannot be used with {ctx.invoked_subcommand!r}"
             )
 
 
@@ -125,18 +135,18 @@ async def _supervise(layout: Layout, *, restart: bool, as_json: bool) -> bool:
 async def _obey(
     supervisor: Supervisor, announced: asyncio.Event, request: dict[str, Any]
 ) -> dict[str, Any]:
-    """Do what another shell asks for; see ``dev_control``."""
+    """Do what another shell asks for; see ``control.py``."""
     numbers = request["nodes"]
     if not announced.is_set():
-        return {"error": "the nodes are still starting: try again in a second"}
+        return {"error": "the servers are still starting: try again in a second"}
     if not all(1 <= number <= len(supervisor.running) for number in numbers):
-        return {"error": f"the nodes are 1 to {len(supervisor.running)}"}
+        return {"error": f"server IDs are 1 to {len(supervisor.running)}"}
     if request.get("do") == "stop":
         steered = await supervisor.stop_nodes(numbers)
     elif request.get("do") == "start":
         steered = await supervisor.start_nodes(numbers)
     else:
-        return {"error": "only stop and start can be asked for"}
+        return {"error": "the action must be stop or start"}
     return {
         "nodes": [
             {"id": one.node.id, "state": "running" if one.pid else "stopped", "pid": one.pid}
@@ -146,7 +156,7 @@ async def _obey(
 
 
 async def _run(supervisor: Supervisor, announced: asyncio.Event, *, as_json: bool) -> bool:
-    with waiting.signals() as arrived:
+    with signals.signals() as arrived:
         running = asyncio.create_task(supervisor.run())
         ready = asyncio.create_task(_announce(supervisor, announced, as_json=as_json))
         stopper = asyncio.create_task(_stop_on_signal(supervisor, arrived))
@@ -175,8 +185,8 @@ async def _announce(supervisor: Supervisor, announced: asyncio.Event, *, as_json
             await supervisor.wait_ready()
     except TimeoutError as error:
         raise ConfigError(
-            f"no leader within {READY_WITHIN_S:g} s; the logs in {supervisor.layout.directory} "
-            "say why"
+            f"no leader within {READY_WITHIN_S:g} s; check the logs in"
+            f" {supervisor.layout.directory}"
         ) from error
     announced.set()
     if as_json:
@@ -200,7 +210,9 @@ async def _announce(supervisor: Supervisor, announced: asyncio.Event, *, as_json
 def _greet(supervisor: Supervisor) -> None:
     layout = supervisor.layout
     for one in supervisor.running:
-        click.echo(f"node {one.node.id}  {one.node.client}  http://{one.node.http}  pid {one.pid}")
+        click.echo(
+            f"server {one.node.id}  {one.node.client}  http://{one.node.http}  pid {one.pid}"
+        )
     directory = printable(str(layout.directory))
     click.echo(f"{output.styled('ready', output.GOOD)}: data in {directory}. Try:\n")
     for line in lines_to_paste(layout.hosts):
@@ -234,10 +246,10 @@ def own_command() -> list[str]:
 
 def _event_line(event: dict[str, Any], *, restart: bool) -> str:
     if event["event"] in {"restart", "start"}:
-        return f"node {event['id']} {event['event']}ed, pid {event['pid']}"
+        return f"server {event['id']} {event['event']}ed, pid {event['pid']}"
     if event["event"] == "stop":
-        return f"node {event['id']} stopped (pid {event['pid']}): `coord dev start {event['id']}`"
+        return f"server {event['id']} stopped (pid {event['pid']}): `coord dev start {event['id']}`"
     code = int(event["code"])
-    how = f"killed by signal {-code}" if code < 0 else f"ended with code {code}"
+    how = f"killed by signal {-code}" if code < 0 else f"exited with code {code}"
     then = "; restarting it in a second" if restart else ""
-    return f"node {event['id']} {how} (pid {event['pid']}){then}"
+    return f"server {event['id']} {how} (pid {event['pid']}){then}"

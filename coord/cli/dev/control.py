@@ -1,4 +1,4 @@
-"""How a running ``coord dev`` is told what to do from another shell: a socket in its directory.
+"""Control a running ``coord dev`` through a Unix socket in its directory.
 
 One line of JSON each way, then the connection is closed. Only the owner of the directory can open
 the socket. The request is ``{"do": "stop" | "start", "nodes": [1, …]}``, the answer
@@ -63,7 +63,7 @@ async def served(directory: Path, handle: Handler) -> AsyncIterator[str]:
 def _listening(path: Path) -> socket.socket:
     with _address(path) as address:
         if _is_answered(address):
-            raise ConfigError(f"another coord dev runs in {path.parent}")
+            raise ConfigError(f"another coord dev is running in {path.parent}")
         path.unlink(missing_ok=True)  # left by one that was killed
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         others = os.umask(0o177)
@@ -108,7 +108,7 @@ async def _answer(
             line = await reader.readline()
         answer = await handle(_request(line))
     except (ValueError, TimeoutError) as error:
-        answer = {"error": f"not a request: {error}"}
+        answer = {"error": f"invalid request: {error}"}
     except OSError:
         writer.close()
         return
@@ -123,7 +123,7 @@ def _request(line: bytes) -> dict[str, Any]:
     request = json.loads(line)
     nodes = request.get("nodes") if isinstance(request, dict) else None
     if not isinstance(nodes, list) or not all(type(node) is int for node in nodes):
-        raise ValueError("it names no nodes")
+        raise ValueError("'nodes' must be a list of server IDs")
     return dict(request)
 
 
@@ -139,7 +139,7 @@ def ask(directory: Path, request: dict[str, Any], timeout_s: float) -> list[dict
             link.connect(address)
         except OSError as error:
             raise ConfigError(
-                f"no coord dev runs in {directory}: start it there, or name its --dir"
+                f"coord dev is not running in {directory}: start it, or pass its --dir"
             ) from error
         try:
             link.sendall(json.dumps(request).encode() + b"\n")
@@ -147,11 +147,11 @@ def ask(directory: Path, request: dict[str, Any], timeout_s: float) -> list[dict
         except TimeoutError as error:
             raise OperationTimeoutError(f"no answer within {timeout_s:g} s") from error
         except OSError as error:
-            raise ConnectionLostError("coord dev ended meanwhile") from error
+            raise ConnectionLostError("coord dev exited before replying") from error
     if answer is None:
-        raise ConnectionLostError("coord dev ended meanwhile")
+        raise ConnectionLostError("coord dev exited before replying")
     if "error" in answer:
         raise ConfigError(answer["error"])
     if not isinstance(answer.get("nodes"), list):
-        raise ProtocolError("coord dev gave an answer that cannot be read")
+        raise ProtocolError("coord dev sent an invalid reply")
     return list(answer["nodes"])

@@ -1,4 +1,4 @@
-"""What ``coord dev`` runs: ports, directories, and the file that remembers both."""
+"""Assign ports and directories to the servers of ``coord dev``, and record them in dev.json."""
 
 from __future__ import annotations
 
@@ -93,8 +93,8 @@ class Layout:
             raise ConfigError(f"{self.directory}: {error.strerror or error}") from error
         if known != wanted:
             raise ConfigError(
-                f"{self.directory} holds a cluster of {known.get('nodes')} nodes on port "
-                f"{known.get('port')}: run it with those, or name another --dir"
+                f"{self.directory} holds a cluster of {known.get('nodes')} servers on port"
+                f" {known.get('port')}: use the same --nodes and --port, or another --dir"
             )
 
     def check_ports(self) -> None:
@@ -104,8 +104,8 @@ class Layout:
                 number = node.client_port + offset
                 if not is_free(number):
                     raise ConfigError(
-                        f"port {number} is taken: is another cluster running? "
-                        "--port chooses others, --dir another place for the data"
+                        f"port {number} is taken: is another cluster running? Use --port and --dir"
+                        " to run a second one"
                     )
 
     def values_of(self, node: DevNode) -> dict[str, str]:

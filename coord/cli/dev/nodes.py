@@ -1,4 +1,4 @@
-"""``coord dev stop`` and ``coord dev start``: one node of a cluster that runs in another shell."""
+"""``coord dev stop`` and ``start``: control individual servers of a running local cluster."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _directory: Final = click.option(
     "--dir",
     "directory",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Where that `coord dev` keeps its data.  [default: .coord]",
+    help="Directory of the running `coord dev`.  [default: .coord]",
 )
 _as_json: Final = click.option(
-    "--json", "as_json", is_flag=True, help="Print JSON, one node a line."
+    "--json", "as_json", is_flag=True, help="Print JSON, one server per line."
 )
 
 
@@ -34,9 +34,9 @@ _as_json: Final = click.option(
 @_directory
 @_as_json
 def stop_command(numbers: tuple[int, ...], directory: Path | None, as_json: bool) -> None:
-    """Stop nodes N… of the `coord dev` that runs in another shell, until they are started.
+    """Stop servers of a running `coord dev`.
 
-    Each stops in good order, as on SIGTERM, and is not restarted by itself.
+    Each server shuts down gracefully and stays stopped until `coord dev start`.
     """
     _tell("stop", numbers, directory, as_json=as_json)
 
@@ -46,9 +46,9 @@ def stop_command(numbers: tuple[int, ...], directory: Path | None, as_json: bool
 @_directory
 @_as_json
 def start_command(numbers: tuple[int, ...], directory: Path | None, as_json: bool) -> None:
-    """Start nodes N… of the `coord dev` that runs in another shell.
+    """Start stopped servers of a running `coord dev`.
 
-    Returns when their processes run; `coord status` says when they serve.
+    Returns once the processes have started. `coord status` shows when they are ready.
     """
     _tell("start", numbers, directory, as_json=as_json)
 
@@ -61,10 +61,12 @@ def _tell(do: str, numbers: tuple[int, ...], directory: Path | None, *, as_json:
         directory = context.parent.params["directory"]
     count = remembered_nodes(directory)
     if count is None:
-        raise ConfigError(f"{directory} is not the directory of a coord dev: name it with --dir")
+        raise ConfigError(
+            f"{directory} is not a coord dev directory: pass the right one with --dir"
+        )
     for number in numbers:
         if number > count:
-            raise click.UsageError(f"there is no node {number}: they are 1 to {count}")
+            raise click.UsageError(f"there is no server {number}: server IDs are 1 to {count}")
     wanted = sorted(set(numbers))
     for node in ask(directory, {"do": do, "nodes": wanted}, ANSWER_WITHIN_S):
         if as_json:
@@ -78,4 +80,4 @@ def _line(node: dict[str, Any]) -> str:
         str(node["state"]), output.GOOD if node["state"] == "running" else output.DOUBTFUL
     )
     process = f", pid {node['pid']}" if node.get("pid") else ""
-    return f"node {node['id']} {state}{process}"
+    return f"server {node['id']} {state}{process}"

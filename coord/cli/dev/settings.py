@@ -1,4 +1,4 @@
-"""The settings that ``coord dev --set`` hands to its nodes, checked before any node starts."""
+"""Validate the settings of ``coord dev --set`` before any server starts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from coord.cli.server.serve import flags_of_settings
 from coord.model.errors import ConfigError
 
 
-def check(layout: Layout) -> None:
+def check_settings(layout: Layout) -> None:
     """Refuse what `coord serve` would refuse. Raises ConfigError with everything that is wrong.
 
     The nodes inherit our environment: its COORD_ variables and file count too.
@@ -22,6 +22,6 @@ def check(layout: Layout) -> None:
         own = layout.values_of(node)
         for key in given:
             if key in own or key.startswith("node."):
-                raise ConfigError(f"--set {key}: coord dev chooses that for each of its nodes")
+                raise ConfigError(f"--set {key}: this setting is managed by coord dev")
         flags = {**{key: (value, "coord dev") for key, value in own.items()}, **given}
         configuration.load(flags, os.environ, Path(file) if file else None)

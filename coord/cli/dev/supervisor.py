@@ -1,7 +1,7 @@
-"""Keeps the processes of a local cluster running, and ends them all together.
+"""Start, restart and stop the server processes of a local cluster.
 
-Nodes die with a killed supervisor in two ways: the kernel kills them (Linux), and each reads a
-pipe, named by ``COORD_PARENT_FD``, whose other end closes with this process.
+If the supervisor is killed, the kernel kills the servers (Linux). Each server also exits when the
+pipe named by ``COORD_PARENT_FD`` closes.
 """
 
 from __future__ import annotations
@@ -217,8 +217,8 @@ class Supervisor:
             if running.exits:
                 tail = _log_tail(running.node)
                 raise ConfigError(
-                    f"node {running.node.id} ended with code {running.exits[-1]}; its log "
-                    f"{running.node.log_file} ends so:\n{tail}"
+                    f"server {running.node.id} exited with code {running.exits[-1]}; last lines of"
+                    f" {running.node.log_file}:\n{tail}"
                 )
 
 

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from coord.cli.common import context, exits, output, report
-from coord.cli.common import signals as waiting
+from coord.cli.common import context, exits, output, report, signals
 from coord.cli.common.arguments import path_argument
 from coord.cli.common.context import Target
 from coord.cli.locks.holding import run_while_held
@@ -186,7 +185,7 @@ def _finish(target: Target, job: Job) -> None:
 async def work(client: Client, target: Target, job: Job) -> int:
     """Obtain, run, release; the exit code. A signal ends the wait or reaches the command."""
     inherited = SignalState.current()
-    with waiting.signals() as arrived:
+    with signals.signals() as arrived:
         while True:
             hold = await _obtain(client, job, arrived)
             if isinstance(hold, int):

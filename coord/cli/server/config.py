@@ -1,4 +1,4 @@
-"""``coord config``: the settings a node would run with, and where each comes from."""
+"""``coord config``: list server settings, their values and their sources."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from coord.cli.server.serve import config_of, config_options
 
 @click.group("config")
 def config_group() -> None:
-    """Show the settings of a node."""
+    """Show the settings of a server."""
 
 
 @config_group.command("keys")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one setting per line.")
 def keys_command(*, as_json: bool) -> None:
-    """Print every setting there is: its default, its variable, what it means.
+    """List all settings with their defaults and descriptions.
 
-    A setting is given in the file, by its variable, or to `coord serve` and `coord dev` as
-    `--set KEY=VALUE`; secrets are not given on a command line.
+    Set them in the configuration file, in environment variables, or with `--set KEY=VALUE` on
+    `coord serve` and `coord dev`. Secrets are not accepted on the command line.
     """
     from coord.config import OPTIONS
 
-    table = output.Table(("setting", "default", "variable", "meaning"))
+    table = output.Table(("setting", "default", "variable", "description"))
     for key, option in OPTIONS.items():
         default = "" if option.default is None else option.show(option.parse(option.default))
         if as_json:
@@ -41,10 +41,10 @@ def keys_command(*, as_json: bool) -> None:
 @config_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one setting per line.")
 def show_command(*, as_json: bool, **values: Any) -> None:
-    """Print every setting of a node with its value and where that comes from.
+    """Show each setting's effective value and its source.
 
-    Takes the flags of `coord serve`. Flags win over COORD_* variables, those over the
-    file, that over the defaults.
+    Accepts the options of `coord serve`. The order of precedence is: flags, COORD_* variables, the
+    configuration file, defaults.
     """
     from coord.config import OPTIONS, describe
 
@@ -55,7 +55,7 @@ def show_command(*, as_json: bool, **values: Any) -> None:
                 {"key": key, "value": value, "origin": origin, "variable": OPTIONS[key].variable}
             )
         return
-    table = output.Table(("setting", "value", "from"))
+    table = output.Table(("setting", "value", "source"))
     for key, value, origin in described:
         table.add(key, value, output.Cell(origin, output.QUIET if origin == "default" else None))
     table.show()

@@ -1,4 +1,4 @@
-"""``coord repair``: examine a data directory whose node is down; let its peers heal the node."""
+"""``coord repair``: check a stopped server's data directory and quarantine damaged files."""
 
 from __future__ import annotations
 
@@ -25,39 +25,45 @@ if TYPE_CHECKING:
     "directory",
     required=True,
     type=click.Path(path_type=Path, exists=True, file_okay=False),
-    help="Data directory of the node, which must be down.",
+    help="Data directory of a stopped server.",
 )
-@click.option("--check", "only_check", is_flag=True, help="Examine only; exit 74 if damaged.")
+@click.option("--check", "only_check", is_flag=True, help="Only check; exit with 74 if damaged.")
 @click.option(
-    "--force", is_flag=True, help="Clear a lost directory though the peers cannot be reached."
+    "--force",
+    is_flag=True,
+    help="Quarantine an unrecoverable directory without checking that the peers have a quorum.",
 )
 @click.option(
-    "--moved", is_flag=True, help="Only say that the directory was moved while its node was down."
+    "--moved",
+    is_flag=True,
+    help="Only confirm that the directory was moved while the server was stopped.",
 )
 @context.options
 def repair_command(
     target: Target, directory: Path, *, only_check: bool, force: bool, moved: bool
 ) -> None:
-    r"""Find out what is damaged in a data directory, and let the node's peers heal it.
+    r"""Check a stopped server's data directory and repair it.
 
-    Damaged parts are moved to quarantine/ below it, never deleted. A damaged tree is built anew
-    from a snapshot and the log when the node starts. If the log is damaged, the whole
-    directory goes there, and the node joins its peers as a new one: they must be able to commit
-    without it, which is asked of --hosts first.
+    Damaged files are moved to its quarantine/ subdirectory, never deleted. A damaged tree is
+    rebuilt from a snapshot and the log at the next start. If the log is damaged, all data is
+    quarantined and the server rejoins empty; the servers in --hosts must have a quorum without it.
 
-    A node does not start on a copy of its directory, which may be older than what it has
-    acknowledged. With --moved it does: the original must not have been used since it was copied.
+    A server refuses to start from a copied directory, which may lack acknowledged writes. Use
+    --moved to allow it, but only if the original has not been used since it was copied.
 
     \b
-    Exit codes: 0 nothing damaged, or repaired · 65 a newer version wrote it · 69 the peers
-    could not do without this directory · 74 damaged (--check), or the disk failed · 75 the node is
-    running
+    Exit codes:
+      0   no damage, or repaired
+      65  the data was written by a newer version
+      69  the other servers have no quorum
+      74  damage found (--check), or disk failure
+      75  the server is running
     """
     from coord.store.datadir.lock import DirectoryLock
     from coord.store.datadir.quarantine import DirectoryDoctor, holds_data
 
     if not holds_data(directory):
-        raise click.UsageError(f"{directory} holds no data of a node")
+        raise click.UsageError(f"{directory} contains no server data")
     if moved:
         _accept(directory)
         return
@@ -81,7 +87,7 @@ def _accept(directory: Path) -> None:
 
     with DirectoryLock(directory):
         claim(directory)
-    output.note(f"{directory} counts as moved: start the node")
+    output.note(f"{directory} is marked as moved: start the server")
 
 
 def _progress(target: Target) -> Any:
@@ -100,15 +106,15 @@ def _require_peers(target: Target, cluster: str) -> None:
     others = {view.cluster for view in views if view.cluster} - {cluster}
     if cluster and others:
         raise ForeignDataError(
-            f"--hosts names cluster {min(others)}, the directory is of {cluster}: nothing was"
-            " changed"
+            f"the servers in --hosts belong to cluster {min(others)}, but the directory belongs to"
+            f" {cluster}: nothing was changed"
         )
     found = diagnosis.diagnose(views)
     if not found.serving:
         raise NotReadyError(
-            f"the directory must be given up, but its peers cannot do without it now:"
-            f" {': '.join([found.headline, *found.reasons[:1]])}. Nothing was changed; name the"
-            " peers with --hosts, or bring them up"
+            "the directory is unrecoverable, and clearing it requires a quorum of the other"
+            f" servers: {': '.join([found.headline, *found.reasons[:1]])}. Nothing was changed;"
+            " start them, or pass their addresses with --hosts"
         )
 
 
@@ -128,7 +134,7 @@ def _show(target: Target, directory: Path, found: Diagnosis, moved: Path | None)
     table = output.Table(("part", "state"))
     for finding in found.findings:
         colour = output.DOUBTFUL if finding.will_rebuild else output.BAD
-        state = output.Cell(finding.problem, colour) if finding.problem else "sound"
+        state = output.Cell(finding.problem, colour) if finding.problem else "intact"
         table.add(finding.path.relative_to(directory), state)
     table.show()
     for line in _verdict(found, moved):
@@ -144,11 +150,11 @@ def _verdict(found: Diagnosis, moved: Path | None) -> list[str]:
         return [
             output.styled("the directory was cleared", output.GOOD),
             f"  because {printable(found.lost_because)}",
-            f"  what it held lies in {printable(str(moved))}",
-            "  → start the node: it joins its peers as a new one and gets everything from them",
+            f"  its contents were moved to {printable(str(moved))}",
+            "  → start the server: it will rejoin and get the data from its peers",
         ]
     return [
         output.styled("repaired", output.GOOD),
-        f"  what was damaged lies in {printable(str(moved))}",
-        "  → start the node: it builds its tree anew from a snapshot and the log",
+        f"  the damaged files were moved to {printable(str(moved))}",
+        "  → start the server: it will rebuild its tree from a snapshot and the log",
     ]

@@ -1,4 +1,4 @@
-"""``coord restore``: a new cluster from a backup, or from the directory of a node that is left."""
+"""``coord restore``: create a new cluster from a backup or a surviving data directory."""
 
 from __future__ import annotations
 
@@ -16,8 +16,12 @@ if TYPE_CHECKING:
 
 
 _EXIT_CODES: Final = """\
-Exit codes: 0 restored · 74 the directory is not empty, SOURCE is damaged, or the disk failed · 75 a
-server uses one of the directories · 78 the clock or --revision-floor cannot keep tokens growing"""
+\b
+Exit codes:
+  0   restored
+  74  the directory is not empty, SOURCE is damaged, or the disk failed
+  75  a server is using one of the directories
+  78  the clock or --revision-floor is unsuitable for keeping fencing tokens increasing"""
 
 
 @click.command("restore", epilog=_EXIT_CODES)
@@ -27,13 +31,13 @@ server uses one of the directories · 78 the clock or --revision-floor cannot ke
     "directory",
     required=True,
     type=click.Path(path_type=Path, file_okay=False),
-    help="Data directory of the new cluster's first node; it must be empty.",
+    help="Data directory of the new cluster's first server; it must be empty.",
 )
 @click.option(
     "--id",
     "node_id",
     type=click.IntRange(min=1),
-    help="Number of that node; else the source's own, or the first of the backup's members.",
+    help="ID of that server. Default: the source directory's ID, or the backup's first member.",
 )
 @click.option(
     "--revision-floor",
@@ -106,7 +110,9 @@ def restore_command(
         click.echo(
             f"  its first start waits {made.session_wait_ms / 1_000:g} s for old sessions to expire"
         )
-    click.echo(f"  → start it as node {made.member.id}; start the others with --join and add them")
+    click.echo(
+        f"  → start it as server {made.member.id}; start the others with --join and add them"
+    )
 
 
 def _fields(directory: Path, made: Restored) -> dict[str, object]:

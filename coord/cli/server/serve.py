@@ -1,4 +1,4 @@
-"""``coord serve``: run one node, from a file, the environment and flags."""
+"""``coord serve``: load the configuration and run one server."""
 
 from __future__ import annotations
 
@@ -34,34 +34,39 @@ _KEY_OF: Final[dict[str, tuple[str, str]]] = {
 
 _OPTIONS: Final = (
     click.option("--config", "file", type=click.Path(path_type=Path), envvar="COORD_CONFIG",
-                 help="TOML file (or COORD_CONFIG)."),
-    click.option("--id", "node_id", metavar="N", help="Number of this node."),
+                 help="TOML configuration file. [COORD_CONFIG]"),
+    click.option("--id", "node_id", metavar="N", help="ID of this server."),
     click.option("--dir", "--data-dir", "directory", metavar="DIR", help="Data directory."),
-    click.option("--client", metavar="HOST:PORT", help="Where to listen for clients."),
-    click.option("--peer", metavar="HOST:PORT", help="Where to listen for other nodes."),
-    click.option("--advertise-client", metavar="HOST:PORT", help="Where clients reach it."),
-    click.option("--advertise-peer", metavar="HOST:PORT", help="Where other nodes reach it."),
+    click.option("--client", metavar="HOST:PORT", help="Listen address for clients."),
+    click.option("--peer", metavar="HOST:PORT", help="Listen address for peers."),
+    click.option("--advertise-client", metavar="HOST:PORT", help="Address given to clients."),
+    click.option("--advertise-peer", metavar="HOST:PORT", help="Address given to peers."),
     click.option("--initial", metavar="ID=PEER/CLIENT,…",
-                 help="Founding members, the same on each."),
+                 help="Initial members; must be the same on each of them."),
     click.option("--member", "members", multiple=True, metavar="ID=PEER,CLIENT[,HTTP]",
-                 help="One founding member; repeat it. Another form of --initial."),
+                 help="One initial member. Repeatable; an alternative to --initial."),
     click.option("--join", is_flag=True, default=None,
                  help="Never bootstrap: if the directory is empty, join an existing cluster."),
-    click.option("--dial", metavar="ID=HOST:PORT,…", help="Dial these nodes elsewhere."),
+    click.option("--dial", metavar="ID=HOST:PORT,…", help="Override advertised peer addresses."),
     click.option("--insecure-peers", is_flag=True, default=None,
-                 help="Accept unauthenticated peers off loopback."),
+                 help="Allow unauthenticated peers on non-loopback addresses."),
     click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error."),
     click.option("--json-logs", is_flag=True, default=None, help="Log JSON lines."),
     click.option("--set", "settings", multiple=True, metavar="KEY=VALUE",
-                 help="Any other setting; 'coord config keys' explains them."),
+                 help="Set any setting (see `coord config keys`). Repeatable."),
 )  # fmt: skip
 
 
 _EXIT_CODES: Final = """\
 \b
-Exit codes: 0 stopped on request · 65 the data belongs to another cluster or a newer
-version · 69 a port is taken · 70 a fault in coord · 74 the disk failed · 75 the data
-directory is in use · 78 the configuration is not valid"""
+Exit codes:
+  0   stopped on request
+  65  the data is a copy, or belongs to another cluster or a newer version
+  69  a port is in use
+  70  internal error
+  74  disk failure or damaged data
+  75  the data directory is in use
+  78  invalid configuration"""
 
 
 def config_options(command: _Command) -> _Command:
@@ -82,7 +87,7 @@ def config_of(values: Mapping[str, Any]) -> configuration.Config:
         flags["log.format"] = ("json", "--json-logs")
     if values["members"]:
         if "cluster.initial" in flags:
-            raise ConfigError("--initial and --member both name the founding members: use one")
+            raise ConfigError("--initial and --member both set the initial members: use one")
         listed = [member.replace(",", "/") for member in values["members"]]
         flags["cluster.initial"] = (listed, "--member")
     flags.update(flags_of_settings(values["settings"]))
@@ -97,7 +102,7 @@ def flags_of_settings(settings: Iterable[str]) -> dict[str, tuple[str, str]]:
     for setting in settings:
         key, equals, value = setting.partition("=")
         if not equals:
-            problems.append(f"--set {setting}: it must be KEY=VALUE")
+            problems.append(f"--set {setting}: expected KEY=VALUE")
         elif key not in configuration.OPTIONS:
             near = difflib.get_close_matches(key, configuration.OPTIONS, n=1)
             hint = f"did you mean {near[0]}?" if near else "`coord config keys` lists them"
@@ -113,9 +118,10 @@ def flags_of_settings(settings: Iterable[str]) -> dict[str, tuple[str, str]]:
 @config_options
 @click.option("--check", is_flag=True, help="Check the configuration and exit.")
 def serve_command(*, check: bool, **values: Any) -> None:
-    """Run one node until SIGTERM or SIGINT; a second signal ends it at once.
+    """Run one server until SIGTERM or SIGINT.
 
-    Prints one JSON line when the node is in quorum and caught up. Logs go to stderr.
+    A second signal skips the graceful shutdown. Prints one JSON line when the server is part of a
+    quorum and has caught up. Logs go to stderr.
     """
     # The loop's clock starts ticking for the whole cluster here: what a node does not need to
     # start (HTTP, tables, colours) is imported elsewhere.

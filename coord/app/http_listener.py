@@ -1,4 +1,4 @@
-"""The HTTP door of a node that has one. A node without it never loads aiohttp."""
+"""Start and stop the HTTP listener. aiohttp is imported only if HTTP is enabled."""
 
 from __future__ import annotations
 
@@ -19,33 +19,32 @@ log = logging.getLogger(__name__)
 
 
 def load() -> None:
-    """Import what the door needs, before there is a loop that must not stand still: it takes a
-    while on a busy machine."""
+    """Import the HTTP server. This is slow, so call it before the event loop starts."""
     importlib.import_module("coord.server.http.app")
 
 
-async def opened(config: Config, node: Node, sock: socket.socket | None) -> HttpDoor | None:
+async def start(config: Config, node: Node, sock: socket.socket | None) -> HttpDoor | None:
     """Serve HTTP on the bound socket; None without one. Raises ConfigError."""
     if sock is None:
         return None
     from coord.server.http.app import HttpDoor  # noqa: PLC0415 - see load()
 
-    door = HttpDoor(node, config.node.http_names, config.node.http_trusted)
+    listener = HttpDoor(node, config.node.http_names, config.node.http_trusted)
     try:
-        await door.start(sock)
+        await listener.start(sock)
     except OSError as error:
         raise binding.explained(error, config.node.http, "HTTP") from error
     log.info("serving HTTP", extra={"http": config.node.http, "page": f"http://{_page(config)}/"})
-    return door
+    return listener
 
 
 def _page(config: Config) -> str:
-    """Where a browser finds this node, which may lie behind a forwarded port."""
+    """The web UI's advertised address, which may be a forwarded port."""
     own = (member.http for member in config.cluster.initial if member.id == config.node.id)
     return next(own, "") or config.node.http
 
 
-async def close(door: HttpDoor | None) -> None:
-    """Answer what is being answered, then close the port."""
-    if door is not None:
-        await door.stop()
+async def close(listener: HttpDoor | None) -> None:
+    """Finish the requests in progress, then close the listener."""
+    if listener is not None:
+        await listener.stop()
