@@ -66,7 +66,7 @@ async def test_a_sound_file_is_looked_into_once(
     for _ in range(3):
         watched.scrubber.look_into(watched.meta)
     async with asyncio.timeout(PATIENCE_S):
-        while "is sound here" not in caplog.text:
+        while "is intact" not in caplog.text:
             await asyncio.sleep(0.01)
     watched.scrubber.look_into(watched.meta)
     await asyncio.sleep(0)
@@ -110,7 +110,7 @@ async def test_a_check_ends_when_the_tree_grows_under_it(
     monkeypatch.setattr(sys, "executable", str(program))
 
     async with asyncio.timeout(PATIENCE_S):
-        with pytest.raises(StorageError, match="grows too much while it is read"):
+        with pytest.raises(StorageError, match="the file grew too much"):
             await watched.scrubber._check_tree()
         while Path("/proc", told.read_text().strip()).exists():
             await asyncio.sleep(0.01)

@@ -50,7 +50,7 @@ def test_without_a_file_the_configuration_stays_as_it_is(tmp_path: Path) -> None
 @pytest.mark.parametrize("content", [b"", b"super:secret", b"\xff\xfe", f"{DIGEST}\nx".encode()])
 def test_a_file_that_holds_no_digest_stops_the_node(tmp_path: Path, content: bytes) -> None:
     """The file is named, what it holds is not: it may be a password."""
-    with pytest.raises(ConfigError, match="does not hold one USER:DIGEST") as caught:
+    with pytest.raises(ConfigError, match="must contain one USER:DIGEST") as caught:
         with_secrets(with_digest_in(tmp_path, content))
 
     assert "secret" not in str(caught.value)

@@ -399,7 +399,7 @@ def test_history_is_a_table() -> None:
 
 def test_history_that_is_gone() -> None:
     """No record is an answer too."""
-    assert "no change of /a is kept" in _run(FakeClient(), "history", "/a").stdout
+    assert "no history is retained for /a" in _run(FakeClient(), "history", "/a").stdout
 
 
 def test_why_session_tells_the_story() -> None:
@@ -426,13 +426,13 @@ def test_why_session_tells_the_story() -> None:
 
     assert lines == [
         "session 0x2a expired at 1970-01-01 00:00:01.000Z, revision 33",
-        "  heard     nothing for 12.0 s before it ended",
+        "  silent    for 12.0 s before it ended",
         "  timeout   10.0 s",
-        "  decided   by node 2, leading then",
-        "  pause     that node itself had stood still for 300 ms, 5.0 s before",
+        "  leader    server 2 ended the session",
+        "  pause     the leader stalled for 300 ms, 5.0 s earlier",
         "  client    worker at 10.0.0.1:5",
         "  attached  1970-01-01 00:00:00.500Z, revision 24, from 10.0.0.1:4",
-        "  owned     /leader/1; deleted with it",
+        "  owned     /leader/1; deleted with the session",
     ]
 
 
@@ -448,7 +448,7 @@ def test_why_session_of_an_open_one() -> None:
     assert "/e/9 and 2 more" in shown
 
     client.story["ephemerals"] = []
-    assert "12 nodes where you may not" in _run(client, "why-session", "42").stdout
+    assert "12 znodes that you have no permission" in _run(client, "why-session", "42").stdout
 
 
 def test_why_session_of_a_closed_one() -> None:

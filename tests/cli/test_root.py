@@ -26,7 +26,7 @@ def test_help_lists_every_command() -> None:
         for name, entry in entries.items():
             assert name in shown.output
             assert entry.summary in shown.output
-    assert "69 service unavailable" in shown.output
+    assert "69   service unavailable" in shown.output
 
 
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name != "serve"])
@@ -79,7 +79,7 @@ def test_missing_extra_is_named(module: str, extra: str, monkeypatch: pytest.Mon
     shown = CliRunner().invoke(root, ["serve"])
 
     assert shown.exit_code == exits.CONFIG
-    assert f"'coord serve' needs the extra '{extra}': pip install 'coord[{extra}]'" in shown.output
+    assert f"'{extra}'; in your coord checkout, run: pip install '.[{extra}]'" in shown.output
 
 
 def test_missing_module_of_ours_is_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,7 +119,7 @@ def test_unreachable_service_is_unavailable() -> None:
     as_json = CliRunner().invoke(root, ["status", "--json", *options])
 
     assert shown.exit_code == exits.UNAVAILABLE
-    assert "no node answers" in shown.output
+    assert "no server is reachable" in shown.output
     assert "Connection refused" in shown.output
     assert json.loads(as_json.output)["serving"] is False
 

@@ -280,22 +280,22 @@ def test_a_missing_value_names_the_ways_to_give_it() -> None:
         ("storage.quota_bytes", "1KiB", "between 1MiB"),
         ("peers.insecure", "perhaps", "true or false"),
         ("log.format", "xml", "console, json"),
-        ("peers.dial", "x=h:1", "not a node id"),
+        ("peers.dial", "x=h:1", "not a server id"),
         ("cluster.initial", "1=h", "node 1: 'h' is not host:port"),
-        ("cluster.initial", "1=h:1,1=h:2", "named twice"),
+        ("cluster.initial", "1=h:1,1=h:2", "listed twice"),
         ("cluster.initial", "1=h:1,2=h:1", "same peer address"),
         ("cluster.initial", "1=h:1/h:2/h:3/h:4", "at most three"),
-        ("cluster.initial", "", "names nobody"),
-        ("zookeeper.words", "ruok,boom", "'boom' is none of conf, cons"),
+        ("cluster.initial", "", "at least one server"),
+        ("zookeeper.words", "ruok,boom", "'boom' is not one of conf, cons"),
         ("zookeeper.words", 5, "or '*'"),
         ("node.http_names", 5, "must be text such as"),
-        ("node.http_names", [5], "must be text"),
-        ("node.http_trusted", "10.0.0.0/8,x", "'x' is no network"),
+        ("node.http_names", [5], "must be a non-empty string"),
+        ("node.http_trusted", "10.0.0.0/8,x", "'x' is not a network"),
         ("node.http", "nowhere", "port"),
         ("zookeeper.request_bytes_max", "2MiB", "between 1KiB and 1280KiB"),
-        ("zookeeper.super_digest_file", 7, "must be text"),
-        ("zookeeper.super_digest_file", "~nosuch/x", "home directory is not known"),
-        ("node.dir", "~nosuch/x", "home directory is not known"),
+        ("zookeeper.super_digest_file", 7, "must be a non-empty string"),
+        ("zookeeper.super_digest_file", "~nosuch/x", "unknown home directory"),
+        ("node.dir", "~nosuch/x", "unknown home directory"),
         ("tree.reap_interval_ms", "10ms", "between 100 ms"),
     ],
 )
@@ -369,7 +369,7 @@ def test_a_node_advertises_an_address_of_its_own(anywhere: str) -> None:
         "peers.insecure": True,
     }
     message = complaint(**{key.replace(".", "__"): value for key, value in added.items()})
-    assert f"other nodes would be told to reach this node at {anywhere}:2281" in message
+    assert f"other servers cannot connect to the wildcard address {anywhere}:2281" in message
     assert "--advertise-client (node.advertise_client)" in message
 
     named = {"node.advertise_peer": "d:2281", "node.advertise_client": "d:2181"}

@@ -163,7 +163,7 @@ async def test_a_lost_directory_is_kept_while_the_peers_need_it(cluster: BusyClu
     scribble(data_of(cluster, struck, "log"))
     code, said = await repair(cluster, struck)
     assert code == 69
-    assert "cannot do without it now" in json.dumps(said)
+    assert "requires a quorum of the other servers" in json.dumps(said)
     assert data_of(cluster, struck, "log").exists()
 
     await cluster.back(other)

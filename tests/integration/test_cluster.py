@@ -189,7 +189,7 @@ async def test_a_cluster_moves_all_at_once(make_cluster: MakeCluster) -> None:
     cluster.start()
     async with to(cluster) as client:
         await addresses_are(client, cluster)
-    assert "other peer addresses than the cluster knows" in cluster[1].log()
+    assert "peer addresses differ from the cluster membership" in cluster[1].log()
 
 
 async def addresses_are(client: Client, cluster: Cluster) -> None:

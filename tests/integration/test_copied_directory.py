@@ -47,7 +47,7 @@ async def test_a_directory_that_was_put_back_is_refused(
         pytest.skip("this file system does not tell a copy")
     cluster[3].start(cluster.initial)
     assert cluster[3].wait_exit() == DATA
-    assert "is a copy of the directory that this node wrote" in cluster[3].log()
+    assert "is a copy of this server's data directory" in cluster[3].log()
 
     cluster[3].wipe()
     cluster.start(1, 2, 3)

@@ -159,7 +159,7 @@ def test_table_and_a_clean_tree() -> None:
 
     assert result.exit_code == 0, result.output
     assert [line.split()[0] for line in lines] == ["work", *WORKS]
-    assert "the generator, one Python process, used" in result.stderr
+    assert "the load generator used" in result.stderr
     assert set(client.nodes) == {"/", "/kept"}
     assert len(client.targets) == 2
 
@@ -228,7 +228,7 @@ def test_refused_work_is_told_and_cleaned_up() -> None:
     ("argv", "complaint"),
     [
         (["put"], "is not one of"),
-        (["--path", "/"], "not the root"),
+        (["--path", "/"], "cannot be the root"),
         (["--path", "x"], "it must start with /"),
         (["--connections", "0"], "not in the range"),
     ],

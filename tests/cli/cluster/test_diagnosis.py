@@ -36,7 +36,7 @@ def test_healthy_cluster() -> None:
     found = diagnose([_up(k, leader=2) for k in (1, 2, 3)])
 
     assert found == Diagnosis(
-        serving=True, healthy=True, leader=2, headline="healthy, led by node 2"
+        serving=True, healthy=True, leader=2, headline="healthy, led by server 2"
     )
 
 
@@ -46,9 +46,9 @@ def test_one_node_down() -> None:
 
     assert found.serving
     assert not found.healthy
-    assert "node 3 cannot be reached from here" in found.reasons
-    assert "one more lost voter stops the cluster" in found.reasons
-    assert "start node 3" in _text(found)
+    assert "server 3 cannot be reached from here" in found.reasons
+    assert "the cluster loses its quorum if one more voter fails" in found.reasons
+    assert "start server 3" in _text(found)
 
 
 def test_a_replaced_node_that_joins_spoils_the_health() -> None:
@@ -58,15 +58,15 @@ def test_a_replaced_node_that_joins_spoils_the_health() -> None:
 
     assert found.serving
     assert not found.healthy
-    assert found.headline == "node 3 is catching up: do not touch another one"
-    assert "one more lost voter stops the cluster" in found.reasons
+    assert found.headline == "server 3 is catching up: do not stop another server"
+    assert "the cluster loses its quorum if one more voter fails" in found.reasons
 
 
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"leader": 0, "members": []}, "does not follow node 1"),
-        ({"applied_term": 3}, "has applied nothing of term 4"),
+        ({"leader": 0, "members": []}, "does not follow server 1"),
+        ({"applied_term": 3}, "has not applied an entry of term 4"),
         ({"applied": 10}, "has 19990 committed entries to apply"),
     ],
 )
@@ -76,8 +76,8 @@ def test_a_node_that_is_behind_spoils_the_health(fields: dict[str, Any], reason:
     found = diagnose([*others, _up(3, **{"leader": 1, "applied": 20_000, **fields})])
 
     assert not found.healthy
-    assert found.headline == "node 3 is catching up: do not touch another one"
-    assert found.reasons == (f"node 3 {reason}",)
+    assert found.headline == "server 3 is catching up: do not stop another server"
+    assert found.reasons == (f"server 3 {reason}",)
 
 
 def test_a_change_of_the_members_spoils_the_health() -> None:
@@ -85,7 +85,7 @@ def test_a_change_of_the_members_spoils_the_health() -> None:
     found = diagnose([_up(k, leader=1, is_joint=k == 1) for k in (1, 2, 3)])
 
     assert not found.healthy
-    assert found.headline == "the members are changing: do not touch any node"
+    assert found.headline == "a membership change is in progress: do not stop any server"
 
 
 def test_a_removed_node_does_not_spoil_the_health() -> None:
@@ -94,8 +94,8 @@ def test_a_removed_node_does_not_spoil_the_health() -> None:
     found = diagnose([*views, _up(3, leader=1, is_joint=True, digest_alarm=True)])
 
     assert found.healthy
-    assert found.headline == "healthy, led by node 1"
-    assert found.advice == ("node 3 is no longer a member: stop it",)
+    assert found.headline == "healthy, led by server 1"
+    assert found.advice == ("server 3 is no longer a member: stop it",)
 
 
 def test_caught_up_means_the_same_as_for_readyz() -> None:
@@ -109,9 +109,9 @@ def test_minority_has_no_leader() -> None:
 
     assert not found.serving
     assert found.headline == "no leader: 1 of 3 voters reachable, 2 needed"
-    assert found.reasons == ("nodes 2 and 3 cannot be reached from here",)
-    assert found.advice[0] == "start any 1 of nodes 2 and 3"
-    assert "nothing acknowledged is lost" in _text(found)
+    assert found.reasons == ("servers 2 and 3 cannot be reached from here",)
+    assert found.advice[0] == "start any 1 of servers 2 and 3"
+    assert "acknowledged writes are safe" in _text(found)
 
 
 def test_a_node_without_data_is_no_voter_that_is_up() -> None:
@@ -119,11 +119,11 @@ def test_a_node_without_data_is_no_voter_that_is_up() -> None:
     found = diagnose([_up(1), _up(2, members=[], cluster=""), _up(3, members=[], cluster="")])
 
     assert found.headline == "no leader: 1 of 3 voters reachable, 2 needed"
-    assert found.reasons == ("nodes 2 and 3 answered without data, which cannot vote",)
+    assert found.reasons == ("servers 2 and 3 cannot vote: no data",)
     assert "coord restore" in found.advice[0]
 
     found = diagnose([_up(1), _up(2, members=[], cluster=""), _down(3)])
-    assert found.advice[0] == "start any 1 of node 3"
+    assert found.advice[0] == "start any 1 of server 3"
 
 
 def test_election_under_way() -> None:
@@ -131,7 +131,7 @@ def test_election_under_way() -> None:
     found = diagnose([_up(1), _up(2), _down(3)])
 
     assert not found.serving
-    assert "an election is under way" in found.headline
+    assert "an election is in progress" in found.headline
 
 
 def test_voters_cut_off_from_each_other() -> None:
@@ -139,7 +139,7 @@ def test_voters_cut_off_from_each_other() -> None:
     found = diagnose([_up(1, cut_off=(2, 3)), _up(2, cut_off=(1,)), _up(3, cut_off=(1,))])
 
     assert found.headline == "no leader: the voters cannot reach each other"
-    assert "node 1 has no link to nodes 2 and 3" in found.reasons
+    assert "server 1 is not connected to servers 2 and 3" in found.reasons
     assert "peer port" in _text(found)
 
 
@@ -179,7 +179,7 @@ def test_nobody_answers() -> None:
     """Each address gets its own reason, and the way out is named."""
     found = diagnose([_down(1), _down(2, "no answer within 2 s")])
 
-    assert found.headline == "no node answers"
+    assert found.headline == "no server is reachable"
     assert "h2:2181: no answer within 2 s" in found.reasons
     assert "coord dev" in _text(found)
 
@@ -194,11 +194,11 @@ def test_two_clusters_in_one_connect_string() -> None:
 
 def test_cluster_that_was_never_founded() -> None:
     """Empty nodes say what they wait for."""
-    waiting = "node 3 has not been heard"
+    waiting = "server 3 has not been heard"
     found = diagnose([_up(1, members=[], why_no_leader=waiting), _down(2)])
 
-    assert found.headline == "the cluster has not been founded yet"
-    assert f"node 1 waits: {waiting}" in found.reasons
+    assert found.headline == "the cluster has not been bootstrapped yet"
+    assert f"server 1: {waiting}" in found.reasons
 
 
 def test_alarms_spoil_the_health() -> None:
@@ -213,11 +213,11 @@ def test_alarms_spoil_the_health() -> None:
 
     assert found.serving
     assert not found.healthy
-    assert found.headline == "serving, led by node 2, with alarms"
+    assert found.headline == "serving, led by server 2, with alarms"
     assert found.reasons == (
-        "node 1: it refuses writes: free disk space or the quota is used up",
-        "node 2: its contents disagree with the other replicas",
-        "node 3: its last snapshot failed: disk full",
+        "server 1: writes are refused: the disk is nearly full or the quota is exceeded",
+        "server 2: its data differs from the other replicas",
+        "server 3: its last snapshot failed: disk full",
     )
 
 

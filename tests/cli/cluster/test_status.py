@@ -90,5 +90,5 @@ def test_commands_refuse_hosts_of_different_clusters(command, monkeypatch):
     monkeypatch.setattr("coord.cli.common.ask.ask", answer)
     done = CliRunner().invoke(root, [*command.split(), "--hosts", "h1:1,h2:1"])
     assert done.exit_code == (69 if command == "status" else 78), done.output
-    assert "h1:1 is of cluster c1" in done.output
-    assert "h2:1 is of cluster c2" in done.output
+    assert "h1:1 belongs to cluster c1" in done.output
+    assert "h2:1 belongs to cluster c2" in done.output

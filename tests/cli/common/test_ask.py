@@ -76,7 +76,7 @@ async def test_refusal_is_raised() -> None:
 async def test_silent_close_is_a_lost_connection() -> None:
     """A node that hangs up leaves the outcome open."""
     async with _server(b"") as address:
-        with pytest.raises(ConnectionLostError, match="without an answer") as caught:
+        with pytest.raises(ConnectionLostError, match="without replying") as caught:
             await ask.ask(address, requests.STATUS)
 
     assert not caught.value.definite

@@ -65,7 +65,7 @@ def test_entries_are_read(text: str, entry: Acl) -> None:
         ("world:anyone:rr", "letters of cdrwa"),
         ("world:me:r", "is anyone"),
         ("auth:me:r", "takes no id"),
-        ("kerberos:me:r", "the scheme is one of"),
+        ("kerberos:me:r", "the scheme must be one of"),
         ("digest:alice:secret:r", "coord acl digest USER"),
         ("digest:alice:c2VjcmV0:r", "coord acl digest USER"),
         (f"digest:{SUPER[5:]}:r", "coord acl digest USER"),
@@ -132,7 +132,7 @@ def test_acl_that_nobody_can_change_is_pointed_out() -> None:
     """Without an admin entry only the super user can repair it: said, on the error stream."""
     client = FakeClient({"/a": b""})
 
-    assert "no entry has a (admin)" in _run(client, "acl", "set", "/a", "world:anyone:r").stderr
+    assert "no entry grants admin" in _run(client, "acl", "set", "/a", "world:anyone:r").stderr
     assert not _run(client, "acl", "set", "/a", "world:anyone:ra").stderr
 
 
@@ -208,10 +208,10 @@ def test_auth_file_may_be_named_by_a_variable(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "complaint"),
     [
-        (b"digest:ok:ok\nalice secret", "line 2: it must be SCHEME:CREDENTIAL"),
-        (b"digest:secret", "line 1: it must be SCHEME:CREDENTIAL"),
+        (b"digest:ok:ok\nalice secret", "line 2: expected SCHEME:CREDENTIAL"),
+        (b"digest:secret", "line 1: expected SCHEME:CREDENTIAL"),
         (b":secret", "line 1"),
-        (b"\xff", "not text in UTF-8"),
+        (b"\xff", "not valid UTF-8"),
         (b"#" * (FILE_BYTES_MAX + 1), "more than"),
     ],
 )

@@ -37,17 +37,17 @@ def test_line_is_read(line: str, operation: Operation) -> None:
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        ("remove /a", "an operation is one of check, compare, guard, create, set, delete"),
+        ("remove /a", "the operation must be one of check, compare, guard, create, set, delete"),
         ("set /a", "set PATH VALUE"),
         ("set /a b 1 2", "set PATH VALUE"),
         ("check a", "it must start with /"),
         ("check /a x", "version 'x' is not a number"),
-        ("compare /a size = 1", "field 'size' is none of"),
+        ("compare /a size = 1", "field 'size' must be one of"),
         ("compare /a version ~ 1", "relation '~'"),
         ("compare /a exists = maybe", "true or false"),
         ("guard /a t", "token 't' is not a number"),
         ("set /a 'open", "No closing quotation"),
-        ("-s", "an operation is one of"),
+        ("-s", "the operation must be one of"),
     ],
 )
 def test_wrong_line_says_what_is_wrong(line: str, reason: str) -> None:

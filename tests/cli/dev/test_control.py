@@ -63,7 +63,7 @@ async def test_two_in_one_directory_are_refused(tmp_path: Path) -> None:
             async with served(tmp_path, _stopped):
                 raise AssertionError("two serve one directory")
 
-        with pytest.raises(ConfigError, match="another coord dev runs"):
+        with pytest.raises(ConfigError, match="another coord dev is running"):
             await second()
         assert await _in_thread(lambda: ask(tmp_path, STOP, 10.0)) == [STOPPED]
 
@@ -72,7 +72,7 @@ async def test_stale_socket_is_replaced(tmp_path: Path) -> None:
     """One that a killed process left does not stop the next."""
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(tmp_path / SOCKET))
-    with pytest.raises(ConfigError, match="no coord dev runs"):
+    with pytest.raises(ConfigError, match="coord dev is not running"):
         ask(tmp_path, STOP, 10.0)
     async with served(tmp_path, _stopped):
         assert await _in_thread(lambda: ask(tmp_path, STOP, 10.0)) == [STOPPED]
@@ -101,7 +101,7 @@ async def test_what_is_no_request_is_answered(tmp_path: Path, line: bytes) -> No
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
         writer.write(line)
         writer.write_eof()
-        assert "not a request" in json.loads(await reader.readline())["error"]
+        assert "invalid request" in json.loads(await reader.readline())["error"]
         writer.close()
         assert await _in_thread(lambda: ask(tmp_path, STOP, 10.0)) == [STOPPED]
 
@@ -147,21 +147,21 @@ def test_stop_without_a_cluster(tmp_path: Path) -> None:
     """No directory of a cluster, or nothing running in it: said, with what to do."""
     nothing = _run("stop", "1", "--dir", str(tmp_path / "none"))
     assert nothing.exit_code == exits.CONFIG
-    assert "is not the directory of a coord dev" in nothing.stderr
+    assert "is not a coord dev directory" in nothing.stderr
     idle = _run("--dir", str(_prepared(tmp_path)), "start", "1")
     assert idle.exit_code == exits.CONFIG
-    assert "no coord dev runs in" in idle.stderr
+    assert "coord dev is not running in" in idle.stderr
 
 
 @pytest.mark.parametrize(
     ("argv", "complaint"),
     [
         (["stop"], "Missing argument"),
-        (["stop", "4"], "there is no node 4: they are 1 to 3"),
+        (["stop", "4"], "there is no server 4: server IDs are 1 to 3"),
         (["stop", "0"], "not in the range"),
         (["stop", "two"], "not a valid integer"),
-        (["--nodes", "3", "stop", "1"], "--nodes is for running a cluster"),
-        (["--set", "log.level=info", "start", "1"], "--set is for running a cluster"),
+        (["--nodes", "3", "stop", "1"], "--nodes cannot be used with"),
+        (["--set", "log.level=info", "start", "1"], "--set cannot be used with"),
         (["restart", "1"], "No such command"),
     ],
 )
@@ -180,8 +180,8 @@ def test_wrong_usage_is_said(tmp_path: Path, argv: list[str], complaint: str) ->
         (["log.level"], ["KEY=VALUE"]),
         (["log.level=loud", "storage.quota_bytes=much"], ["log.level = 'loud'", "quota_bytes"]),
         (["raft.heartbeat_ms=5s"], ["raft.heartbeat_ms", "must be"]),
-        (["node.client=127.0.0.1:1"], ["coord dev chooses that"]),
-        (["cluster.initial=1=127.0.0.1:1"], ["coord dev chooses that"]),
+        (["node.client=127.0.0.1:1"], ["managed by coord dev"]),
+        (["cluster.initial=1=127.0.0.1:1"], ["managed by coord dev"]),
     ],
 )
 def test_bad_settings_are_said_before_anything_starts(

@@ -294,7 +294,7 @@ def test_one_node_is_stopped_and_started_from_another_shell(tmp_path: Path) -> N
     directory = str(tmp_path)
     with _dev(tmp_path, _ports(), "--set", "sessions.timeout_ms_min=2s") as dev:
         stopped = dev.run("dev", "stop", "3", "--dir", directory)
-        assert stopped.stdout == "node 3 stopped\n", stopped.stderr
+        assert stopped.stdout == "server 3 stopped\n", stopped.stderr
         assert dev.event() == {"event": "stop", "id": 3, "pid": dev.pids[3], "code": 0}
         assert not is_running(dev.pids[3])
         assert dev.run("set", "--create", "/a", "while it is away").returncode == 0
@@ -312,7 +312,7 @@ def test_one_node_is_stopped_and_started_from_another_shell(tmp_path: Path) -> N
         assert dev.stop() == 0
     gone = dev.run("dev", "stop", "3", "--dir", directory)
     assert gone.returncode == exits.CONFIG
-    assert "no coord dev runs in" in gone.stderr
+    assert "coord dev is not running in" in gone.stderr
 
 
 def test_acls_of_a_real_cluster(tmp_path: Path) -> None:

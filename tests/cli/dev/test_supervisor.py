@@ -232,7 +232,7 @@ async def test_node_that_cannot_start_is_explained(tmp_path: Path) -> None:
     supervisor.stop()
     await running
 
-    assert "node 1 ended with code 78" in str(caught.value)
+    assert "server 1 exited with code 78" in str(caught.value)
     assert "unknown key: colour" in str(caught.value)
 
 
@@ -275,7 +275,7 @@ def test_another_shape_needs_another_directory(tmp_path: Path) -> None:
     Layout.of(tmp_path, 7_000, 3).prepare()
     Layout.of(tmp_path, 7_000, 3).prepare()
 
-    with pytest.raises(ConfigError, match="holds a cluster of 3 nodes on port 7000"):
+    with pytest.raises(ConfigError, match="holds a cluster of 3 servers on port 7000"):
         Layout.of(tmp_path, 7_000, 5).prepare()
 
 

@@ -86,7 +86,7 @@ def test_another_cluster_is_no_peer(directory: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(status, "gather", gather)
     done = repair(directory)
     assert done.exit_code == 74
-    assert "--hosts names cluster ab, the directory is of" in done.output
+    assert "belong to cluster ab, but the directory belongs to" in done.output
     assert (directory / LOG / DATA_FILE).exists()
 
 
@@ -121,5 +121,5 @@ def test_an_empty_directory_holds_no_data(tmp_path: Path) -> None:
     """A wrong path is not taken for a damaged node."""
     done = repair(tmp_path)
     assert done.exit_code == 2
-    assert "holds no data of a node" in done.output
+    assert "contains no server data" in done.output
     assert list(tmp_path.iterdir()) == []

@@ -25,7 +25,7 @@ def test_it_says_what_it_found_and_what_comes_next(tmp_path: Path) -> None:
     done = _restore(machine.directory, tmp_path / "new")
     assert done.exit_code == 0, done.output
     assert "the source ends with revision 31 of term 1" in done.output
-    assert "start it as node 1" in done.output
+    assert "start it as server 1" in done.output
 
     done = _restore(machine.directory, tmp_path / "new")
     assert done.exit_code == 74
