@@ -170,7 +170,7 @@ class Application:
         loop.set_exception_handler(self._on_loop_error)
         config = self._config
         store = wiring.open_store(config, self._parts)
-        if store.rebuilt_because:
+        if store.rebuilt_because and not store.is_empty():
             log.warning("the tree was rebuilt", extra={"because": store.rebuilt_because})
         self._listen_for_the_end(loop)
         hello = wiring.hello_of(config, store)

@@ -48,7 +48,7 @@ def test_blocks_of_a_help_text_keep_their_lines() -> None:
     acl = CliRunner().invoke(root, ["acl", "set", "--help"]).output
 
     assert "\n    create [-s] PATH [VALUE]             -s: sequential\n" in txn
-    assert "\n    world:anyone:r                 everybody may read\n" in acl
+    assert "\n    world:anyone:r          anyone can read\n" in acl
 
 
 def test_help_of_root_imports_no_command() -> None:

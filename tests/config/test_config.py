@@ -281,7 +281,7 @@ def test_a_missing_value_names_the_ways_to_give_it() -> None:
         ("peers.insecure", "perhaps", "true or false"),
         ("log.format", "xml", "console, json"),
         ("peers.dial", "x=h:1", "not a server id"),
-        ("cluster.initial", "1=h", "node 1: 'h' is not host:port"),
+        ("cluster.initial", "1=h", "server 1: 'h' is not host:port"),
         ("cluster.initial", "1=h:1,1=h:2", "listed twice"),
         ("cluster.initial", "1=h:1,2=h:1", "same peer address"),
         ("cluster.initial", "1=h:1/h:2/h:3/h:4", "at most three"),
@@ -337,7 +337,7 @@ def test_a_bad_value_is_refused_with_key_value_origin_and_rule(
         ),
         ({"storage__map_bytes": "47GiB"}, ("storage.quota_bytes", "storage.map_bytes")),
         ({"node__client": "127.0.0.1:2281"}, ("node.client", "node.peer")),
-        ({"peers__dial": "1=127.0.0.1:1"}, ("peers.dial", "node 1")),
+        ({"peers__dial": "1=127.0.0.1:1"}, ("peers.dial", "this server")),
     ],
 )
 def test_a_broken_relation_names_both_keys(changes: dict[str, Any], keys: tuple[str, str]) -> None:

@@ -299,7 +299,9 @@ def _leaderless(up: Sequence[NodeView], voters: Sequence[int], up_ids: set[int])
         advice = [_GONE]
         if len(missing) >= needed - len(voting):
             start = f"start any {needed - len(voting)} of {_nodes(missing)}"
-            advice = [start, _MEANWHILE, f"only if that is impossible: {_GONE}"]
+            if len(missing) == needed - len(voting):
+                start = f"start {_nodes(missing)}"
+            advice = [start, _MEANWHILE, f"only if the quorum is permanently lost: {_GONE}"]
         return Diagnosis(
             serving=False,
             healthy=False,

@@ -158,7 +158,7 @@ def test_table_and_a_clean_tree() -> None:
     lines = result.stdout.splitlines()
 
     assert result.exit_code == 0, result.output
-    assert [line.split()[0] for line in lines] == ["work", *WORKS]
+    assert [line.split()[0] for line in lines] == ["workload", *WORKS]
     assert "the load generator used" in result.stderr
     assert set(client.nodes) == {"/", "/kept"}
     assert len(client.targets) == 2
@@ -220,7 +220,7 @@ def test_refused_work_is_told_and_cleaned_up() -> None:
     result = _run(client, "set")
 
     assert result.exit_code == exits.REFUSED
-    assert "NoAuth; the first: the ACL of" in result.stderr
+    assert "NoAuth; first error: the ACL of" in result.stderr
     assert set(client.nodes) == {"/"}
 
 

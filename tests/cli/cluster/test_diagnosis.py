@@ -123,7 +123,7 @@ def test_a_node_without_data_is_no_voter_that_is_up() -> None:
     assert "coord restore" in found.advice[0]
 
     found = diagnose([_up(1), _up(2, members=[], cluster=""), _down(3)])
-    assert found.advice[0] == "start any 1 of server 3"
+    assert found.advice[0] == "start server 3"
 
 
 def test_election_under_way() -> None:

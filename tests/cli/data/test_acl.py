@@ -63,7 +63,7 @@ def test_entries_are_read(text: str, entry: Acl) -> None:
         ("world:anyone:", "letters of cdrwa"),
         ("world:anyone:rx", "letters of cdrwa"),
         ("world:anyone:rr", "letters of cdrwa"),
-        ("world:me:r", "is anyone"),
+        ("world:me:r", "must be anyone"),
         ("auth:me:r", "takes no id"),
         ("kerberos:me:r", "the scheme must be one of"),
         ("digest:alice:secret:r", "coord acl digest USER"),

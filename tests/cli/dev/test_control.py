@@ -123,7 +123,7 @@ async def test_refusal_silence_and_death_are_told_apart(tmp_path: Path) -> None:
     for handle, error, text in (
         (refuse, ConfigError, "not now"),
         (hang, OperationTimeoutError, "no answer within 0.1 s"),
-        (die, ConnectionLostError, "ended meanwhile"),
+        (die, ConnectionLostError, "exited before replying"),
     ):
         async with served(tmp_path, handle):
             with pytest.raises(error, match=text):

@@ -210,7 +210,7 @@ def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
 
     assert status.returncode == told.returncode == exits.UNAVAILABLE
     assert "no leader: 1 of 3 voters reachable, 2 needed" in told.stdout
-    assert "start any 1 of nodes 1 and 3" in told.stdout
+    assert "start any 1 of servers 1 and 3" in told.stdout
     assert written.returncode == exits.UNAVAILABLE, written.stderr
 
 

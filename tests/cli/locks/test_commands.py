@@ -286,7 +286,7 @@ def test_an_ephemeral_node_that_is_gone_is_not_held(
     result = service.run("create", "-e", "/here")
 
     assert result.exit_code == exits.TEMPORARY
-    assert "/here is gone" in result.stderr
+    assert "/here was deleted" in result.stderr
 
 
 @pytest.mark.parametrize(
