@@ -1,19 +1,11 @@
-"""One running member: where the front half (clients) meets the back half (consensus, tree).
+"""One running server: client request handling, consensus and the store, joined together.
 
-Data goes round one way::
+A write passes through the package in this order::
 
-    client request → gateway → forwarding → driver → raft → log writer (disk)
-                                              ↓ committed and durable here
-    client reply   ← gateway ← streams (watches) ← store.apply
+    request → gateway → core.forwarding → core.driver → Raft log
+    reply   ← gateway ← core.applier    ← committed and locally durable entries
 
-``node`` wires it; ``driver`` is the only caller of the Raft core and of apply; ``gateway`` keeps
-each session's order, whichever protocol its client speaks: it takes writes (``admission`` bounds
-them), serves ``reads``, and hands everything else to what knows it (``streams``, ``questions``,
-``watch_requests``, ``reconfig``; long work in ``turns``, large directories from ``listings``, what
-streams have missed from ``past``); ``outboxes`` writes what comes of it.
-``attach`` opens and moves sessions; ``liveness`` decides who is alive;
-``replacement`` and ``housekeeping`` run between times. ``ports`` names what the outside must
-bring: clock, scheduler, transport. Sockets are in ``transport`` and ``peer_link`` alone.
-
-Called by ``coord.app`` and by the simulator. Read next: ``driver``, then ``gateway``.
+``peers`` connects the servers to each other, ``core`` drives Raft and the store, and ``gateway``
+serves client connections. ``node`` builds these components. ``ports`` defines the clock, scheduler
+and transport that ``coord.app`` or the simulator supplies.
 """

@@ -1,5 +1,6 @@
-"""Requests about the node or the cluster itself. They need no session; what only the leader can
-do is passed on to it.
+"""Serves administrative requests: status, membership, snapshots, history and session details.
+
+These requests need no session. Those that only the leader can serve are forwarded to it.
 """
 
 from __future__ import annotations
@@ -151,18 +152,18 @@ class Admin:
         except KeyError as error:
             raise BadArgumentsError(f"admin operation {op}: argument {error} is missing") from error
         except UNFORESEEN as error:
-            raise BadArgumentsError(f"admin operation {op}: its arguments are malformed") from error
+            raise BadArgumentsError(f"admin operation {op}: malformed arguments") from error
 
     def _pass_on(self, conn: Connection, request: rq.Admin, done: Done) -> None:
         leader = self._driver.raft.leader
         if leader == NO_NODE:
-            raise NotLeaderError("this operation needs the leader and none is known here")
+            raise NotLeaderError("this operation requires a leader, and none is known; try again")
         self.ask_member(conn, leader, request, done)
 
     def ask_member(self, conn: Connection, member: NodeId, request: rq.Admin, done: Done) -> None:
         """Have another node answer, within CALL_MS_MAX or twice that. Raises LimitError."""
         if len(self._calls) >= CALLS_MAX:
-            raise LimitError(f"{CALLS_MAX} admin calls are under way on this node")
+            raise LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}")
         call, self._next_call = self._next_call, self._next_call + 1
         self._calls[call] = (conn, done)
         self._driver.post(member, AdminCall(call, request.op, request.arguments))
@@ -176,7 +177,7 @@ class Admin:
         """Called every CALL_MS_MAX: give up on calls that have waited that long."""
         for call in [call for call in self._calls if call < self._stale_call]:
             _, done = self._calls.pop(call)
-            done(ConnectionLostError("the leader did not answer; it may have acted"))
+            done(ConnectionLostError("no response from the leader; the outcome is unknown"))
         self._stale_call = self._next_call
 
     # --- between nodes --------------------------------------------------------------------------
@@ -185,7 +186,7 @@ class Admin:
         """A request that another node passed on."""
         try:
             if message.op in LEADER_ONLY and not self._driver.is_leader:
-                raise NotLeaderError("leadership has moved meanwhile; try again")
+                raise NotLeaderError("the leader has changed; try again")
             body = self._run(None, message.op, message.arguments)
             answer = AdminAnswer(message.call, OK, "", body)
         except CoordError as error:
@@ -204,7 +205,9 @@ class Admin:
         """Calls passed to the old leader may have had effect; say that the answer is lost."""
         calls, self._calls = self._calls, {}
         for _, done in calls.values():
-            done(ConnectionLostError("the leader changed before it answered; it may have acted"))
+            done(
+                ConnectionLostError("the leader changed before responding; the outcome is unknown")
+            )
 
     def _reply(self, conn: Connection, xid: int, body: list[Any]) -> None:
         self.gateway.send(conn, conn.codec.reply(xid, self.reader.revision, tuple(body)))
@@ -268,7 +271,7 @@ class Admin:
             self._driver.transfer(target)
         except RaftRefusal as refusal:
             raise MembershipError(
-                f"leadership cannot move to node {target}: {refusal}"
+                f"cannot transfer leadership to server {target}: {refusal.explanation}"
             ) from refusal
         return [int(target)]
 
@@ -282,7 +285,7 @@ class Admin:
                 self._reply(conn, xid, [outcome.index, outcome.length])
 
         if not self._housekeeping.take_snapshot(done):
-            raise LimitError("a snapshot is being taken already")
+            raise LimitError("a snapshot is already in progress")
 
     def _do_log_tail(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         """Applied entries from an index on, a page at a time, for checkers and mirrors."""
@@ -319,7 +322,7 @@ class Admin:
             raise NoAuthError(f"the ACL of {path} does not allow reading its history")
         found, following = _page(self.reader.past(path, before), limit)
         if not found and today is None:
-            raise NoNodeError(f"{path} does not exist and nothing of it is retained")
+            raise NoNodeError(f"{path} does not exist and has no retained history")
         allowed = [row for row in found if access.may_read_former(path, row["acl"], who)]
         return allowed, following
 
@@ -332,7 +335,7 @@ class Admin:
         ended = self._store.machine.ended_session(session)
         if ended is None:
             raise NoNodeError(
-                f"session {session:#x} is not known (post-mortems are kept 10 minutes)"
+                f"session {session:#x} is not known (ended sessions are kept for 10 minutes)"
             )
         public = {key: value for key, value in ended.items() if key not in _PRIVATE}
         return [{"state": "ended", **public, **self._owned(ended["ephemerals"], who)}]
@@ -439,7 +442,9 @@ def _reconfiguration(arguments: dict[str, Any]) -> tuple[dict[int, bool], list[i
         or not all(type(node) is int for node in leaving)
         or type(keep) is not bool
     ):
-        raise BadArgumentsError("joining is [[id, votes], …], leaving [id, …], keep true or false")
+        raise BadArgumentsError(
+            "joining must be a list of [id, votes], leaving a list of ids, and keep a boolean"
+        )
     return dict(joining), leaving, keep
 
 

@@ -32,11 +32,11 @@ class DiskGuard:
         """Disconnect clients while log writes hang. Called repeatedly, since some reconnect."""
         if self._driver.raft.disk_is_stuck:
             self._gateway.end_all(
-                "draining", "the disk of this node is stuck; reconnect to another"
+                "draining", "this server's disk is not responding; reconnect to another"
             )
 
     def on_apply_stalled(self) -> None:
         """Give up leadership and clients: without apply there are no new sessions or results."""
         self.apply_stalls += 1
         self._driver.hand_over()
-        self._gateway.end_all("draining", "this node cannot write its tree; reconnect to another")
+        self._gateway.end_all("draining", "this server cannot write its tree; reconnect to another")

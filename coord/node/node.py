@@ -212,7 +212,7 @@ class Node:
         """Send clients to other nodes; they resume there. Leadership is handed over first by
         the caller (:meth:`hand_over`)."""
         self.gateway.draining = True
-        self.gateway.end_all("draining", "this node is stopping; reconnect to another")
+        self.gateway.end_all("draining", "this server is stopping; reconnect to another")
 
     def hand_over(self) -> bool:
         """Transfer leadership; False if this server is not the leader or has no successor."""
@@ -310,7 +310,7 @@ class Node:
 
     def on_installed(self) -> None:
         """The tree is another one: every client comes back and resumes."""
-        self.gateway.end_all("draining", "this node has installed a snapshot; reconnect")
+        self.gateway.end_all("draining", "this server has installed a snapshot; reconnect")
         self.reads.pages.close()
         self.reader.close()
         self.reader = TreeReader(self.store.tree)

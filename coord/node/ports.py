@@ -1,4 +1,4 @@
-"""The outside world as the node sees it. ``coord.app`` and the simulator each bring their own."""
+"""Interfaces to the clock, scheduler and network, implemented by the app and the simulator."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""ZooKeeper's reconfig, off unless the settings allow it: the membership it asks for, and the wait
-until that is in force here.
+"""Serves ZooKeeper's reconfig request, if enabled, and replies once the change is applied locally.
 
-A member is named by its id; its addresses are those it announces itself, whatever the request says.
-A node can join once it has introduced itself, as with ``coord member add``.
+Servers are identified by id. Addresses in the request are ignored in favour of those that each
+server advertises. As with ``coord member add``, a server must contact the cluster before it can be
+added.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from coord.model.errors import (
 )
 from coord.model.paths import CONFIG
 from coord.node.admin import RECONFIGURE
-from coord.node.gateway.connection import Phase
+from coord.node.gateway.connection import Pause, Phase
 from coord.raft.types import Membership
 
 if TYPE_CHECKING:
@@ -76,14 +76,14 @@ class Reconfigurer:
         except CoordError as error:
             self.gateway.refuse(conn, xid, error)
             return
-        conn.holds += 1
+        conn.pause(Pause.RECONFIG)
         change = rq.Admin(rq.MEMBER_CHANGE, arguments)
         self._admin.ask_leader(conn, change, partial(self._decided, conn, xid))
 
     def _checked(self, conn: Connection, request: rq.Reconfig) -> dict[str, Any]:
         """What is to be changed. In ZooKeeper's order: the version, what is asked for, who asks."""
         if not self._is_allowed:
-            raise ReconfigDisabledError("the settings do not let clients change the members")
+            raise ReconfigDisabledError("reconfig is disabled on this server")
         reader = self._admin.reader
         acl, data = reader.acl(CONFIG), reader.get(CONFIG)
         assert acl is not None, "reserved nodes exist"
@@ -102,7 +102,7 @@ class Reconfigurer:
             return
         if isinstance(outcome, CoordError):
             self.gateway.refuse(conn, xid, outcome)
-            self.gateway.release(conn)
+            self.gateway.release(conn, Pause.RECONFIG)
         else:
             ids = frozenset(outcome[0])
             self._await(conn, xid, ids, self._clock.monotonic_ms() + _IN_FORCE_MS_MAX)
@@ -116,13 +116,15 @@ class Reconfigurer:
             assert body is not None, "reserved nodes exist"
             self.gateway.send(conn, conn.codec.reply(xid, reader.revision, body))
         elif self._clock.monotonic_ms() >= deadline_ms:
-            late = ConnectionLostError("the change is under way and not in force yet")
+            late = ConnectionLostError(
+                "timed out waiting for the reconfig; it may still take effect"
+            )
             self.gateway.refuse(conn, xid, late)
         else:
             again = partial(self._await, conn, xid, ids, deadline_ms)
             self._scheduler.call_later(_LOOK_MS, again)
             return
-        self.gateway.release(conn)
+        self.gateway.release(conn, Pause.RECONFIG)
 
     def _is_in_force(self, ids: frozenset[int]) -> bool:
         packed = self._store.machine.membership
@@ -134,12 +136,14 @@ def wanted(request: rq.Reconfig) -> dict[str, Any]:
     """Arguments of the MEMBER_CHANGE. Raises BadArgumentsError."""
     if request.members:
         if request.joining or request.leaving:
-            raise BadArgumentsError("name all members, or those that join and leave, not both")
+            raise BadArgumentsError(
+                "specify either the full member list or joining and leaving servers, not both"
+            )
         return _arguments(_servers(request.members), [], keep=False)
     leaving = [_id(text) for text in _split(request.leaving)]
     joining = _servers(request.joining)
     if not joining and not leaving:
-        raise BadArgumentsError("nobody joins and nobody leaves")
+        raise BadArgumentsError("no joining or leaving servers were specified")
     return _arguments(joining, leaving, keep=True)
 
 
@@ -164,5 +168,5 @@ def _servers(text: str) -> list[list[Any]]:
 
 def _id(text: str) -> int:
     if not (text.isascii() and text.isdecimal() and len(text) <= 9):
-        raise BadArgumentsError(f"{text[:80]!r} is not the id of a member")
+        raise BadArgumentsError(f"{text[:80]!r} is not a valid server id")
     return int(text)

@@ -1,4 +1,4 @@
-"""What a node needs to know of its configuration, as plain checked values."""
+"""The validated configuration values that a ``Node`` uses."""
 
 from __future__ import annotations
 

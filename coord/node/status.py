@@ -1,4 +1,4 @@
-"""A picture of one node at one moment: the same value for logs, ``coord status`` and metrics."""
+"""Collects a server's status for logs, ``coord status`` and metrics."""
 
 from __future__ import annotations
 
@@ -200,7 +200,7 @@ def _why_no_leader(node: StatusSource) -> str:
     if raft.leader != NO_NODE:
         return ""
     if not raft.membership.members:
-        return "this node belongs to no cluster yet: it waits to be added or replaced"
+        return "this server is not a member yet: waiting for the leader to add it"
     voters = [m.id for m in raft.membership.members if m.role is MemberRole.VOTER]
     reached = [voter for voter in voters if voter == node.id or node.is_linked(voter)]
     majority = len(voters) // 2 + 1
@@ -208,6 +208,6 @@ def _why_no_leader(node: StatusSource) -> str:
         lost = ", ".join(str(voter) for voter in voters if voter not in reached)
         return (
             f"only {len(reached)} of {len(voters)} voters can be reached from here and {majority}"
-            f" are needed; start or reconnect node {lost}"
+            f" are needed; start or reconnect server {lost}"
         )
     return f"{len(reached)} of {len(voters)} voters can be reached; an election is under way"

@@ -1,8 +1,8 @@
-"""Turns time into Raft ticks, and notices when the loop has stood still.
+"""Generates Raft ticks and detects stalls of the event loop.
 
-A process that was stopped, swapped out or moved to another machine wakes up with beliefs that are
-no longer true. The gap must be handled before any queued input is: so ``check`` is called ahead of
-every handling of received bytes, and ahead of every tick.
+A process that was suspended, swapped out or migrated resumes with stale state. The stall must be
+handled before any queued input, so ``check`` runs before each tick and before received bytes are
+processed.
 """
 
 from __future__ import annotations

@@ -23,12 +23,29 @@ if TYPE_CHECKING:
     from coord.raft.types import Member
 
 
+_EXPLANATIONS = {
+    "change_in_progress": "another membership change is in progress",
+    "duplicate_id": "a server id is listed twice",
+    "incarnation_leads": "the leader cannot replace itself",
+    "joint_is_automatic": "a joint configuration cannot be requested directly",
+    "learner_behind": "the learner has not caught up with the leader",
+    "no_voters": "no voter would remain",
+    "not_a_learner": "a new voter must join as a learner first",
+    "not_another_voter": "the target must be a voter other than the leader",
+    "not_leader": "this server is not the leader",
+    "term_not_committed": "the new leader has not committed an entry yet",
+    "too_few_alive": "too few voters are reachable to form a majority",
+    "transferring": "a leadership transfer is in progress",
+}
+
+
 class RaftRefusal(Exception):  # noqa: N818 (a refusal is an answer, not an error)
     """The request cannot be taken up now; ``reason`` is a stable word. Nothing happened."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
         self.reason = reason
+        self.explanation = f"{_EXPLANATIONS[reason]} ({reason})"
 
 
 def propose(raft: Raft, membership: Membership) -> Index:

@@ -141,7 +141,7 @@ class Membership:
                 member, offset = _decode_member(data, offset)
                 members.append(member)
         except struct.error as error:
-            raise ValueError("membership is cut short") from error
+            raise ValueError("membership is truncated") from error
         if offset != len(data):
             raise ValueError("membership has trailing bytes")
         groups = tuple(members[:incoming]), tuple(members[incoming:])
@@ -167,7 +167,7 @@ def _decode_member(data: bytes, offset: int) -> tuple[Member, int]:
         offset += _LENGTH.size
         text = data[offset : offset + length]
         if len(text) != length:
-            raise ValueError("membership is cut short")
+            raise ValueError("membership is truncated")
         addresses.append(text.decode())
         offset += length
     if node < 1:

@@ -18,10 +18,11 @@ class ForgottenEntryError(InvariantViolation):
     def __init__(self, index: int, term: int, leader: int, other_term: int) -> None:
         super().__init__(
             "committed-for-ever",
-            f"entry {index} of term {term} was committed here, and the leader, node {leader}, has"
-            f" another one, of term {other_term}. Other members have forgotten what they had"
-            " acknowledged, as one does whose directory was put back from a copy. This node keeps"
-            " what it has and does not follow them: see docs/operations/recovery.md",
+            f"entry {index} was committed on this server in term {term}, but the leader, server"
+            f" {leader}, has an entry from term {other_term} at that index."
+            " Other members have forgotten what they had acknowledged,"
+            " for example because a data directory was replaced with an older copy. This server"
+            " keeps its data and does not follow the leader: see docs/operations/recovery.md",
         )
 
 

@@ -126,12 +126,12 @@ def _slice(value: Any) -> LogSlice | None:
         return None
     first, term, kind, payloads = _parts(value, 4)
     if not isinstance(payloads, list | tuple) or not payloads:
-        raise ValueError("a run of entries is empty")
+        raise ValueError("an entry batch is empty")
     if set(map(type, payloads)) != {bytes}:
-        raise ValueError("a run of entries holds something else than bytes")
+        raise ValueError("an entry batch has a payload that is not bytes")
     _check_naturals((first, term, kind))
     if first < 1:
-        raise ValueError("a run of entries starts below 1")
+        raise ValueError("an entry batch starts below 1")
     return LogSlice(Index(first), Term(term), EntryKind(kind), list(payloads))
 
 

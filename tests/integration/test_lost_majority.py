@@ -162,7 +162,7 @@ async def test_wrong_start_orders_yield_one_cluster(make_cluster, tmp_path):
     await _grow(cluster, tmp_path, 2)
     _lose(cluster, 1)
     cluster[1].start(cluster.initial)
-    await _logs(cluster[1], "not bootstrapping: node 2")
+    await _logs(cluster[1], "not bootstrapping: server 2")
 
     # With the survivor stopped, nothing tells a restarted server 1 about the old cluster.
     cluster.close()

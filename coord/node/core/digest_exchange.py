@@ -59,8 +59,8 @@ class DigestExchange:
             self._store.distrust_tree()
             self._on_fatal(
                 CorruptionError(
-                    f"the state of this node at revision {index} differs from the majority's; its"
-                    " tree is marked untrusted and is rebuilt at the next start"
+                    f"the state of this server at revision {index} differs from the majority's; its"
+                    " tree is marked untrusted and will be rebuilt at the next start"
                 )
             )
         self.alarm = self._samples.is_split

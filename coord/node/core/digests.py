@@ -1,7 +1,7 @@
-"""Compares the state digests that replicas took at the same index. Pure.
+"""Compares the state digests that servers computed at the same log index. No I/O.
 
-Equal logs applied by a deterministic machine give equal digests; a difference means damage that no
-checksum caught, or a bug. The side that disagrees with a majority is wrong, the leader included.
+Apply is deterministic, so a difference indicates undetected corruption or a bug. A server that
+disagrees with the majority is considered wrong, even if it is the leader.
 """
 
 from __future__ import annotations

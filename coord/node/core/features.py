@@ -1,4 +1,4 @@
-"""Raises the cluster's feature level once every member can follow.
+"""Raises the cluster's feature level once every member supports the new level.
 
 The level is replicated; it gates entry types, results and layouts that an older version would not
 understand, so that a mixed cluster never writes one (guarantee 11 in docs/guide/guarantees.md). It

@@ -1,9 +1,9 @@
-"""Takes commands to the leader: this node's driver, or a peer in one message per batch.
+"""Sends commands to the leader in batches, through the local driver or a peer link.
 
-Nothing here is reliable and nothing needs to be: a command stays with its connection until it is
-applied *on this node*, and everything unapplied goes out again, in each session's order, whenever
-the leader changes, the link to it comes back, it refuses, or nothing moves for a while. Apply
-accepts each (session, generation, seq) once and in order, so repeats and gaps have no effect.
+Delivery is best effort. A connection keeps each command until this server has applied it. Unapplied
+commands are resent in session order when the leader changes, reconnects or refuses them, or when
+there is no progress. Apply accepts each (session, generation, seq) once and in order, so duplicates
+and gaps have no effect.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Snapshots, log cuts, reaping of TTL and container nodes: what a node does between times."""
+"""Takes snapshots, compacts the log, and deletes expired TTL and empty container znodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who has led and why leadership moved, as this node saw it."""
+"""Records the leader changes that this server observed, and their causes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells the operator of the leader which subtrees pass their limits, without flooding the log."""
+"""Logs rate-limited warnings on the leader for subtrees that exceed their quota."""
 
 from __future__ import annotations
 

@@ -1,12 +1,11 @@
-"""The leader's upkeep of the membership: a wiped member is replaced, a moved one found again.
+"""Proposes membership changes: operator requests, replacement of wiped servers, new addresses.
 
-A node that comes back with another incarnation has lost its disk: it may have voted and
-acknowledged entries that it no longer knows. It is therefore somebody else. One committed change
-gives its id to the new incarnation, as a joining learner; the Raft core makes that a voter by
-another once it has caught up (docs/internals/raft.md, *identity*).
+A server that returns with a different incarnation has lost its disk, and with it its votes and
+acknowledged entries. It is treated as a new member: one change assigns its id to the new
+incarnation as a joining learner, and Raft promotes it once it has caught up
+(docs/internals/raft.md, "Member identity").
 
-A member that is still the same and says that it has other addresses is listed under those: it has
-been started again elsewhere.
+If the same incarnation advertises different addresses, only its addresses are updated.
 """
 
 from __future__ import annotations
@@ -120,34 +119,34 @@ class MembershipKeeper:
         known = self._find(peer)
         if action == "add":
             if known is not None:
-                raise MembershipError(f"node {node} is a member already")
+                raise MembershipError(f"server {node} is already a member")
             candidate = self._introduced(peer)
             if candidate is None:
                 raise MembershipError(
-                    f"node {node} has not introduced itself; start it with an empty directory and"
-                    " this cluster's peer addresses, then add it"
+                    f"server {node} has not contacted the leader; start it with an empty directory"
+                    " and this cluster's peer addresses, then add it"
                 )
             return _with(membership, candidate)
         if known is None:
-            raise MembershipError(f"node {node} is not a member")
+            raise MembershipError(f"server {node} is not a member")
         if action == "promote":
             if known.role is MemberRole.VOTER:
-                raise MembershipError(f"node {node} votes already")
+                raise MembershipError(f"server {node} is already a voter")
             return _with(membership, replace(known, role=MemberRole.VOTER))
         if action == "remove":
             after = _without(membership, peer)
             if not any(member.role is MemberRole.VOTER for member in after.members):
-                raise MembershipError(f"node {node} is the last voter")
+                raise MembershipError(f"server {node} is the last voter")
             return after
-        raise MembershipError(f"unknown action {action[:32]!r}: add, promote or remove")
+        raise MembershipError(f"unknown action {action[:32]!r}: expected add, promote or remove")
 
     def _introduced(self, peer: NodeId) -> Member | None:
         """The candidate. Raises MembershipError if nobody could send it the log."""
         candidate = self._candidates.get(peer)
         if candidate is not None and is_everywhere(candidate.peer):
             raise MembershipError(
-                f"node {peer} says that others reach it at {candidate.peer}, which is no address of"
-                " one machine; start it with --advertise-peer, then add it"
+                f"server {peer} advertises the wildcard address {candidate.peer};"
+                " start it with --advertise-peer, then add it"
             )
         return candidate
 
@@ -163,7 +162,7 @@ class MembershipKeeper:
         for node, votes in joining.items():
             after[node] = self._joined(node, known.get(node), votes=votes)
         if not any(member.role is MemberRole.VOTER for member in after.values()):
-            raise BadArgumentsError("nobody who votes now would stay")
+            raise BadArgumentsError("at least one current voter must remain")
         ids = sorted(after)
         change = Membership(tuple(after[node] for node in ids))
         if change.members != before.members:
@@ -175,12 +174,16 @@ class MembershipKeeper:
         if known is None:
             candidate = self._introduced(NodeId(node))
             if candidate is None:
-                raise BadArgumentsError(f"node {node} has not introduced itself; start it first")
+                raise BadArgumentsError(
+                    f"server {node} has not contacted the leader; start it first"
+                )
             return replace(candidate, role=MemberRole.JOINING) if votes else candidate
         if votes and known.role is MemberRole.LEARNER:
             return replace(known, role=MemberRole.JOINING)
         if not votes and known.role is not MemberRole.LEARNER:
-            raise BadArgumentsError(f"node {node} votes: remove it, then add it as an observer")
+            raise BadArgumentsError(
+                f"server {node} is a voter: remove it, then add it as an observer"
+            )
         return known
 
     def apply_change(self, action: str, node: int) -> None:
@@ -191,7 +194,7 @@ class MembershipKeeper:
         try:
             self._driver.raft.propose_membership(change)
         except RaftRefusal as refusal:
-            raise MembershipError(str(refusal)) from refusal
+            raise MembershipError(f"cannot change membership: {refusal.explanation}") from refusal
         self._driver.wake()
         for member in change.members:
             candidate = self._candidates.get(member.id)

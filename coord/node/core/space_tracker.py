@@ -1,7 +1,7 @@
-"""Which members have space on their disks, as they tell the leader with their heartbeats.
+"""Tracks which servers have free disk space, as reported with their session heartbeats.
 
-Every member appends every write, whichever node took it. So the leader tells them all whether
-enough have space; and who leads should have some itself.
+Every server stores every write, so the leader decides whether enough voters have space and reports
+the result to all. A leader whose disk is full also uses the reports to choose a successor.
 """
 
 from __future__ import annotations

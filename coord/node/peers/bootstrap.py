@@ -1,19 +1,17 @@
-"""How an empty node comes to belong to a cluster.
+"""Decides whether a server with an empty data directory bootstraps a cluster, joins one or waits.
 
-The rule: a cluster is founded only when *all* its initial members can be
-reached and all are empty; one that has seen the cluster vetoes a second founding.
+A cluster is bootstrapped only when all initial members are reachable and empty. A server that
+already belongs to a cluster prevents a second bootstrap.
 
-Every founder decides by itself, from the hellos of the others, and all come to the same result
-because nothing in it is chosen: the first membership is the configured one with each founder's
-incarnation filled in, and the cluster id is a hash of that membership. Two foundings with
-different data directories are therefore two clusters whose members refuse each other, and a
-founder that crashed before it had written anything recognises, when it comes back with the same
-incarnation, the cluster that the others founded with it. An empty directory that the cluster does
-not know (a wiped disk, a node to add) joins: it waits until the leader makes it a learner.
+Each initial member decides independently from the others' hellos, and all reach the same result:
+the first membership is the configured one plus each member's incarnation, and the cluster id is its
+hash. Bootstraps from different data directories therefore produce clusters that reject each other.
+An initial member that crashed before writing anything recognises the cluster when it returns with
+the same incarnation. Any other empty server waits for the leader to add it as a learner.
 
-The initial members may all be empty while the cluster lives on in servers added later, or in a
-restored one. Those servers dial them, so an empty server listens for a while (discovery) before it
-agrees to a bootstrap, and never agrees once it has heard of a cluster or if it is join-only.
+All initial members may be empty while the cluster survives on servers that were added later or
+restored. Those servers dial the initial members, so an empty server listens for a discovery period
+first. It never bootstraps after hearing of a cluster, or if it is join-only.
 
 ``decide`` is pure; ``Bootstrapper`` collects the hellos.
 """
@@ -116,9 +114,10 @@ def _invites(hello: Hello, own: Hello) -> bool:
 
 def _vetoed_by(hello: Hello) -> Wait:
     return Wait(
-        f"not bootstrapping: node {hello.node_id} of cluster {hello.cluster_id.hex()} has contacted"
-        " this server. Start the restored server, or name a running member in cluster.initial."
-        f" To bootstrap a new cluster, stop node {hello.node_id} and restart this server",
+        f"not bootstrapping: server {hello.node_id} of cluster {hello.cluster_id.hex()} has"
+        " contacted this server. Start the restored server, or name a running member in"
+        f" cluster.initial. To bootstrap a new cluster, stop server {hello.node_id} and"
+        " restart this server",
         alarm=True,
     )
 
@@ -128,16 +127,18 @@ def _bootstrap(
 ) -> Decision:
     others = [member.id for member in initial if member.id != own.node_id]
     if len(others) == len(initial):
-        return Wait(f"node {own.node_id} is not an initial member: it waits for one to answer")
+        return Wait(f"server {own.node_id} is not an initial member: waiting for one to respond")
     missing = [peer for peer in others if peer not in hellos]
     if missing:
-        return Wait(f"waiting for node {_listed(missing)}: founding needs all initial members")
+        return Wait(
+            f"waiting for server {_listed(missing)}: bootstrap requires all initial members"
+        )
     differing = [peer for peer in others if hellos[peer].initial != own.initial]
     if unready := [peer for peer in differing if not hellos[peer].initial]:
-        return Wait(f"waiting for node {_listed(unready)}: still looking for an existing cluster")
+        return Wait(f"waiting for server {_listed(unready)}: still looking for an existing cluster")
     if differing:
-        reason = f"node {_listed(differing)} is configured with other initial members"
-        return Wait(f"{reason}: make cluster.initial the same everywhere", alarm=True)
+        reason = f"server {_listed(differing)} is configured with different initial members"
+        return Wait(f"{reason}: make cluster.initial the same on every server", alarm=True)
     return _found({own.node_id: own, **hellos}, initial)
 
 
@@ -161,7 +162,7 @@ def _follow(own: Hello, seen: Mapping[NodeId, Hello]) -> Decision:
     """Peers have a cluster: it was founded with this very directory, or it is to be joined."""
     ids = {hello.cluster_id for hello in seen.values()}
     if len(ids) > 1:
-        named = ", ".join(f"node {peer} {seen[peer].cluster_id.hex()}" for peer in sorted(seen))
+        named = ", ".join(f"server {peer} {seen[peer].cluster_id.hex()}" for peer in sorted(seen))
         return Wait(f"the peers belong to different clusters ({named})", alarm=True)
     (cluster_id,) = ids
     for hello in seen.values():

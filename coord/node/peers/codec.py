@@ -1,4 +1,4 @@
-"""Frames between nodes: bytes ↔ batches of messages. Pure.
+"""Encodes and decodes the frames that servers exchange. No I/O.
 
 A frame is ``u32 big-endian length ‖ msgpack``. The body is an array of messages, each
 ``[tag, *fields]`` (tags 1–99 Raft's, 100 and above the node's own), or a map: a control message,
@@ -85,7 +85,7 @@ def decode_body(body: bytes | memoryview) -> Frame:
     if isinstance(plain, dict):
         return plain
     if not isinstance(plain, list):
-        raise ProtocolError(f"a peer frame holds {type(plain).__name__}")
+        raise ProtocolError(f"a peer frame has unexpected type {type(plain).__name__}")
     try:
         return [_from_wire(fields) for fields in plain]
     except ValueError as error:

@@ -1,8 +1,8 @@
-"""How a node introduces itself to another, and what it may conclude from an introduction. Pure.
+"""Defines and validates the hello, the handshake message between servers. No I/O.
 
-A hello is the first frame on a link, in both directions, and may be repeated on a live link when
-something in it has changed (a node that has just been bootstrapped says so to everybody). On the
-wire it is a msgpack map: unknown keys are ignored, so that the next version may add some.
+A hello is the first frame in each direction of a link. It is sent again when its contents change,
+for example after bootstrap. It is a msgpack map whose unknown keys are ignored, so that later
+versions can add fields.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ _FIELDS: Final[tuple[tuple[str, type], ...]] = (
 def from_wire(plain: dict[str, Any]) -> Hello:
     """Inverse of :meth:`Hello.to_wire`. Raises ProtocolError on anything else."""
     if plain.get("magic") != MAGIC:
-        raise ProtocolError("the other side is not a coord peer")
+        raise ProtocolError("the remote end is not a coord server")
     values: dict[str, Any] = {}
     for name, kind in _FIELDS:
         value = plain.get(name)
@@ -108,9 +108,9 @@ def from_wire(plain: dict[str, Any]) -> Hello:
         values[name] = value
     values["membership"] = _guarded(Membership.decode, plain.get("membership"))
     if values["node_id"] <= 0 or len(values["process"]) != PROCESS_BYTES:
-        raise ProtocolError("hello: node id or process id out of range")
+        raise ProtocolError("hello: server id or process id out of range")
     if not values["cluster_id"] and not values["empty"]:
-        raise ProtocolError("hello: a node without a cluster must be empty")
+        raise ProtocolError("hello: a server without a cluster must be empty")
     return Hello(**values)
 
 
@@ -120,4 +120,4 @@ def _guarded(decode: Callable[[Any], _T], raw: Any) -> _T:
     try:
         return decode(raw)
     except (ValueError, TypeError, KeyError, IndexError) as error:
-        raise ProtocolError(f"hello: membership does not decode: {error}") from error
+        raise ProtocolError(f"hello: invalid membership: {error}") from error

@@ -1,9 +1,9 @@
-"""One TCP connection between two nodes: frames in, frames out, bounded.
+"""Reads and writes frames on one TCP connection between two servers, with bounded buffers.
 
-Every node dials every other and sends on the connection it dialled; on a connection it accepted
-it only answers control messages. The owner (``transport``) decides; a link moves bytes and keeps
-order. Control maps: a hello has ``magic``; ``{"refused": reason}`` precedes a close;
-``{"probe": n}`` asks whether the other process still lives and is answered by ``{"alive": n}``.
+Each server sends messages on the connection that it dialled. On an accepted connection it only
+answers control messages: a hello has ``magic``; ``{"refused": reason}`` precedes a close;
+``{"probe": n}`` is a liveness check, answered by ``{"alive": n}``. ``transport`` decides which
+links to keep.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class PeerLink(asyncio.Protocol):
         self._splitter = FrameSplitter(HELLO_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
         self._queued = 0
-        self._end = "closed by the other side"
+        self._end = "closed by the peer"
 
     # --- asyncio.Protocol -------------------------------------------------------------------------
 
@@ -121,7 +121,7 @@ class PeerLink(asyncio.Protocol):
             frame = decode_body(body)
             if isinstance(frame, list):
                 if self.hello is None:
-                    raise ProtocolError("a message before the hello")
+                    raise ProtocolError("received a message before the handshake")
                 messages += frame
                 continue
             if messages:
@@ -135,7 +135,7 @@ class PeerLink(asyncio.Protocol):
 
     def _deliver(self, messages: list[Any]) -> None:
         if self.dialled:
-            raise ProtocolError("a message on a link that was dialled from here")
+            raise ProtocolError("unexpected message on an outbound link")
         if self.standing is Standing.MEMBER:
             self._owner.on_batch(self, messages)
 
@@ -145,7 +145,7 @@ class PeerLink(asyncio.Protocol):
         elif "refused" in frame:
             self._owner.on_refused(self, str(frame["refused"])[:REASON_CHARS_MAX])
         elif self.hello is None:
-            raise ProtocolError("the other side does not introduce itself")
+            raise ProtocolError("the peer did not send a handshake")
         elif "probe" in frame:
             self.send_control({"alive": frame["probe"]})
         elif "alive" in frame:

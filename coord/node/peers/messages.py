@@ -1,4 +1,4 @@
-"""Messages between nodes that are not Raft's: forwarded writes, heartbeats, admin calls.
+"""Defines the peer messages outside Raft: forwarded writes, session heartbeats, admin calls.
 
 On the wire each is ``[tag, *fields]``, like Raft's own (``coord.raft.wire``); tags start at 100.
 """
@@ -112,7 +112,7 @@ def from_wire(fields: list[Any]) -> PeerMessage:
     if tag == 100 and not all(type(command) is bytes for command in fields[1]):
         raise ValueError("forwarded commands must be bytes")
     if tag == 102 and not all(_is_int_pair(pair) for pair in fields[2]):
-        raise ValueError("touches must be pairs of integers")
+        raise ValueError("session heartbeats must be pairs of integers")
     return cls(*values)
 
 

@@ -1,6 +1,7 @@
-"""Names of peers to addresses.
+"""Resolves the host names of peers.
 
-A lookup cannot be ended, and where the first name server is silent it outlasts every dial.
+A DNS lookup cannot be cancelled, and outlasts the connection timeout when the first name server
+does not respond.
 """
 
 from __future__ import annotations

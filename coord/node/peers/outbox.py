@@ -1,7 +1,7 @@
-"""Messages for other nodes that gather during a flush, and which leave first.
+"""Batches outgoing peer messages and chooses the order in which they are sent.
 
-Each wakes a node. Where nodes share processors, the one that wakes takes the place of somebody for
-whom a client waits; so whom nobody waits for comes last. Where they do not, that costs nothing.
+Each message wakes its recipient. When servers share CPUs, that can delay a server for which a
+client is waiting, so messages that no client waits for are sent last.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Whom this node dials and whose messages it takes. Pure.
+"""Decides which peers this server dials and which it accepts. No I/O.
 
-Membership is what the log says, but a node may lag: one that slept while others were replaced
-knows only members that are gone. It therefore also believes, until its own log catches up, the
-newer membership that a peer of its own cluster shows in its hello, if that lists them both. And a
-node that is to join believes its configured peers, while it knows no membership at all, and the
-newest membership that any member shows: the leader, who alone can let it in, may be nobody it was
-configured with.
+The log defines the membership, but a lagging server may know only members that have since been
+replaced. Until its log catches up, it also accepts a newer membership from the hello of a peer in
+the same cluster, provided that it lists both servers. A joining server accepts its configured peers
+while it knows no membership, and the newest membership that any member reports, because the leader
+may not be among the configured peers.
 
-A member may have moved. Besides the address that the log has, a node therefore tries the one that
-the member has shown it, and the one that it is configured with.
+A member's address may change, so the server tries the advertised and the configured address as well
+as the one in the log.
 """
 
 from __future__ import annotations
@@ -140,7 +139,7 @@ class Roster:
         if hello.node_id in self._configured or hello.node_id in self.targets():
             return _CANDIDATE
         return _refused(
-            f"node {hello.node_id} is not among the initial members that node {own.node_id} "
+            f"server {hello.node_id} is not among the initial members that server {own.node_id} "
             "is configured with"
         )
 
@@ -155,10 +154,10 @@ class Roster:
     def _why_not_member(self, peer: NodeId) -> str:
         if any(member.id == peer for member in _everybody(self.membership)):
             return (
-                f"node {peer} was replaced: the cluster knows another incarnation of it. "
+                f"server {peer} was replaced: its id belongs to a different data directory. "
                 "Empty its data directory to let it join again"
             )
-        return f"node {peer} is not a member of this cluster"
+        return f"server {peer} is not a member of this cluster"
 
 
 def _everybody(membership: Membership) -> tuple[Member, ...]:
@@ -180,13 +179,15 @@ def _misfit(own: Hello, hello: Hello) -> str:
     if hello.protocol < own.protocol_min or own.protocol < hello.protocol_min:
         return (
             f"peer protocol {hello.protocol_min}–{hello.protocol} does not overlap "
-            f"{own.protocol_min}–{own.protocol} of node {own.node_id}: "
+            f"{own.protocol_min}–{own.protocol} of server {own.node_id}: "
             "upgrade one version at a time"
         )
     if hello.to and hello.to != own.node_id:
-        return f"node {hello.to} was dialled, but this is node {own.node_id}: check the addresses"
+        return (
+            f"server {hello.to} was dialled, but this is server {own.node_id}: check the addresses"
+        )
     if hello.node_id == own.node_id:
-        return f"node id {own.node_id} is taken by the node that answers here"
+        return f"server id {own.node_id} is taken by the server at this address"
     if own.cluster_id and hello.cluster_id and own.cluster_id != hello.cluster_id:
         return (
             f"node {hello.node_id} belongs to cluster {hello.cluster_id.hex()}, "

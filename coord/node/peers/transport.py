@@ -1,12 +1,11 @@
-"""Peer links over TCP: who is connected to whom, and the sending of batches.
+"""Maintains the TCP links to other servers and sends message batches over them.
 
-One task per peer dials and redials; everything else happens in protocol callbacks. Nothing here
-waits for a slow peer: a batch that does not fit the peer's queue is dropped, and Raft repairs that
-by probing. Identity rules are in ``roster`` (who may talk) and ``peer_hello`` (how one introduces
-oneself); this module keeps the table of links.
+One task per peer dials and reconnects; everything else runs in protocol callbacks. A batch that
+does not fit a slow peer's queue is dropped, and Raft recovers by probing. ``roster`` decides which
+peers are accepted and ``hello`` defines the handshake.
 
-TLS: pass contexts as ``server_ssl`` and ``client_ssl``. Without them peers are not authenticated,
-which ``coord.app`` allows on loopback only, or by an explicit flag.
+For TLS, pass contexts as ``server_ssl`` and ``client_ssl``. Without them peers are not
+authenticated, which ``coord.app`` allows only on loopback or with an explicit flag.
 """
 
 from __future__ import annotations
@@ -292,10 +291,10 @@ class PeerTransport:
     def on_connected(self, link: PeerLink) -> None:
         """Introduce ourselves if we dialled; give the other side a moment to do so."""
         if self._closing or len(self._strangers) >= STRANGERS_MAX:
-            link.abort("too many connections without a hello")
+            link.abort("too many connections awaiting a handshake")
             return
         loop = asyncio.get_running_loop()
-        self._strangers[link] = loop.call_later(HELLO_TIMEOUT_S, link.abort, "no hello in time")
+        self._strangers[link] = loop.call_later(HELLO_TIMEOUT_S, link.abort, "handshake timed out")
         if link.dialled:
             link.tell(replace(self.own, to=link.dialled))
 
@@ -307,7 +306,7 @@ class PeerTransport:
         if self._closing:
             return
         if link.dialled and hello.node_id != link.dialled:
-            link.close(f"dialled node {link.dialled}, reached node {hello.node_id}")
+            link.close(f"dialled server {link.dialled}, reached server {hello.node_id}")
             return
         own = self.own
         self._roster.vouch(own, hello)
@@ -343,7 +342,7 @@ class PeerTransport:
             old.close("superseded by a new connection")
             self._admit(link, hello, self._incoming)
         elif old in self._probed:
-            link.refuse(f"another connection of node {hello.node_id} is being examined")
+            link.refuse(f"another connection from server {hello.node_id} is being checked")
         else:
             deadline = asyncio.get_running_loop().call_later(
                 PROBE_TIMEOUT_S, self._on_probe_unanswered, old
@@ -362,14 +361,14 @@ class PeerTransport:
             "two live processes claim one identity: was a data directory copied?",
             extra={"peer": hello.node_id, "first": link.address, "second": second.address},
         )
-        second.refuse(f"node {hello.node_id} is already connected from {link.address}")
+        second.refuse(f"server {hello.node_id} is already connected from {link.address}")
 
     def _on_probe_unanswered(self, old: PeerLink) -> None:
         assert old.hello is not None
         dialled = self._outgoing.get(old.hello.node_id)
         for link in (dialled, old):
             if link is not None and _is_same_process(link, old):
-                link.abort("no answer to a probe; succeeded by a new connection")
+                link.abort("liveness probe timed out; replaced by a new connection")
 
     def _admit(self, link: PeerLink, hello: Hello, table: dict[NodeId, PeerLink]) -> None:
         peer = hello.node_id

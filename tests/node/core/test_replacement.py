@@ -86,7 +86,7 @@ def test_members_as_listed_and_strangers_change_nothing() -> None:
 def test_adding_needs_an_introduction_and_makes_a_learner() -> None:
     """Its incarnation is known only from itself."""
     raft, keeping = keeper()
-    with pytest.raises(MembershipError, match="introduced"):
+    with pytest.raises(MembershipError, match="not contacted the leader"):
         keeping.change("add", 4)
     keeping.introduced(NodeId(4), hello(77))
     keeping.apply_change("add", 4)
@@ -98,7 +98,9 @@ def test_a_node_that_nobody_could_reach_is_not_added() -> None:
     """It would be a member for good, and never get the log."""
     raft, keeping = keeper()
     keeping.introduced(NodeId(4), hello(77, "0.0.0.0:2281"))
-    with pytest.raises(MembershipError, match=r"reach it at 0\.0\.0\.0:2281.*--advertise-peer"):
+    with pytest.raises(
+        MembershipError, match=r"wildcard address 0\.0\.0\.0:2281.*--advertise-peer"
+    ):
         keeping.change("add", 4)
     with pytest.raises(MembershipError, match="--advertise-peer"):
         keeping.reconfigure({4: True}, [], True)
@@ -145,8 +147,8 @@ def test_who_was_removed_or_is_gone_takes_nobodys_place() -> None:
 @pytest.mark.parametrize(
     ("action", "node", "reason"),
     [
-        ("add", 1, "member already"),
-        ("promote", 1, "votes already"),
+        ("add", 1, "already a member"),
+        ("promote", 1, "already a voter"),
         ("promote", 9, "not a member"),
         ("remove", 9, "not a member"),
         ("dance", 1, "unknown action"),

@@ -129,7 +129,7 @@ def test_other_initial_members_elsewhere_raise_an_alarm() -> None:
 
     assert isinstance(decision, Wait)
     assert decision.alarm
-    assert "node 3" in decision.reason
+    assert "server 3" in decision.reason
     assert "cluster.initial" in decision.reason
 
 

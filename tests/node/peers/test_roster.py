@@ -95,7 +95,7 @@ def test_an_old_voter_is_a_member_while_the_change_is_joint() -> None:
         (hello(2, 99), "replaced"),
         (hello(2, cluster_id=b"d" * 16), "belongs to cluster"),
         (hello(2, protocol=9, protocol_min=8), "protocol"),
-        (hello(2, to=NodeId(3)), "node 3 was dialled"),
+        (hello(2, to=NodeId(3)), "server 3 was dialled"),
         (hello(1, 99), "taken"),
     ],
     ids=["stranger", "old-disk", "other-cluster", "version", "address", "own-id"],
