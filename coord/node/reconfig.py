@@ -29,7 +29,7 @@ from coord.raft.types import Membership
 if TYPE_CHECKING:
     from coord.node.admin import Admin
     from coord.node.gateway.connection import Connection
-    from coord.node.gateway.gateway import Gateway
+    from coord.node.gateway.interfaces import Responder
     from coord.node.ports import Clock, Scheduler
     from coord.raft import RaftNode
     from coord.store.datadir.open import Store
@@ -61,7 +61,7 @@ class Reconfigurer:
         *,
         is_allowed: bool,
     ) -> None:
-        self.gateway: Gateway
+        self.gateway: Responder
         self._admin = admin
         self._raft = raft
         self._store = store

@@ -201,7 +201,7 @@ class Gateway(Responder):
                 self._liveness.heard(conn.session)
             self.release(conn, Pause.CONGESTED)
 
-    def release(self, conn: Connection, reason: Pause = Pause.RECONFIG) -> None:
+    def release(self, conn: Connection, reason: Pause) -> None:
         """Clear a pause reason, serve queued requests if no other remains, and flush."""
         self.unpause(conn, reason)
         self.flush()
