@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import filecmp
 import os
-import sys
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import ClassVar, Final
 
 from bench.servers import Servers
 from deploy import compile as compiling
+from tests.integration.processes import serve_command
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 
@@ -24,12 +24,11 @@ class Coord(Servers):
 
     def command(self, number: int) -> list[str]:
         """One node; members are the same for all of them."""
-        argv = [sys.executable, "-m", "coord", "serve", "--id", str(number + 1)]
-        argv += ["--dir", str(self.home(number) / "data")]
-        argv += ["--client", self.address(number), "--peer", self.address(number, 1)]
-        for other in range(self.count):
-            argv += ["--member", f"{other + 1}={self.address(other, 1)},{self.address(other)}"]
-        return argv
+        initial = ",".join(
+            f"{n + 1}={self.address(n, 1)}/{self.address(n)}" for n in range(self.count)
+        )
+        client, peer = self.address(number), self.address(number, 1)
+        return serve_command(number + 1, self.home(number) / "data", client, peer, initial)
 
     def environment(self) -> dict[str, str]:
         """With our packages first on the path, as nodes run in a directory of their own."""
