@@ -22,6 +22,7 @@ from coord_client.connection import TcpDialer, boot_clock_ms, random_spread
 from coord_client.hosts import Host
 from coord_client.resolver import Resolver
 from tests.client.fake_server import FakeCluster, FakeConnection
+from tests.client.virtual import in_virtual_time
 
 ROOT = Path(__file__).parents[2]
 
@@ -246,6 +247,7 @@ async def test_connections_and_expiries_are_logged(
     assert any("has expired" in text for text in texts)
 
 
+@in_virtual_time
 async def test_defect_in_dialling_is_reported(cluster: FakeCluster) -> None:
     """An error that is no network error reaches the loop's handler instead of vanishing."""
     reported: list[dict[str, Any]] = []
