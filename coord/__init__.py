@@ -1,31 +1,29 @@
-"""A coordination service: a replicated tree of small nodes, for leaders, locks and membership.
+"""A coordination service: a replicated tree of znodes for elections, locks and membership.
 
 The path of a write::
 
     client bytes → protocol (request) → gateway (command) → forwarding → driver → raft (entry)
                  → store (result, changes) → gateway (events, reply) → protocol → client bytes
 
-Packages in reading order, each importing only what stands before it or beside nothing:
+The packages, lowest layer first. The contracts in ``pyproject.toml`` enforce the import order.
 
-=============== ======================================================= =======================
-package         what it holds                                           may import
-=============== ======================================================= =======================
-coord.model     requests, results, paths, errors, limits: pure values   nothing of coord
-coord.raft      consensus, as a machine without I/O, clock or dice      nothing of coord
-coord.protocol  bytes of client protocols ↔ requests, without I/O       model
-coord.session   who is alive, and until when                            model
-coord.watch     who wants to hear of which change                       model
-coord.store     the log and the tree on LMDB, and their twin in memory  model, raft
-coord.node      one running member: the Ready loop, peers, gateway      all above
-coord.server    sockets that face clients                               all above
-coord.config    settings from file, environment and flags               all above
-coord.app       the only place that builds a node from its parts        all above
-coord.sim       whole clusters in virtual time                          node and below
-coord.cli       the command ``coord``                                   all above, coord_client
-=============== ======================================================= =======================
+=============== =====================================================================
+coord.model     requests, commands, paths, ACLs, errors and limits
+coord.raft      the Raft state machine, without I/O
+coord.protocol  codecs for the native and ZooKeeper protocols
+coord.session   session heartbeats and expiry
+coord.watch     watch registration and notification
+coord.store     the log, the tree and snapshots, on LMDB or in memory
+coord.node      one server: peer transport, Raft driver and client gateway
+coord.server    client listeners, the HTTP API and the web UI
+coord.config    settings from a file, the environment and flags
+coord.app       assembles and runs a server process
+coord.sim       virtual time, network and disk for deterministic simulation
+coord.cli       the ``coord`` command
+=============== =====================================================================
 
-The client library is the package ``coord_client``; it stands on ``coord.model`` and
-``coord.protocol`` alone. ``docs/internals/architecture.md`` draws the picture.
+The client library, ``coord_client``, imports only ``coord.model`` and ``coord.protocol``. See
+``docs/internals/architecture.md``.
 """
 
 from __future__ import annotations

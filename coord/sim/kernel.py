@@ -7,15 +7,13 @@ model (network, disk, a paused process) says so.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from coord.sim.streams import Streams
 from coord.sim.trace import Trace
-
-if TYPE_CHECKING:
-    from coord.sim.process import Process
 
 US_PER_MS: Final = 1_000
 US_PER_S: Final = 1_000_000
@@ -40,7 +38,7 @@ class Event:
 
     __slots__ = ("action", "epoch", "target")
 
-    def __init__(self, action: Callable[[], None], target: Process | None, epoch: int) -> None:
+    def __init__(self, action: Callable[[], None], target: Target | None, epoch: int) -> None:
         self.action: Callable[[], None] | None = action
         self.target = target
         self.epoch = epoch
@@ -48,6 +46,23 @@ class Event:
     def cancel(self) -> None:
         """Forget the action if it has not run."""
         self.action = None
+
+
+class Target(ABC):
+    """The state of a process that decides whether its events run, wait or are dropped."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.alive = False
+        self.paused = False
+        self.epoch = 0
+        self.backlog: list[Event] = []
+        self.observer: Callable[[], None] | None = None
+        """Called after each event of the process, including its last."""
+
+    @abstractmethod
+    def crash(self, *, power: bool = False) -> None:
+        """Kill the process or, with ``power``, its machine."""
 
 
 class Kernel:
@@ -63,7 +78,7 @@ class Kernel:
         self._at_this_time = 0
 
     def schedule(
-        self, delay_us: int, action: Callable[[], None], target: Process | None = None
+        self, delay_us: int, action: Callable[[], None], target: Target | None = None
     ) -> Event:
         """Run ``action`` in ``delay_us`` (≥ 0), in ``target`` if one is named.
 

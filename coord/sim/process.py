@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from coord.sim.kernel import US_PER_MS, Event, Kernel
+from coord.sim.kernel import US_PER_MS, Event, Kernel, Target
 
 WALL_START_MS: Final = 1_700_000_000_000
 PPM: Final = 1_000_000
@@ -67,24 +67,18 @@ class ProcessClock:
         return delay_ms * US_PER_MS * PPM // (PPM + self._rate_ppm)
 
 
-class Process:
+class Process(Target):
     """One process, also its scheduler (see ``coord.node.ports.Scheduler``).
 
     Invariant: a process that is not alive is not paused and has no backlog.
     """
 
     def __init__(self, kernel: Kernel, name: str, clock: ProcessClock | None = None) -> None:
+        super().__init__(name)
         self.kernel = kernel
-        self.name = name
         self.clock = clock or ProcessClock(kernel)
-        self.alive = False
-        self.paused = False
-        self.epoch = 0
-        self.backlog: list[Event] = []
         self.on_death: list[Callable[[bool], None]] = []
         """Called with ``power`` at each death, in order; survive it."""
-        self.observer: Callable[[], None] | None = None
-        """Called after each event of the process, its last one too."""
 
     def start(self) -> None:
         """Begin a new life."""

@@ -8,6 +8,17 @@ background work reports through a ``post`` function that the caller supplies.
 through the key-value, tree storage and snapshot storage interfaces. Code shared by both must not
 import LMDB.
 
+The layers, lowest first:
+
+- ``engine``: key-value engines, direct I/O and the worker thread
+- ``log``: the Raft log and its redo file
+- ``tables``: schema and record formats of the replicated state
+- ``apply``: the state machine; its request error messages are replicated and must not change
+- ``query``: reads of the tree and its history
+- ``recovery``: snapshots, tree recovery and disk space
+- ``store`` and ``memory_store``: ``MemberStore`` and the simulated disk
+- ``datadir``: opening, verifying, repairing and restoring a data directory
+
 ``coord.app`` opens the store and ``coord.node`` uses it. It may import ``coord.model`` and
 ``coord.raft``. File formats and recovery are described in ``docs/internals/storage.md``.
 """

@@ -278,7 +278,7 @@ class MemoryShelf:
         data = self._disk.parts[meta.checksum]
         image, facts, _ = open_sealed("snapshot", data)
         if _meta_of(data, facts) != meta:
-            raise CorruptionError("snapshot: is not the one that was announced")
+            raise CorruptionError("snapshot: does not match the announced snapshot")
         check_facts(MemoryEnvironment.from_image(unpack_image(image)), facts)
         return facts
 
@@ -364,7 +364,3 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
         InlineWorker,
         disk.close,
     )
-
-
-MemoryMemberStore = MemberStore
-"""What ``open_memory_store`` returns: there is one store class, over two homes."""

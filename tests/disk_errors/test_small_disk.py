@@ -115,7 +115,7 @@ def test_a_snapshot_without_room_is_not_begun(machine: DirectoryMachine) -> None
     balloon = fill(machine, 3 * MIB)
     taken: list[SnapshotMeta | BaseException] = []
     assert store.snapshots.take(taken.append)
-    assert "no snapshot is taken without room for it" in str(taken[0])
+    assert "not enough space to take a snapshot" in str(taken[0])
     assert store.snapshots.should_take()
 
     balloon.unlink()

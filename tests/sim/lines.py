@@ -40,7 +40,6 @@ SHELLS: Final = (
     "store/engine/file_system.py",
     "store/engine/lmdb_kv.py",
     "store/datadir/lock.py",
-    "store/log/log_volume.py",
     "store/log/log_writer.py",
     "store/datadir/open.py",
     "store/datadir/quarantine.py",

@@ -46,7 +46,8 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
             _raise_feature_level(run, *arguments)
         case _:
             raise NewerFormatError(
-                f"entry {index} is of kind {kind}, which this version does not know: upgrade coord"
+                f"entry {index} is of kind {kind}, which this version does not support: upgrade "
+                "coord"
             )
 
 

@@ -16,13 +16,14 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 from zlib import crc32
 
 from coord.model.errors import QuotaExceededError
 from coord.model.limits import INLINE_DATA_BYTES_MAX
 from coord.model.paths import QUOTA
 from coord.store.engine.kv import ReadTxn, WriteTxn
+from coord.store.tables.records import Records
 from coord.store.tables.schema import (
     CRC_BYTES,
     HASH_BYTES,
@@ -31,10 +32,8 @@ from coord.store.tables.schema import (
     children_range,
     verify,
 )
+from coord.store.tables.write_behind import BehindWriter
 from coord.store.tables.znode_record import PATH_AT, Node, is_at
-
-if TYPE_CHECKING:
-    from coord.store.apply.tree import Tree
 
 _HOME: Final = QUOTA.encode()
 _SYSTEM: Final = b"/zookeeper"
@@ -54,7 +53,21 @@ Numbers = dict[str, int]
 """What a limits or stats node says; a missing number counts as −1."""
 
 
-def check_room(tree: Tree, raw: bytes, nodes: int, size: int) -> None:
+class QuotaTree(Protocol):
+    """The part of an apply batch's tree that quota accounting uses."""
+
+    txn: BehindWriter
+    tables: Tables
+    keys: PathKeys
+    nodes: Records
+    limited: frozenset[bytes]
+    over_quota: dict[str, str]
+
+    def amend(self, key: bytes, record: bytes, data: bytes) -> None:
+        """Replace a znode's data without a new version, history row or watch event."""
+
+
+def check_room(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
     """A write to the node ``raw`` would add ``nodes`` nodes and ``size`` bytes.
 
     Like ZooKeeper's, a hard limit that is passed already refuses every change of its number but
@@ -80,7 +93,7 @@ def check_room(tree: Tree, raw: bytes, nodes: int, size: int) -> None:
             raise QuotaExceededError(message)
 
 
-def charge(tree: Tree, raw: bytes, nodes: int, size: int) -> None:
+def charge(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
     """The node ``raw`` came, went or was written: its subtree holds that much more."""
     root = _quota_of(tree.limited, raw)
     stats = None if root is None else _read(tree, root, _STATS)
@@ -91,7 +104,7 @@ def charge(tree: Tree, raw: bytes, nodes: int, size: int) -> None:
     _write_stats(tree, root, stats)
 
 
-def node_came(tree: Tree, raw: bytes) -> None:
+def node_came(tree: QuotaTree, raw: bytes) -> None:
     """A node was created below /zookeeper/quota: a limit takes force, or is counted against."""
     root, name = _split(raw)
     if root and name == _LIMITS:
@@ -107,7 +120,7 @@ def has_counted(path: str) -> bool:
     return path.startswith(f"{QUOTA}/") and bool(root) and name == _STATS
 
 
-def node_went(tree: Tree, raw: bytes) -> None:
+def node_went(tree: QuotaTree, raw: bytes) -> None:
     """A node was deleted below /zookeeper/quota."""
     root, name = _split(raw)
     if name == _LIMITS:
@@ -148,7 +161,7 @@ def _quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
     return None
 
 
-def _find(tree: Tree, root: bytes, name: bytes) -> tuple[bytes, bytes | None]:
+def _find(tree: QuotaTree, root: bytes, name: bytes) -> tuple[bytes, bytes | None]:
     """(key, record) of the limits or stats node of a subtree."""
     raw = _HOME + root + b"/" + name
     key = tree.keys.key(raw)
@@ -156,7 +169,7 @@ def _find(tree: Tree, root: bytes, name: bytes) -> tuple[bytes, bytes | None]:
     return key, record if record is not None and is_at(record, raw) else None
 
 
-def _read(tree: Tree, root: bytes, name: bytes) -> Numbers | None:
+def _read(tree: QuotaTree, root: bytes, name: bytes) -> Numbers | None:
     """None without the node; what does not read as numbers is left out."""
     _, record = _find(tree, root, name)
     if record is None:
@@ -167,7 +180,7 @@ def _read(tree: Tree, root: bytes, name: bytes) -> Numbers | None:
     return {key.decode(): int(value) for key, value in _NUMBER.findall(record[node.data_at :])}
 
 
-def _write_stats(tree: Tree, root: bytes, stats: Numbers) -> None:
+def _write_stats(tree: QuotaTree, root: bytes, stats: Numbers) -> None:
     key, record = _find(tree, root, _STATS)
     assert record is not None, "it was read a moment ago"
     text = f"count={stats['count']},bytes={stats['bytes']}"
@@ -175,7 +188,7 @@ def _write_stats(tree: Tree, root: bytes, stats: Numbers) -> None:
     tree.amend(key, record, (text + ("=" if others else "") + "".join(others)).encode())
 
 
-def _measure(tree: Tree, root: bytes) -> tuple[int, int]:
+def _measure(tree: QuotaTree, root: bytes) -> tuple[int, int]:
     """(nodes, bytes of data) of a subtree as the batch sees it."""
     record = tree.nodes.load(tree.keys.key(root))
     if record is None or not is_at(record, root):

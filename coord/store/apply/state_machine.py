@@ -27,6 +27,7 @@ from coord.raft.types import EntryKind, Index, LogSlice
 from coord.store.apply.applied import AppliedBatch, ApplyLimits
 from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps
 from coord.store.apply.dispatch import apply_command
+from coord.store.apply.empty_tree import initialise
 from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
 from coord.store.apply.retention import end_block, last_fold
@@ -58,7 +59,7 @@ from coord.store.tables.schema import (
     unseal,
 )
 from coord.store.tables.sessions import Result, SessionRow, SessionTable, session_key
-from coord.store.tables.state import State, initialise, load_state
+from coord.store.tables.state import State, load_state
 from coord.store.tables.write_behind import BehindTable, BehindWriter, Finish, WriteBehind
 
 _SAMPLE_MASK: Final = DIGEST_SAMPLE_ENTRIES - 1

@@ -65,11 +65,11 @@ def judge(file: Path, status: int, said: str) -> None:
     if status == _NEWER and lines:
         raise NewerFormatError(lines[-1])
     if -status == signal.SIGXCPU:
-        raise CorruptionError(f"{file}: damaged: whoever reads it never ends")
+        raise CorruptionError(f"{file}: damaged: verification exceeded its CPU time limit")
     if -status in _DEATHS:
         name = signal.Signals(-status).name
-        raise CorruptionError(f"{file}: damaged: whoever reads it is ended by {name}")
-    reason = lines[-1] if lines else f"it ended with status {status}"
+        raise CorruptionError(f"{file}: damaged: verification crashed with {name}")
+    reason = lines[-1] if lines else f"verification exited with status {status}"
     raise StorageError(f"{file}: cannot be checked: {reason}")
 
 

@@ -32,7 +32,9 @@ class Suspicion:
             return ""
         line = next((line.strip() for line in text.splitlines() if line.strip()), "")
         if line.startswith(_SIGNAL):
-            return f"the last process was ended by a fatal signal: {line.removeprefix(_SIGNAL)}"
+            return (
+                f"the previous process was killed by a fatal signal: {line.removeprefix(_SIGNAL)}"
+            )
         return line
 
     def note(self, reason: str) -> None:

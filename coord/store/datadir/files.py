@@ -231,7 +231,7 @@ class DirectoryShelf:
         file = SnapshotFile(path)
         file.close()
         if file.meta != meta:
-            raise CorruptionError(f"{path}: is not the snapshot that was announced")
+            raise CorruptionError(f"{path}: does not match the announced snapshot")
         return file.facts
 
     def keep(self, meta: SnapshotMeta) -> None:

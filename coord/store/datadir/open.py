@@ -150,7 +150,7 @@ def _make_room(directory: Path, reserve: ReserveFile, free_bytes: Callable[[], i
 
 def _require_own(directory: Path, owner: NodeId, node_id: NodeId) -> None:
     if owner != node_id:
-        raise ForeignDataError(f"{directory}: holds the data of node {owner}, not of {node_id}")
+        raise ForeignDataError(f"{directory}: belongs to server {owner}, not server {node_id}")
 
 
 def _open_log(directory: Path, options: StoreOptions) -> Environment:

@@ -91,8 +91,7 @@ class DirectoryDoctor:
             return self._examine()
         except NewerFormatError as error:
             raise NewerFormatError(
-                f"{error}. Only that version can tell whether it is sound: start or repair the node"
-                " with it. Nothing was changed"
+                f"{error}. Start or repair the server with that version. Nothing was changed"
             ) from error
 
     def _examine(self) -> Diagnosis:
@@ -114,10 +113,10 @@ class DirectoryDoctor:
         if tree is not None and not tree.problem:
             lost = self._lost_entries(log, tree.path)
         elif log.first_index() > 1 and not any(self._continues(s, log) for s in snapshots):
-            what = tree.problem if tree is not None else "there is none"
+            what = tree.problem if tree is not None else "no tree exists"
             lost = (
-                f"the tree cannot be used ({what}), and no snapshot continues into the log, which"
-                f" starts at {log.first_index()}"
+                f"the tree cannot be used ({what}), and no snapshot covers the entries before "
+                f"the log, which starts at {log.first_index()}"
             )
         return Diagnosis(findings, lost, log.cluster_id or b"")
 
@@ -140,7 +139,7 @@ class DirectoryDoctor:
             trust, identity, read_boot_id()
         )
         if reason:
-            return Finding(place, f"is built anew at the next start: {reason}", will_rebuild=True)
+            return Finding(place, f"will be rebuilt at the next start: {reason}", will_rebuild=True)
         return self._verified("tree", place)
 
     def _lost_entries(self, log: RaftLog, place: Path) -> str:

@@ -158,8 +158,8 @@ def _require_empty(directory: Path) -> None:
         raise StorageError(f"{directory}: {error.strerror}") from error
     if found:
         raise ForeignDataError(
-            f"{directory}: holds {found[0]}; a cluster is restored into an empty directory only."
-            " Name another, or move away what is there"
+            f"{directory}: contains {found[0]}; restore needs an empty directory. Choose "
+            "another directory or move its contents"
         )
 
 
@@ -195,7 +195,7 @@ def _read(source: Path) -> Iterator[tuple[SnapshotFile | None, RaftLog | None]]:
         yield SnapshotFile(source), None
         return
     if not environment_exists(source / LOG):
-        raise ForeignDataError(f"{source}: is neither a backup nor the directory of a node")
+        raise ForeignDataError(f"{source}: is neither a backup nor a data directory")
     with DirectoryLock(source):
         verify_log_in_child(source / LOG)
         env = open_log_reader(source / LOG, live=False)
@@ -208,7 +208,7 @@ def _read(source: Path) -> Iterator[tuple[SnapshotFile | None, RaftLog | None]]:
 
 def _newest_snapshot(source: Path, log: RaftLog) -> SnapshotFile | None:
     """The newest from which the log goes on; None if it begins with the first entry."""
-    problem = "there is none"
+    problem = "no snapshot exists"
     for path in sorted((source / SNAPSHOTS).glob("*" + SNAPSHOT_SUFFIX), reverse=True):
         try:
             verify_in_child(path)
@@ -221,8 +221,8 @@ def _newest_snapshot(source: Path, log: RaftLog) -> SnapshotFile | None:
         file.close()
     if log.first_index() > 1:
         raise CorruptionError(
-            f"{source}: no snapshot continues into the log, which starts at {log.first_index()}"
-            f" ({problem})"
+            f"{source}: no snapshot covers the entries before the log, which starts at "
+            f"{log.first_index()} ({problem})"
         )
     return None
 

@@ -39,7 +39,7 @@ class DirectFile:
         system, a file system without direct I/O, a container that forbids the calls."""
         calls = _CALLS.get(platform.machine())
         if calls is None or not hasattr(os, "O_DIRECT") or not hasattr(os, "eventfd"):
-            raise OSError(errno.ENOSYS, "no asynchronous direct I/O here")
+            raise OSError(errno.ENOSYS, "asynchronous direct I/O is not available")
         self._setup, self._destroy, self._getevents, self._submit = calls
         self._call: Any = ctypes.CDLL(None, use_errno=True).syscall
         self._call.restype = ctypes.c_long

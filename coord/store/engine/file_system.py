@@ -31,8 +31,8 @@ def require_local(directory: Path, mounts: Path = MOUNTS) -> None:
     kind = kind_of(directory, mounts)
     if kind is not None and is_remote(kind):
         raise StorageError(
-            f"{directory}: lies on {kind}, where fsync and locks cannot be relied on; use a local"
-            " disk, or allow it explicitly (allow_remote_file_system)"
+            f"{directory}: is on {kind}, where fsync and locks are unreliable; use a local "
+            "disk or set allow_remote_file_system"
         )
 
 

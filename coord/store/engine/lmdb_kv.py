@@ -154,7 +154,7 @@ class LmdbReadTxn:
 
 def _out_of_order(name: str, before: bytes, after: bytes) -> CorruptionError:
     """Where pages have changed places a walk along them may go in a circle, for ever."""
-    return CorruptionError(f"{name}: key {after.hex()} comes behind {before.hex()}")
+    return CorruptionError(f"{name}: keys out of order: {after.hex()} follows {before.hex()}")
 
 
 class LmdbWriteTxn(LmdbReadTxn):
@@ -382,7 +382,7 @@ def open_environment(
         raise StorageError(f"{file}: {error.strerror}") from error
     if size < _META_PAGES * 4096:
         # LMDB would take it for a new file: in a directory that had one, that is lost data.
-        raise CorruptionError(f"{file}: {size} bytes are less than the two pages of an empty file")
+        raise CorruptionError(f"{file}: truncated: {size} bytes is below the minimum of two pages")
     try:
         env = _open(directory, sync=sync, readonly=False, map_bytes=map_bytes)
     except DAMAGE as error:
@@ -422,7 +422,7 @@ def damage_of(error: BaseException) -> CorruptionError | None:
     if isinstance(error, CorruptionError):
         return error
     if isinstance(error, struct.error):
-        return CorruptionError(f"a record is shorter than it says: {error}")
+        return CorruptionError(f"a record is truncated: {error}")
     return CorruptionError(f"LMDB: {error}") if isinstance(error, DAMAGE) else None
 
 

@@ -1,9 +1,11 @@
-"""The durable log's first and last index, and the index at which each term starts."""
+"""The in-memory summary of the durable log: index range, terms, record boundaries and size."""
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from typing import NamedTuple
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 from coord.model.errors import CorruptionError
 from coord.raft.types import Index, LogSlice, SnapshotMeta, Term
@@ -82,13 +84,15 @@ def read_extent(
         begin, end, of_run = run_head(name, key, value)
         begins.append(begin)
         if txn.get(key, None, table) != value:
-            raise CorruptionError(f"{name}: table log, entry {begin}: no lookup finds it")
+            raise CorruptionError(
+                f"{name}: table log, entry {begin}: found by a scan but not by its key"
+            )
         if end < first:
             continue  # behind the marker: nobody reads it
         if begin > last + 1:
             raise CorruptionError(f"{name}: table log, entry {last + 1}: missing")
         if begin <= last and begin >= first:
-            raise CorruptionError(f"{name}: table log, entry {begin}: is there twice")
+            raise CorruptionError(f"{name}: table log, entry {begin}: duplicate entry")
         if not terms or of_run != terms[-1][1]:
             if terms and of_run < terms[-1][1]:
                 raise CorruptionError(f"{name}: table log, entry {begin}: its term decreases")
@@ -100,3 +104,107 @@ def read_extent(
             f"{name}: table log: {len(begins)} records found, {recorded} recorded"
         )
     return LogExtent(first, last, tuple(terms), marker, tail), begins
+
+
+class LogStarts:
+    """The first index of each record, ascending. Records that end before ``first`` are obsolete.
+
+    This lets compaction delete records without a scan. The engine keeps deleted records until the
+    next checkpoint, so each scan for the oldest record would be slower than the last.
+    """
+
+    __slots__ = ("_gone", "_starts", "first")
+
+    def __init__(self, starts: Iterable[Index], first: Index) -> None:
+        self._starts = array("Q", starts)
+        self._gone = 0
+        """So many at the front were taken out; they are dropped when they are half of all."""
+        self.first = first
+
+    def append(self, start: Index) -> None:
+        """A record was added behind all others."""
+        self._starts.append(start)
+
+    def truncate(self, index: Index) -> None:
+        """Records that begin at ``index`` or later are gone."""
+        del self._starts[bisect_left(self._starts, index, self._gone) :]
+
+    @property
+    def has_rubbish(self) -> bool:
+        """Whether there is any. A record ends where the next one begins, so the last one stays."""
+        following = self._gone + 1
+        return following < len(self._starts) and self._starts[following] <= self.first
+
+    def take_rubbish(self, most: int) -> array[int]:
+        """Take out the oldest, at most ``most``."""
+        begin = self._gone
+        end = max(begin, bisect_right(self._starts, self.first, begin) - 1)
+        self._gone = min(end, begin + most)
+        taken = self._starts[begin : self._gone]
+        if self._gone * 2 > len(self._starts):
+            del self._starts[: self._gone]
+            self._gone = 0
+        return taken
+
+
+_SAMPLE_BYTES: Final = 256 * 1024
+
+
+class LogVolume:
+    """Estimates the bytes of log after an index, to schedule snapshots and limit compaction.
+
+    The writer thread adds samples and the event loop reads them. Entries present at startup are
+    assumed equal in size.
+
+    Invariant: ``samples`` ascends in both index and bytes, and is never empty.
+    """
+
+    __slots__ = ("_last", "_samples", "_total")
+
+    def __init__(self, first: Index, last: Index, size: int) -> None:
+        self._samples: list[tuple[int, int]] = [(first - 1, 0)]
+        self._total = 0
+        self._last: int = first - 1
+        if last >= first:
+            self._samples.append((last, size))
+            self._total, self._last = size, last
+
+    def add(self, last: Index, size: int) -> None:
+        """A run of ``size`` bytes ending at ``last`` was written. After a truncation the bytes
+        of what was dropped still count: they were written, and a snapshot ends that."""
+        while len(self._samples) > 1 and self._samples[-1][0] >= last:
+            self._samples.pop()
+        self._total += size
+        self._last = last
+        if self._total - self._samples[-1][1] >= _SAMPLE_BYTES:
+            self._samples.append((last, self._total))
+
+    def cut(self, first: Index, last: Index) -> None:
+        """The log now starts at ``first`` (and was replaced as a whole if it starts anew)."""
+        if last < first:
+            self._samples, self._last = [(last, self._total)], last
+            return
+        before = self._bytes_to(first - 1)
+        kept = [sample for sample in self._samples if sample[0] >= first]
+        self._samples = [(first - 1, before), *kept]
+
+    @property
+    def total(self) -> int:
+        """Bytes written so far, and what was there at start."""
+        return self._total
+
+    def bytes_after(self, index: Index) -> int:
+        """Bytes of the entries after ``index``."""
+        return self._total - self._bytes_to(index)
+
+    def _bytes_to(self, index: int) -> int:
+        samples = self._samples
+        at = bisect_right(samples, index, key=lambda sample: sample[0])
+        if at == 0:
+            return samples[0][1]
+        low_index, low = samples[at - 1]
+        high_index, high = samples[at] if at < len(samples) else (self._last, self._total)
+        if high_index <= low_index:
+            return high if index >= high_index else low
+        inside = min(index, high_index) - low_index
+        return low + (high - low) * inside // (high_index - low_index)

@@ -73,7 +73,7 @@ def run_head(name: str, key: bytes, value: bytes) -> tuple[Index, Index, Term]:
 
 def _check_run(name: str, key: bytes, value: bytes) -> None:
     if len(key) != _KEY.size:
-        raise CorruptionError(f"{name}: table log: key {key.hex()} is no index")
+        raise CorruptionError(f"{name}: table log: key {key.hex()} is not a valid index")
     check_record(name, "log", f"entry {index_of(key)}", key, value)
 
 

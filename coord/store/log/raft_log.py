@@ -27,7 +27,7 @@ from coord.raft.types import (
     Term,
 )
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
-from coord.store.log.log_extent import TAIL_BYTES, LogExtent, read_extent
+from coord.store.log.log_extent import TAIL_BYTES, LogExtent, LogStarts, LogVolume, read_extent
 from coord.store.log.log_records import (
     CLUSTER,
     FORMAT,
@@ -45,8 +45,6 @@ from coord.store.log.log_records import (
     key_of,
     split_run,
 )
-from coord.store.log.log_starts import LogStarts
-from coord.store.log.log_volume import LogVolume
 
 LOG_FORMAT: Final = 1
 """Raised when an older version could not read the log environment."""
@@ -127,7 +125,7 @@ class RaftLog:
             raise CorruptionError(f"{self._name}: {error}") from error
         if env.witness not in {None, self._witness(self._view)}:
             raise CorruptionError(
-                f"{self._name}: the log is not what its newest commit left: a page is older"
+                f"{self._name}: stale page: the log does not match its last commit"
             )
 
     def check_vote(self) -> None:
@@ -136,8 +134,8 @@ class RaftLog:
         newest = self._view.terms[-1][1] if self._view.terms else Term(0)
         if self._hard_state.term < newest:
             raise CorruptionError(
-                f"{self._name}: table meta, hard_state: its term {self._hard_state.term} is older"
-                f" than the entries', {newest}"
+                f"{self._name}: table meta, hard_state: term {self._hard_state.term} is older "
+                f"than the last entry's term {newest}"
             )
 
     def lost_since(self, applied: Index, term: Term) -> str:
@@ -147,8 +145,8 @@ class RaftLog:
         if applied < view.first or view.term(applied) == term:
             return ""
         return (
-            f"{self._name}: entries that were durable are gone: {applied} of term {term} was"
-            f" applied, and the log ends at {view.last} of term {view.term(view.last)}"
+            f"{self._name}: durable entries are missing: entry {applied} of term {term} was "
+            f"applied, but the log ends at {view.last} of term {view.term(view.last)}"
         )
 
     def _witness(self, view: LogExtent) -> int:
@@ -500,7 +498,7 @@ class RaftLog:
         value = self._load(txn, record)
         if value is None:
             raise CorruptionError(
-                f"{self._name}: table meta, {record.key.decode()}: missing; not a log of coord"
+                f"{self._name}: table meta, {record.key.decode()}: missing; not a coord log"
             )
         return value
 

@@ -104,8 +104,8 @@ class RedoEnvironment:
                 lay(layers, changes)
         if number < self._floor.number:
             raise CorruptionError(
-                f"{self._path}: its newest commit is {number}, but {self._floor.number} was"
-                " durable: what was written last is gone"
+                f"{self._path}: its newest commit is {number}, but {self._floor.number} was "
+                "durable: the latest writes were lost"
             )
         return layers, Newest(number, witness)
 

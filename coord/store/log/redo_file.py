@@ -34,7 +34,7 @@ class RedoFile:
             if os.fstat(self._fd).st_size != 2 * half_bytes:
                 self._fill()
         except OSError as error:
-            raise StorageError(f"{path}: cannot be made: {error.strerror}") from error
+            raise StorageError(f"{path}: cannot be created: {error.strerror}") from error
 
     def _fill(self) -> None:
         os.ftruncate(self._fd, 0)

@@ -83,7 +83,7 @@ class JournalReader:
             return tail
         blob = self._txn.get(tail, None, self._tables.blobs)
         if blob is None:
-            raise missing("blobs", tail, "data that history names")
+            raise missing("blobs", tail, "a value referenced by history")
         return unseal("blobs", tail, blob)
 
     def _spilled(self, key: bytes) -> bytes:
@@ -122,8 +122,8 @@ def changes_after(journal: JournalReader, revision: int, limit: int) -> Iterator
 def _require_kept(journal: JournalReader, revision: int) -> None:
     if revision < journal.floor:
         raise CompactedError(
-            f"changes after revision {revision} are no longer kept (those after "
-            f"{journal.floor} are): list afresh"
+            f"changes after revision {revision} are no longer kept (history starts after "
+            f"{journal.floor}): list again"
         )
 
 
@@ -186,8 +186,8 @@ def _newest_before(journal: JournalReader, path: str, head: int, before: int) ->
         row = journal.row_at(head)
         head = _changes_of_path(journal, row, path)[0].previous if row is not None else 0
     raise BadArgumentsError(
-        f"{path} has changed more than {SKIPPED_MAX} times since revision {before}, which did not"
-        " change it; ask for what was before a revision that did"
+        f"{path} has changed more than {SKIPPED_MAX} times since revision {before}; set "
+        "`before` to a revision that changed this znode"
     )
 
 

@@ -368,4 +368,6 @@ def check_count(path: str, expected: int, found: int) -> None:
     """A listing that ends where a damaged page leads it astray has too few names. Raises
     CorruptionError."""
     if found != expected:
-        raise CorruptionError(f"nodes: {path} has {expected} children, and {found} are there")
+        raise CorruptionError(
+            f"table nodes: {path} records {expected} children, but {found} were found"
+        )

@@ -76,7 +76,7 @@ class SnapshotFile:
             raise CorruptionError(f"{self.path}: too short for a snapshot")
         magic, image_bytes = _TAIL.unpack(self.read(tail_at, _TAIL.size))
         if magic != _MAGIC or image_bytes > tail_at or tail_at - image_bytes > 1 << 24:
-            raise CorruptionError(f"{self.path}: not a snapshot of coord, or cut short")
+            raise CorruptionError(f"{self.path}: not a coord snapshot, or truncated")
         self.checksum = self.read(self.length - _SHA_BYTES, _SHA_BYTES)
         block = self.read(image_bytes, tail_at - image_bytes)
         try:
@@ -153,7 +153,7 @@ def open_sealed(name: str, data: bytes) -> tuple[bytes, TreeFacts, bytes]:
     """Image, description and checksum of a snapshot held in memory. Raises CorruptionError."""
     tail_at = len(data) - _TAIL.size - _SHA_BYTES
     if tail_at < 0 or data[tail_at : tail_at + len(_MAGIC)] != _MAGIC:
-        raise CorruptionError(f"{name}: not a snapshot of coord, or cut short")
+        raise CorruptionError(f"{name}: not a coord snapshot, or truncated")
     checksum = checksum_of(data)
     actual = hashlib.sha256(memoryview(data)[:-_SHA_BYTES]).digest()
     if actual != checksum:
@@ -175,9 +175,9 @@ def _decode_descriptor(name: str, block: bytes, image_bytes: int) -> TreeFacts:
             )
         facts = TreeFacts.from_list(parts)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise CorruptionError(f"{name}: the description does not decode: {error}") from error
+        raise CorruptionError(f"{name}: cannot decode the snapshot metadata: {error}") from error
     if described_bytes != image_bytes:
-        raise CorruptionError(f"{name}: the description does not fit the file")
+        raise CorruptionError(f"{name}: the snapshot metadata does not match the file")
     return facts
 
 

@@ -117,7 +117,7 @@ class SnapshotStore:
             return False
         shortage = self._shortage()
         if shortage:
-            on_done(StorageError(f"no snapshot is taken without room for it: {shortage}"))
+            on_done(StorageError(f"not enough space to take a snapshot: {shortage}"))
             return True
         try:
             env = self._keeper.env.folded()
@@ -230,7 +230,7 @@ class SnapshotStore:
         it stopped, across restarts too. Raises CorruptionError, StorageError.
         """
         if len(meta.checksum) != _CHECKSUM_BYTES or not 0 <= offset <= meta.length:
-            raise CorruptionError("a snapshot was announced with impossible facts")
+            raise CorruptionError("the announced snapshot has invalid metadata")
         if any(kept.checksum == meta.checksum for kept in self._shelf.kept()):
             return meta.length
         self._received.add(meta.checksum)
@@ -241,7 +241,7 @@ class SnapshotStore:
         if data and offset == present and offset + len(data) <= meta.length:
             shortage = self._space.shortage(meta.length - present)
             if shortage:
-                raise StorageError(f"no snapshot is received without room for it: {shortage}")
+                raise StorageError(f"not enough space to receive a snapshot: {shortage}")
             self._shelf.append(meta.checksum, data)
             present += len(data)
         return present
@@ -291,7 +291,7 @@ class SnapshotStore:
             if shelf.arrived(meta.checksum) != meta.length:
                 # While the installation waited for the log's disk, snapshots were taken and what
                 # nobody added to was removed.
-                raise CorruptionError("the snapshot that arrived is no longer here whole")
+                raise CorruptionError("the received snapshot is missing or incomplete")
             shelf.sync(meta.checksum)
             facts = shelf.verify(meta)
         except (CorruptionError, NewerFormatError):
@@ -299,7 +299,7 @@ class SnapshotStore:
             raise
         if self._log.cluster_id not in {None, facts.cluster_id}:
             shelf.discard(meta.checksum)
-            raise ForeignDataError("the snapshot that arrived belongs to another cluster")
+            raise ForeignDataError("the received snapshot belongs to another cluster")
         shelf.keep(meta)
         return meta
 

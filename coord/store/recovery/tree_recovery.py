@@ -73,7 +73,7 @@ class TreeKeeper:
         """Open the tree of the trust record; the reason if that cannot be done."""
         trust = self._log.trust
         if trust.generation == 0:
-            return "there is none yet"
+            return "no tree exists yet"
         reason = why_untrusted(trust, self._home.identity(trust.generation), self._boot_id)
         if reason is not None:
             return reason
@@ -90,7 +90,7 @@ class TreeKeeper:
                 env.close()
             elif engine is not None:
                 engine.close()
-            return f"it does not load: {error}"
+            return f"the tree failed to load: {error}"
         reason = self._why_beside_log(machine)
         if reason is not None:
             env.close()
@@ -112,12 +112,15 @@ class TreeKeeper:
         log, applied = self._log, Index(machine.applied_index)
         before, last = log.first_index() - 1, log.last_index()
         if not before <= applied <= last:
-            return f"it has applied {applied}, and the log holds {before + 1} to {last}"
+            return f"the tree has applied {applied}, but the log holds {before + 1} to {last}"
         term = log.term(applied)
         if term != machine.applied_term:
-            return f"it has applied {applied} of term {machine.applied_term}, the log has {term}"
+            return (
+                f"the tree has applied {applied} of term {machine.applied_term}, but the log "
+                f"has term {term}"
+            )
         if machine.cluster_id and machine.cluster_id != log.cluster_id:
-            return "it belongs to another cluster than the log"
+            return "the tree and the log belong to different clusters"
         return None
 
     def _rebuild(self, reason: str) -> str:
@@ -144,8 +147,8 @@ class TreeKeeper:
         else:
             if log.first_index() != 1:
                 raise CorruptionError(
-                    f"the tree cannot be used ({reason}), and no snapshot continues into the log,"
-                    f" which starts at {log.first_index()}"
+                    f"the tree cannot be used ({reason}), and no snapshot covers the entries "
+                    f"before the log, which starts at {log.first_index()}"
                 )
             self._home.make_empty(generation)
         log.write_trust(self.completed(generation))

@@ -37,17 +37,17 @@ def why_untrusted(trust: Trust, file: FileIdentity | None, boot_id: str) -> str 
     does not matter: the file was synced.
     """
     if file is None:
-        return "its file is missing"
+        return "the tree file is missing"
     if trust.inode == 0:
-        return "it was never completed"
+        return "the tree was never completed"
     if file.device != trust.device:
-        return "it lies on another device than when it was written"
+        return "the tree file was moved to another device"
     if file.inode != trust.inode:
-        return "its file is another one than was written"
+        return "the tree file was replaced"
     if trust.clean:
         return None
     if not trust.boot_id or not boot_id:
-        return "it was not closed cleanly and the boot id cannot be read"
+        return "the tree was not closed cleanly and the boot id cannot be read"
     if trust.boot_id != boot_id:
-        return "it was not closed cleanly before the machine restarted"
+        return "the tree was not closed cleanly before the machine restarted"
     return None

@@ -51,5 +51,5 @@ def digest_of(env: Environment, txn: ReadTxn) -> tuple[int, int]:
             digest += mix64(verify(name, key, record))
             size += len(key) + len(record)
             if get(key, None, table) != record:
-                raise missing(name, key, "in the file, where no lookup finds it")
+                raise missing(name, key, "returned by a scan of the file")
     return digest & MASK, size

@@ -68,7 +68,7 @@ def read_facts(env: Environment, txn: ReadTxn) -> TreeFacts:
     tables = open_tables(env)
     state = load_state(txn, tables)
     if state is None:
-        raise CorruptionError(f"{env.name}: table meta, state: missing; not a tree of coord")
+        raise CorruptionError(f"{env.name}: table meta, state: missing; not a coord tree")
     cluster = txn.get(CLUSTER, None, tables.facts)
     members = txn.get(MEMBERSHIP, None, tables.facts)
     cluster_id, history_id = (
@@ -105,8 +105,8 @@ def check_records(env: Environment) -> None:
     recorded = (state.digest, state.size) if state is not None else (0, 0)
     if found != recorded:
         raise CorruptionError(
-            f"{env.name}: the records have digest {found[0]:016x} and {found[1]} bytes, recorded"
-            f" are {recorded[0]:016x} and {recorded[1]}"
+            f"{env.name}: the records have digest {found[0]:016x} and {found[1]} bytes, "
+            f"expected {recorded[0]:016x} and {recorded[1]}"
         )
 
 
@@ -123,5 +123,5 @@ def check_facts(env: Environment, expected: TreeFacts) -> None:
             raise CorruptionError(f"{env.name}: {name} is {actual!r}, described as {promised!r}")
     if digest != expected.digest:
         raise CorruptionError(
-            f"{env.name}: the records have digest {digest:016x}, recorded is {expected.digest:016x}"
+            f"{env.name}: the records have digest {digest:016x}, expected {expected.digest:016x}"
         )

@@ -40,7 +40,7 @@ def test_a_fatal_signal_leaves_its_name(tmp_path: Path) -> None:
     """The process cannot say anything any more; its handler can."""
     done = subprocess.run([sys.executable, "-c", DIES, str(tmp_path)], check=False)
     assert done.returncode < 0
-    said = "the last process was ended by a fatal signal: Segmentation fault"
+    said = "the previous process was killed by a fatal signal: Segmentation fault"
     assert Suspicion(tmp_path).reason() == said
 
 
@@ -85,9 +85,9 @@ def test_a_suspect_log_is_examined_before_it_is_opened(tmp_path: Path) -> None:
     [
         (65, "noise\nfile: page 3\n", CorruptionError, "^file: page 3$"),
         (78, "log: format 9\n", NewerFormatError, "^log: format 9$"),
-        (-7, "", CorruptionError, "whoever reads it is ended by SIGBUS"),
+        (-7, "", CorruptionError, "verification crashed with SIGBUS"),
         (-11, "x", CorruptionError, "SIGSEGV"),
-        (-9, "", StorageError, "cannot be checked: it ended with status -9"),
+        (-9, "", StorageError, "cannot be checked: verification exited with status -9"),
         (74, "no permission", StorageError, "cannot be checked: no permission"),
         (1, "Traceback\nMemoryError", StorageError, "cannot be checked: MemoryError"),
     ],

@@ -210,11 +210,11 @@ def test_no_usable_snapshot_and_a_cut_log_is_said_so(machine: Machine) -> None:
     for meta in kept(machine, store):
         machine.damage_snapshot(meta)
     machine.lose_power(store)
-    with pytest.raises(CorruptionError, match=r"no snapshot continues into the log, which starts"):
+    with pytest.raises(CorruptionError, match=r"no snapshot covers .* the log, which starts"):
         machine.open()
     if isinstance(machine, SimMachine):
         machine.disk.crash()
-    with pytest.raises(CorruptionError, match="no snapshot continues"):
+    with pytest.raises(CorruptionError, match="no snapshot covers"):
         machine.open()
     if isinstance(machine, DirectoryMachine):
         assert (machine.directory / "tree-1").exists(), "it may be the last that is left"
@@ -261,8 +261,8 @@ def test_a_tree_ahead_of_its_log_is_not_trusted(machine: Machine) -> None:
     store.machine.fold()
     rewrite_log(store, 40, 2)
     machine.kill(store)
-    because = open_after_lost_entries(machine, "51 of term 1 was applied, and the log ends at 40")
-    assert because in {"", "it has applied 51, and the log holds 1 to 40"}
+    because = open_after_lost_entries(machine, "51 of term 1 was applied, but the log ends at 40")
+    assert because in {"", "the tree has applied 51, but the log holds 1 to 40"}
 
 
 def test_a_tree_of_another_term_is_not_trusted(machine: Machine) -> None:
@@ -272,8 +272,8 @@ def test_a_tree_of_another_term_is_not_trusted(machine: Machine) -> None:
     store.machine.fold()
     rewrite_log(store, 51, 2)
     machine.kill(store)
-    because = open_after_lost_entries(machine, "51 of term 1 was applied, and the log .* term 2")
-    assert because in {"", "it has applied 51 of term 1, the log has 2"}
+    because = open_after_lost_entries(machine, "51 of term 1 was applied, but the log .* term 2")
+    assert because in {"", "the tree has applied 51 of term 1, but the log has term 2"}
 
 
 def test_a_tree_behind_its_log_is_not_trusted(machine: Machine) -> None:
@@ -285,7 +285,7 @@ def test_a_tree_behind_its_log_is_not_trusted(machine: Machine) -> None:
     store.log.set_snapshot(snapshot(58))
     store.log.write([LogWrite(cut_before=Index(55))])
     machine.kill(store)
-    with pytest.raises(CorruptionError, match="applied 51, and the log holds 55 to 61"):
+    with pytest.raises(CorruptionError, match="applied 51, but the log holds 55 to 61"):
         machine.open()
 
 
@@ -296,7 +296,7 @@ def test_a_distrusted_tree_is_rebuilt_even_after_a_clean_close(machine: Machine)
     store.distrust_tree()
     store.close(clean=True)
     store = machine.open()
-    assert store.rebuilt_because == "it was never completed"
+    assert store.rebuilt_because == "the tree was never completed"
     store.close(clean=True)
 
 
@@ -346,7 +346,7 @@ def test_a_log_may_outgrow_the_map_of_the_tree(tmp_path: Path) -> None:
 def test_another_nodes_directory_is_refused(tmp_path: Path) -> None:
     """Two nodes' directories swapped are noticed."""
     open_directory(tmp_path / "data").close(clean=True)
-    with pytest.raises(ForeignDataError, match="holds the data of node 1, not of 2"):
+    with pytest.raises(ForeignDataError, match="belongs to server 1, not server 2"):
         open_directory(tmp_path / "data", node_id=NodeId(2))
 
 
@@ -360,7 +360,7 @@ def test_a_replaced_tree_file_is_noticed(tmp_path: Path) -> None:
     shutil.copy(tree, tree.with_name("copy"))
     tree.with_name("copy").rename(tree)
     store = machine.open()
-    assert store.rebuilt_because == "its file is another one than was written"
+    assert store.rebuilt_because == "the tree file was replaced"
     store.close(clean=True)
 
 
@@ -378,7 +378,7 @@ def test_an_empty_log_file_is_not_a_new_log(tmp_path: Path) -> None:
     machine = DirectoryMachine(tmp_path / "data")
     founded(machine).close(clean=True)
     (tmp_path / "data" / "log" / "data.mdb").write_bytes(b"")
-    with pytest.raises(CorruptionError, match="0 bytes are less than"):
+    with pytest.raises(CorruptionError, match="0 bytes is below the minimum"):
         machine.open()
 
 

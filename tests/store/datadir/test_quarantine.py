@@ -77,7 +77,7 @@ def test_what_a_newer_version_wrote_is_not_damage(machine: DirectoryMachine) -> 
         txn.put(FORMAT.key, FORMAT.encode(9), db=table)
         txn.commit()
     env.close()
-    with pytest.raises(NewerFormatError, match=r"format 9 .* start or repair the node with it"):
+    with pytest.raises(NewerFormatError, match=r"format 9 .* Start or repair the server with"):
         DirectoryDoctor(machine.directory).examine()
 
 
@@ -90,7 +90,7 @@ def test_a_damaged_tree_is_moved_and_rebuilt(machine: DirectoryMachine) -> None:
     assert [finding.path.name for finding in found.damaged] == ["tree-1"]
     doctor.clear(found)
     store = machine.open()
-    assert store.rebuilt_because == "its file is missing"
+    assert store.rebuilt_because == "the tree file is missing"
     store.close(clean=True)
     assert DirectoryDoctor(machine.directory).examine().damaged == ()
 
@@ -112,7 +112,7 @@ def test_nothing_to_rebuild_from_loses_the_directory(machine: DirectoryMachine) 
     for path in snapshots(machine):
         spoil(path)
     found = DirectoryDoctor(machine.directory).examine()
-    assert "no snapshot continues into the log, which starts at 60" in found.lost_because
+    assert "no snapshot covers the entries before the log, which starts at 60" in found.lost_because
 
 
 def test_a_suspect_tree_is_not_damage(machine: DirectoryMachine) -> None:
@@ -136,8 +136,8 @@ def test_a_tree_that_knows_more_than_its_log_loses_the_directory(
     store.log.write([LogWrite(entries)])
     store.close(clean=True)
     found = DirectoryDoctor(machine.directory).examine()
-    assert "entries that were durable are gone" in found.lost_because
-    with pytest.raises(CorruptionError, match="entries that were durable are gone"):
+    assert "durable entries are missing" in found.lost_because
+    with pytest.raises(CorruptionError, match="durable entries are missing"):
         machine.open()
 
 

@@ -167,7 +167,7 @@ def test_nothing_is_restored_over_anything(machine: DirectoryMachine, tmp_path: 
     target = tmp_path / "new"
     target.mkdir()
     (target / "notes").touch()
-    with pytest.raises(ForeignDataError, match="holds notes"):
+    with pytest.raises(ForeignDataError, match="contains notes"):
         restore(machine.directory, target, os.urandom, WALL_MS)
     with pytest.raises(ForeignDataError, match="neither a backup nor"):
         restore(target, tmp_path / "other", os.urandom, WALL_MS)
@@ -182,13 +182,13 @@ def test_a_damaged_source_is_refused(machine: DirectoryMachine, tmp_path: Path) 
     failed is no new node."""
     older, newer = sorted((machine.directory / "snapshots").iterdir())
     newer.write_bytes(newer.read_bytes()[:-40])
-    with pytest.raises(CorruptionError, match="not a snapshot"):
+    with pytest.raises(CorruptionError, match="not a coord snapshot"):
         restore(newer, tmp_path / "a", os.urandom, WALL_MS)
     _, store = restored(machine.directory, tmp_path / "b")
     store.close(clean=True)
 
     older.write_bytes(b"")
-    with pytest.raises(CorruptionError, match="no snapshot continues into the log"):
+    with pytest.raises(CorruptionError, match="no snapshot covers the entries"):
         restore(machine.directory, tmp_path / "c", os.urandom, WALL_MS)
     (machine.directory / LOG / DATA_FILE).write_bytes(b"no pages")
     with pytest.raises(CorruptionError, match=DATA_FILE):

@@ -338,7 +338,7 @@ def test_lmdb_a_scan_does_not_begin_outside_its_range(tmp_path: Path, kind: str)
     table = again.table("t")
     with again.read() as txn:
         records = getattr(txn, kind)(table, start, stop)
-        with pytest.raises(CorruptionError, match="comes behind"):
+        with pytest.raises(CorruptionError, match="keys out of order"):
             next(records)
         records.close()
     again.close()

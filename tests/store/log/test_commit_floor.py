@@ -87,7 +87,7 @@ def test_whole_files_that_are_older_are_missed(tmp_path: Path) -> None:
     before, _ = grown(log)
     for name in FILES:
         (log / name).write_bytes(before[name])
-    with pytest.raises(CorruptionError, match="what was written last is gone"):
+    with pytest.raises(CorruptionError, match="the latest writes were lost"):
         opened(log)
 
 

@@ -396,7 +396,7 @@ def test_a_newer_format_is_refused(env: Environment) -> None:
 
 def test_a_foreign_environment_is_refused() -> None:
     """An LMDB file that is not a log of ours is not used as one."""
-    with pytest.raises(CorruptionError, match="table meta, format: missing; not a log of coord"):
+    with pytest.raises(CorruptionError, match="table meta, format: missing; not a coord log"):
         RaftLog(MemoryEnvironment())
 
 

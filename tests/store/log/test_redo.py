@@ -124,7 +124,7 @@ def test_an_older_lmdb_file_is_mended_from_the_redo_file(tmp_path: Path) -> None
         put(env, number)
     env.close()
     (log / DATA_FILE).write_bytes(before)
-    with pytest.raises(CorruptionError, match=r"was written last is gone|damaged or missing"):
+    with pytest.raises(CorruptionError, match=r"latest writes were lost|damaged or missing"):
         opened(log)
 
 

@@ -110,7 +110,7 @@ def test_a_listing_with_too_few_names_is_damage(
         assert txn.delete(PathKeys().key(b"/a/b"), db=open_tables(engine).nodes)
         txn.commit()
     pinned = TreeReader(engine)
-    with pytest.raises(CorruptionError, match="/a has 2 children, and 1 are there"):
+    with pytest.raises(CorruptionError, match="/a records 2 children, but 1 were found"):
         list_all(pinned, "/a")
     pinned.close()
 

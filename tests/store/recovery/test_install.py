@@ -227,7 +227,7 @@ def test_a_snapshot_is_received_only_if_there_is_room_for_all_of_it(tmp_path: Pa
     assert isinstance(machine, SimMachine)
     needed = leader.meta.length + machine.disk.reserve.size // 2
     machine.disk.free_bytes = needed - 1
-    with pytest.raises(StorageError, match="without room for it: disk: "):
+    with pytest.raises(StorageError, match="space to receive a snapshot: disk: "):
         leader.send(store)
     assert store.snapshots.receive_chunk(leader.meta, 0, b"") == 0
     machine.disk.free_bytes = needed
@@ -250,9 +250,9 @@ def test_impossible_facts_are_refused(kind: Kind) -> None:
     """A peer's mistake is an error of that transfer only."""
     machine, store = follower(kind)
     receive = store.snapshots.receive_chunk
-    with pytest.raises(CorruptionError, match="impossible facts"):
+    with pytest.raises(CorruptionError, match="invalid metadata"):
         receive(snapshot(99), 0, b"x")
-    with pytest.raises(CorruptionError, match="impossible facts"):
+    with pytest.raises(CorruptionError, match="invalid metadata"):
         receive(SnapshotMeta(Index(99), Term(1), MEMBERS, bytes(32), 10), 11, b"x")
     machine.kill(store)
 

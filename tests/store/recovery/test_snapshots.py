@@ -269,7 +269,7 @@ def test_a_snapshot_that_cannot_be_checked_is_not_left_behind(
     grow(store, 20)
 
     def fail(_: SnapshotMeta) -> None:
-        raise StorageError("cannot be checked: it ended with status -9")
+        raise StorageError("cannot be checked: verification exited with status -9")
 
     monkeypatch.setattr(store.snapshots._shelf, "verify", fail)
     taken: list[SnapshotMeta | BaseException] = []
@@ -402,7 +402,7 @@ def test_the_child_refuses_a_flipped_bit_anywhere(tmp_path: Path, share: float) 
     data = bytearray(path.read_bytes())
     data[int(len(data) * share)] ^= 1
     path.write_bytes(data)
-    with pytest.raises(CorruptionError, match=r"SHA-256 is|does not decode|does not fit"):
+    with pytest.raises(CorruptionError, match=r"SHA-256 is|cannot decode|does not match"):
         verify_in_child(path)
 
 
@@ -456,10 +456,10 @@ def test_a_child_that_dies_is_a_refusal(tmp_path: Path, monkeypatch: pytest.Monk
     script.write_text("#!/bin/sh\nkill -ABRT $$\n")
     script.chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(script))
-    with pytest.raises(CorruptionError, match="whoever reads it is ended by SIGABRT"):
+    with pytest.raises(CorruptionError, match="verification crashed with SIGABRT"):
         verify_in_child(tmp_path / "whatever")
     script.write_text("#!/bin/sh\nkill -KILL $$\n")
-    with pytest.raises(StorageError, match="cannot be checked: it ended with status -9"):
+    with pytest.raises(StorageError, match="cannot be checked: verification exited with status -9"):
         verify_in_child(tmp_path / "whatever")
     monkeypatch.setattr(sys, "executable", str(tmp_path / "missing"))
     with pytest.raises(StorageError, match="cannot run the check"):
@@ -477,7 +477,7 @@ def test_only_time_spent_computing_counts_as_caught_in_damage(
     )
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(check_process, "_PATIENCE_S", 1)
-    with pytest.raises(CorruptionError, match="whoever reads it never ends"):
+    with pytest.raises(CorruptionError, match="exceeded its CPU time limit"):
         check_in_child(tmp_path / "whatever", "circling")
     script = tmp_path / "python"
     script.write_text("#!/bin/sh\nexit 0\n")
@@ -489,7 +489,9 @@ def test_only_time_spent_computing_counts_as_caught_in_damage(
 
 def test_the_program_explains_its_usage(tmp_path: Path) -> None:
     """Called wrongly it says how to call it; that is no verdict on any file."""
-    with pytest.raises(StorageError, match=r"usage: python -m coord\.store\.verify_snapshot FILE"):
+    with pytest.raises(
+        StorageError, match=r"usage: python -m coord\.store\.datadir\.verify_snapshot FILE"
+    ):
         check_in_child(tmp_path, "coord.store.datadir.verify_snapshot")
 
 
@@ -497,7 +499,7 @@ def test_the_program_explains_its_usage(tmp_path: Path) -> None:
     ("content", "message"),
     [
         (b"", "too short for a snapshot"),
-        (bytes(20_000), "not a snapshot of coord, or cut short"),
+        (bytes(20_000), "not a coord snapshot, or truncated"),
     ],
 )
 def test_something_else_is_not_a_snapshot(tmp_path: Path, content: bytes, message: str) -> None:

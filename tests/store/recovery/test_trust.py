@@ -32,11 +32,11 @@ CLEAN = DIRTY._replace(clean=True)
         (DIRTY, FILE, "", "the boot id cannot be read"),
         (DIRTY._replace(boot_id=""), FILE, "boot a", "the boot id cannot be read"),
         (DIRTY._replace(boot_id=""), FILE, "", "the boot id cannot be read"),
-        (DIRTY, FileIdentity(5, 18), "boot a", "its file is another one"),
-        (CLEAN, FileIdentity(5, 18), "boot a", "its file is another one"),
+        (DIRTY, FileIdentity(5, 18), "boot a", "the tree file was replaced"),
+        (CLEAN, FileIdentity(5, 18), "boot a", "the tree file was replaced"),
         (DIRTY, FileIdentity(6, 17), "boot a", "another device"),
         (CLEAN, FileIdentity(6, 17), "boot a", "another device"),
-        (CLEAN, None, "boot a", "its file is missing"),
+        (CLEAN, None, "boot a", "the tree file is missing"),
         (DIRTY._replace(device=0, inode=0), FILE, "boot a", "never completed"),
     ],
 )
@@ -135,7 +135,7 @@ def test_file_system_of_a_place(tmp_path: Path, place: str, kind: str) -> None:
     mounts.write_text(MOUNTS)
     assert kind_of(Path(place), mounts) == kind
     if is_remote(kind):
-        with pytest.raises(StorageError, match=f"lies on {kind}, where fsync and locks"):
+        with pytest.raises(StorageError, match=f"is on {kind}, where fsync and locks"):
             require_local(Path(place), mounts)
     else:
         require_local(Path(place), mounts)

@@ -220,7 +220,7 @@ def test_resuming_below_the_floor_is_refused() -> None:
     log.create("/a")
     log.skip_to(FOLD)
     assert list(log.reader.changes_after(log.reader.floor)) == []
-    with pytest.raises(CompactedError, match="list afresh"):
+    with pytest.raises(CompactedError, match="list again"):
         next(log.reader.changes_after(log.reader.floor - 1))
 
 

@@ -1,0 +1,40 @@
+"""Creates the initial tree: the root and the reserved znodes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from coord.model.acl import READ_ONLY
+from coord.model.paths import CONFIG, QUOTA, RESERVED, ROOT
+from coord.store.tables.records import Records
+from coord.store.tables.schema import FORMAT_VERSION, PathKeys, Tables
+from coord.store.tables.state import State
+from coord.store.tables.write_behind import WriteBehind
+from coord.store.tables.znode_record import STAMPED, pack_acl
+
+_NODES: Final = (
+    # (path, children present from the start); ZooKeeper's cversion does not count those
+    (ROOT, 1),
+    (RESERVED[0], 2),
+    (CONFIG, 0),
+    (QUOTA, 0),
+)
+
+
+def initialise(env: WriteBehind, tables: Tables) -> State:
+    """Make the empty tree: root and reserved nodes with zxid 0 and time 0, the same everywhere.
+
+    The next flush computes the digest and size.
+    """
+    with env.write() as txn:
+        nodes = Records(txn, tables.nodes)
+        keys = PathKeys()
+        for path, children in _NODES:
+            raw = path.encode()
+            acl = pack_acl(READ_ONLY) if path == CONFIG else b""
+            stat = STAMPED.pack(0, 0, 0, 0, 0, 0, -children, 0, 0, 0, children, 0, 0)
+            key = keys.key(raw)
+            shape = bytes(1) + len(acl).to_bytes(2, "big") + len(raw).to_bytes(2, "big")
+            nodes.store(key, stat + shape + raw + acl)
+        txn.commit()
+    return State(FORMAT_VERSION, 0, 0, 0, 0, 0, 0, 0, None, None)
