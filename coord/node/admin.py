@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from coord.node.core.replacement import MembershipKeeper
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.gateway import Gateway
-    from coord.store.datadir.open import Store
     from coord.store.query.reader import TreeReader
+    from coord.store.store import MemberStore
 
 LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 CALLS_MAX: Final = 1_000
@@ -74,7 +74,7 @@ class Admin:
     def __init__(
         self,
         driver: Driver,
-        store: Store,
+        store: MemberStore,
         reader: TreeReader,
         keeper: MembershipKeeper,
         housekeeping: Housekeeping,

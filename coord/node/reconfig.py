@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.interfaces import Responder
     from coord.node.ports import Clock, Scheduler
     from coord.raft import RaftNode
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 PARTICIPANT: Final = "participant"
 OBSERVER: Final = "observer"
@@ -55,7 +55,7 @@ class Reconfigurer:
         self,
         admin: Admin,
         raft: RaftNode,
-        store: Store,
+        store: MemberStore,
         clock: Clock,
         scheduler: Scheduler,
         *,

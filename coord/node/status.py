@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from coord.node.settings import NodeSettings
     from coord.node.ticker import Ticker
     from coord.raft import NodeId, RaftNode
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
     from coord.watch.registry import WatchRegistry
 
 
@@ -113,7 +113,7 @@ class StatusSource(Protocol):
     id: NodeId
     started_ms: int
     raft: RaftNode
-    store: Store
+    store: MemberStore
     registry: WatchRegistry
     settings: NodeSettings
     clock: Clock

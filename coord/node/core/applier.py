@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from coord.node.ports import Clock, Scheduler
     from coord.raft import LogSlice, RaftNode, ReadState
     from coord.store.apply.applied import AppliedBatch
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 APPLY_BUDGET_MS: Final = 5
 """An apply that takes longer is cut here and continued after ticks, heartbeats and peers."""
@@ -43,7 +43,7 @@ class Applier:
     def __init__(
         self,
         raft: RaftNode,
-        store: Store,
+        store: MemberStore,
         scheduler: Scheduler,
         clock: Clock,
         events: DriverEvents,

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from coord.node.core.driver import Driver
     from coord.raft import NodeId
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 
 class DigestExchange:
@@ -23,7 +23,7 @@ class DigestExchange:
         self,
         own_id: NodeId,
         driver: Driver,
-        store: Store,
+        store: MemberStore,
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         self._own_id = own_id

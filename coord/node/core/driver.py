@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from coord.node.ports import Clock, Scheduler, Transport
     from coord.raft import NodeId, RaftNode, Ready, Term
     from coord.raft.messages import Message
-    from coord.store.datadir.open import Store
     from coord.store.log.log_writer import LogWriter
+    from coord.store.store import MemberStore
 
 __all__ = ["APPLY_RETRY_MS", "Driver"]
 
@@ -64,7 +64,7 @@ class Driver:
     def __init__(
         self,
         raft: RaftNode,
-        store: Store,
+        store: MemberStore,
         log_writer: LogWriter,
         transport: Transport,
         scheduler: Scheduler,

@@ -14,13 +14,13 @@ from coord.model import commands
 if TYPE_CHECKING:
     from coord.node.core.driver import Driver
     from coord.raft.types import NodeId
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 
 class FeatureKeeper:
     """What each member announced in its hello, and the step that follows from it."""
 
-    def __init__(self, driver: Driver, store: Store, own_id: NodeId, own_level: int) -> None:
+    def __init__(self, driver: Driver, store: MemberStore, own_id: NodeId, own_level: int) -> None:
         self._driver = driver
         self._store = store
         self._announced: dict[NodeId, tuple[int, int]] = {}

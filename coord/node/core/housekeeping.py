@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
     from coord.node.core.driver import Driver
     from coord.raft.types import Index, SnapshotMeta
-    from coord.store.datadir.open import Store
     from coord.store.log.log_writer import LogWriter
     from coord.store.query.reader import TreeReader
+    from coord.store.store import MemberStore
 
 REAP_BATCH: Final = 500
 """Nodes reaped at a time."""
@@ -24,7 +24,7 @@ REAP_BATCH: Final = 500
 class Housekeeping:
     """Runs on every node (snapshots, cuts) and on the leader (reaping)."""
 
-    def __init__(self, driver: Driver, store: Store, log_writer: LogWriter) -> None:
+    def __init__(self, driver: Driver, store: MemberStore, log_writer: LogWriter) -> None:
         self._driver = driver
         self._store = store
         self._log_writer = log_writer

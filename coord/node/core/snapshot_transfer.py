@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from coord.node.core.applier import Applier
     from coord.node.core.events import DriverEvents
     from coord.raft import RaftNode, SnapshotChunk, SnapshotMeta
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 
 class SnapshotTransfer:
@@ -32,7 +32,7 @@ class SnapshotTransfer:
     def __init__(
         self,
         raft: RaftNode,
-        store: Store,
+        store: MemberStore,
         applier: Applier,
         events: DriverEvents,
         wake: Callable[[], None],

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from coord.raft import RaftNode
     from coord.raft.types import NodeId
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 
 class SpaceBook:
@@ -25,7 +25,11 @@ class SpaceBook:
     """
 
     def __init__(
-        self, own_id: NodeId, raft: RaftNode, store: Store, is_linked: Callable[[NodeId], bool]
+        self,
+        own_id: NodeId,
+        raft: RaftNode,
+        store: MemberStore,
+        is_linked: Callable[[NodeId], bool],
     ) -> None:
         self._own_id = own_id
         self._raft = raft

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.reads import ReadRounds
     from coord.node.ports import Clock
     from coord.store.apply.applied import Applied
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
@@ -89,7 +89,7 @@ class Attachments:
     def __init__(
         self,
         gateway: Gateway,
-        store: Store,
+        store: MemberStore,
         forwarder: Forwarder,
         rounds: ReadRounds,
         clock: Clock,

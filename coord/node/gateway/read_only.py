@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from coord.model.requests import Connect
     from coord.node.gateway.connection import Connection
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 LOCAL_SESSION: Final = 1 << 62
 """Set in the ids of sessions that this node made up: no entry's index is so large, so that they
@@ -44,7 +44,7 @@ def is_content(conn: Connection) -> bool:
 
 
 def admit(
-    conn: Connection, request: Connect, store: Store, random_bytes: Callable[[int], bytes]
+    conn: Connection, request: Connect, store: MemberStore, random_bytes: Callable[[int], bytes]
 ) -> tuple[SessionId, bytes]:
     """(session, password) to answer with; nothing enters the log. Raises SessionExpiredError,
     AuthFailedError for a session that this node knows to have ended, or another password."""

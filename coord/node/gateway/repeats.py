@@ -23,11 +23,11 @@ from coord.node.gateway.quota_writes import single_denial
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 
 def answer_to(
-    conn: Connection, seq: int, store: Store
+    conn: Connection, seq: int, store: MemberStore
 ) -> CoordError | tuple[int, int, tuple[Any, ...]]:
     """What to say to write ``seq``, which is not the next: a refusal in its order, or the stored
     (code, revision, body)."""

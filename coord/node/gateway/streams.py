@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from coord.node.gateway.outboxes import Outboxes
     from coord.node.ports import Scheduler
     from coord.store.apply.applied import AppliedBatch
-    from coord.store.datadir.open import Store
     from coord.store.query.reader import TreeReader
+    from coord.store.store import MemberStore
     from coord.watch.registry import WatchRegistry
 
 LIST_ENTRIES_MAX: Final = 10_000
@@ -72,7 +72,7 @@ class Streams:
     KINDS: ClassVar[tuple[type, ...]] = (rq.Watch, rq.ListWatch, rq.Unwatch)
 
     def __init__(
-        self, registry: WatchRegistry, reader: TreeReader, store: Store, scheduler: Scheduler
+        self, registry: WatchRegistry, reader: TreeReader, store: MemberStore, scheduler: Scheduler
     ) -> None:
         self.gateway: Responder
         self._scheduler = scheduler

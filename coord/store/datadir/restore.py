@@ -158,8 +158,8 @@ def _require_empty(directory: Path) -> None:
         raise StorageError(f"{directory}: {error.strerror}") from error
     if found:
         raise ForeignDataError(
-            f"{directory}: contains {found[0]}; restore needs an empty directory. Choose "
-            "another directory or move its contents"
+            f"{directory}: contains {found[0]}; you can restore into an empty directory only. "
+            "Choose another directory or move its contents"
         )
 
 

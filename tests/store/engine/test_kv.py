@@ -285,7 +285,7 @@ def test_lmdb_leftovers_of_a_torn_creation_do_not_matter(tmp_path: Path) -> None
     ("content", "message"),
     [
         (None, "missing, though its directory exists"),
-        (b"", "0 bytes are less than the two pages of an empty file"),
+        (b"", "0 bytes is below the minimum of two pages"),
         (b"\x00" * 8192, "not a readable LMDB 0.9 file"),
         (b"garbage!" * 2048, "not a readable LMDB 0.9 file"),
     ],
