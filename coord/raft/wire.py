@@ -2,7 +2,7 @@
 
 ``to_wire`` gives (tag, to, from, incarnation, term, fields…); ``from_wire`` validates what arrives
 and raises ValueError on anything else: peers are authenticated, not trusted to be bug-free. What a
-newer version adds stands at the end of a list and is ignored (docs/operations/upgrade.md).
+newer version adds stands at the end of a list and is ignored (see CONTRIBUTING.md).
 """
 
 from __future__ import annotations
