@@ -157,7 +157,7 @@ class NodeAccess:
 
     def session_deadlines(self) -> Iterator[tuple[int, int]] | None:
         """(session, expiry time on the monotonic clock); None unless this server leads."""
-        return self._node.liveness.deadlines()
+        return self._node.liveness.expiry.deadlines()
 
     # --- monitoring -----------------------------------------------------------------------------
 

@@ -177,7 +177,7 @@ class Node:
             (UPKEEP_MS, self.keeper.upkeep),
             (UPKEEP_MS, self.features.upkeep),
             (UPKEEP_MS, self._settle),
-            (CHECK_INTERVAL_MS, self.liveness.check),
+            (CHECK_INTERVAL_MS, self.liveness.expiry.check),
             (BATCH_INTERVAL_MS, self.liveness.send_batch),
             (HANDSHAKE_CHECK_MS, self.gateway.attachments.expire),
             (PROGRESS_CHECK_MS, self.forwarder.check_progress),
@@ -282,7 +282,7 @@ class Node:
         self.gateway.on_applied(batch)
         if batch.over_quota:
             self.quota_warnings.note(batch.over_quota)
-        self.liveness.on_applied()
+        self.liveness.expiry.on_applied()
         self.digests.on_applied()
 
     def on_apply_stalled(self) -> None:
@@ -292,7 +292,7 @@ class Node:
     def on_reads_confirmed(self, read_id: int) -> None:
         """Serve the reads of that round, acknowledge the contacts that waited for it."""
         self.gateway.on_reads_confirmed(read_id)
-        self.liveness.on_round_confirmed()
+        self.liveness.expiry.on_round_confirmed()
 
     def on_reads_dropped(self) -> None:
         """Ask again for everything that waits."""
@@ -306,7 +306,7 @@ class Node:
         self.rounds.retry()
         if leader:
             self.forwarder.resend()
-        self.liveness.on_applied()
+        self.liveness.expiry.on_applied()
 
     def on_installed(self) -> None:
         """The tree is another one: every client comes back and resumes."""

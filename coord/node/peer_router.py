@@ -83,7 +83,7 @@ class PeerRouter:
 _PEER_TABLE: Final[dict[type, Callable[[PeerRouter, NodeId, Any], None]]] = {
     Forward: lambda router, peer, message: router._forwarder.on_forward(peer, message),
     ForwardRefused: lambda router, peer, _message: router._forwarder.on_refused(peer),
-    Touches: lambda router, peer, message: router._liveness.on_touches(peer, message),
+    Touches: lambda router, peer, message: router._liveness.expiry.on_touches(peer, message),
     TouchesConfirmed: lambda router, _peer, message: router._liveness.on_confirmed(message),
     AdminCall: lambda router, peer, message: router._admin.on_call(peer, message),
     AdminAnswer: lambda router, _peer, message: router._admin.on_answer(message),

@@ -145,8 +145,8 @@ ORDER: Final = (
         (0,),
         "a session's read does not see the session's later writes",
         _GATEWAY,
-        "if conn.waiting or conn.holds:",
-        "if conn.holds or (conn.waiting and kind not in WRITES):",
+        "if conn.waiting or conn.pause_reasons:",
+        "if conn.pause_reasons or (conn.waiting and kind not in WRITES):",
     ),
     one(
         "answer-to-another-write",

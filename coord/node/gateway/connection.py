@@ -94,7 +94,6 @@ class Connection:
         "generation",
         "handshake",
         "heard_ms",
-        "holds",
         "identities",
         "identities_here",
         "in_flight",
@@ -104,6 +103,7 @@ class Connection:
         "outbox",
         "owed",
         "owed_bytes",
+        "pause_reasons",
         "paused",
         "phase",
         "session",
@@ -146,7 +146,7 @@ class Connection:
         self.events: list[tuple[int, bytes]] = []
         """(revision, frame) of events that leave with the next flush, before later replies."""
         self.dirty = False
-        self.holds = 0
+        self.pause_reasons = 0
         """Bit set of :class:`Pause` reasons. A plain int, because every request tests it."""
         self.paused = False
         """Whether reading from the socket is stopped."""
@@ -185,16 +185,16 @@ class Connection:
 
     def pause(self, reason: Pause) -> None:
         """Queue further requests until ``Gateway.release`` is called with the same reason."""
-        self.holds |= int(reason)
+        self.pause_reasons |= int(reason)
 
     def unpause(self, reason: Pause) -> None:
         """Clear one reason. The caller serves the queued requests if no other remains."""
-        self.holds &= ~int(reason)
+        self.pause_reasons &= ~int(reason)
 
     @property
     def is_congested(self) -> bool:
         """Whether the socket's send buffer is full."""
-        return bool(self.holds & int(Pause.CONGESTED))
+        return bool(self.pause_reasons & int(Pause.CONGESTED))
 
     def launch(self, seq: int, xid: int, command: bytes) -> None:
         """A write is on its way."""

@@ -209,7 +209,7 @@ class Gateway(Responder):
     def unpause(self, conn: Connection, reason: Pause) -> None:
         """Like ``release``, for callers that flush afterwards."""
         conn.unpause(reason)
-        if not conn.holds:
+        if not conn.pause_reasons:
             self._pump(conn)
             self._resume(conn)
 
@@ -263,7 +263,7 @@ class Gateway(Responder):
         for xid, request, seq, acked in items:
             kind = type(request)
             asked[kind] += 1
-            if conn.waiting or conn.holds:
+            if conn.waiting or conn.pause_reasons:
                 self._other(conn, kind, xid, request, seq, acked)
             elif (
                 kind in READS
@@ -307,7 +307,7 @@ class Gateway(Responder):
                 self._liveness.ping(conn, xid)
         elif kind is rq.Connect:
             self.attachments.connect(conn, xid, request)
-        elif kind is rq.Admin and not (conn.holds and request.op in _SHOW_THE_TREE):
+        elif kind is rq.Admin and not (conn.pause_reasons and request.op in _SHOW_THE_TREE):
             self._call_admin(conn, xid, request)
         elif (
             conn.session == NO_SESSION
@@ -353,7 +353,7 @@ class Gateway(Responder):
     def _pump(self, conn: Connection) -> None:
         """Serve what waits, as far as the session's order allows."""
         waiting, burst = conn.waiting, 0
-        while waiting and not conn.holds:
+        while waiting and not conn.pause_reasons:
             xid, request, seq, acked, round_id = waiting[0]
             kind = type(request)
             if kind in WRITES:
@@ -586,5 +586,5 @@ class Gateway(Responder):
                 self.flush()
 
     def _resume(self, conn: Connection) -> None:
-        if conn.paused and not conn.holds and conn.backlog <= CONNECTION_REQUESTS_MAX // 2:
+        if conn.paused and not conn.pause_reasons and conn.backlog <= CONNECTION_REQUESTS_MAX // 2:
             conn.resume_reading(self._liveness.now_ms)

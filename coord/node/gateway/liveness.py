@@ -52,11 +52,6 @@ class Liveness:
         self.expiry = LeaderExpiry(
             driver, store, clock, own_id, rounds, spaces, grace_ms, self._confirmed
         )
-        self.check = self.expiry.check
-        self.on_applied = self.expiry.on_applied
-        self.on_round_confirmed = self.expiry.on_round_confirmed
-        self.on_touches = self.expiry.on_touches
-        self.deadlines = self.expiry.deadlines
         self.controls: Counter[int] = Counter()
         """Sessions opened, attached, closed and expired in the cluster, by the command's kind."""
         self._contacts: dict[int, int] = {}

@@ -8,15 +8,15 @@ from coord.node.gateway.connection import Connection, Pause
 
 def test_a_connection_stays_paused_until_every_reason_is_cleared():
     """Clearing one reason, even twice, leaves the others in force."""
-    conn = Connection(Mock(), Mock(), "127.0.0.1:1")
+    conn = Connection(Mock(), Mock(is_zookeeper=False), "127.0.0.1:1")
     for first, second in permutations(Pause.__members__.values(), 2):
         conn.pause(first)
         conn.pause(second)
 
         conn.unpause(first)
         conn.unpause(first)
-        assert conn.holds == second
+        assert conn.pause_reasons == second
         assert conn.is_congested == (second is Pause.CONGESTED)
 
         conn.unpause(second)
-        assert not conn.holds
+        assert not conn.pause_reasons
