@@ -1,5 +1,7 @@
 """The reference covers every command, option, environment variable and exit code."""
 
+from __future__ import annotations
+
 import re
 from pathlib import Path
 

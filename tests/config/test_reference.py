@@ -1,5 +1,7 @@
 """The configuration reference matches the settings."""
 
+from __future__ import annotations
+
 import re
 from pathlib import Path
 
