@@ -47,8 +47,8 @@ if TYPE_CHECKING:
     from coord.node.settings import NodeSettings
     from coord.raft.types import NodeId, SnapshotMeta, Term
     from coord.store.apply.applied import AppliedBatch
-    from coord.store.datadir.open import Store
     from coord.store.log.log_writer import LogWriter
+    from coord.store.store import MemberStore
 
 UPKEEP_MS: Final = 100
 HANDSHAKE_CHECK_MS: Final = 200
@@ -64,7 +64,7 @@ class Node:
     def __init__(
         self,
         settings: NodeSettings,
-        store: Store,
+        store: MemberStore,
         clock: Clock,
         scheduler: Scheduler,
         transport: Transport,

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.traffic import NodeTraffic
     from coord.node.ports import ClientLink, Codec
     from coord.store.apply.applied import Applied, AppliedBatch
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 WRITES: Final = frozenset({rq.Set, rq.Create, rq.Delete, rq.SetAcl, rq.Multi, rq.Close})
 READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl})
@@ -71,7 +71,7 @@ class Gateway(Responder):
 
     def __init__(
         self,
-        store: Store,
+        store: MemberStore,
         reads: ReadServer,
         rounds: ReadRounds,
         streams: Streams,

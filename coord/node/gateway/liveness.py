@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.reads import ReadRounds
     from coord.node.ports import Clock
     from coord.store.apply.applied import Applied
-    from coord.store.datadir.open import Store
+    from coord.store.store import MemberStore
 
 
 class _Ping(NamedTuple):
@@ -37,7 +37,7 @@ class Liveness:
     def __init__(
         self,
         driver: Driver,
-        store: Store,
+        store: MemberStore,
         clock: Clock,
         own_id: NodeId,
         rounds: ReadRounds,

@@ -41,10 +41,7 @@ from coord.store.recovery.tree_recovery import TreeKeeper
 from coord.store.recovery.trust import read_boot_id
 from coord.store.store import MemberStore, StoreOptions
 
-__all__ = ["MemberStore", "Store", "StoreOptions", "open_member_store"]
-
-Store = MemberStore
-"""What the node sees; the same class on a directory and on a simulated disk."""
+__all__ = ["MemberStore", "StoreOptions", "open_member_store"]
 
 LOG: Final = "log"
 INCARNATION_BYTES: Final = 7
