@@ -1,4 +1,4 @@
-# Alerts on what docs/reference/metrics.md describes. Check: promtool check rules deploy/prometheus/alerts.yml
+# Metrics: docs/reference/metrics.md. Check: promtool check rules deploy/prometheus/alerts.yml
 groups:
   - name: coord
     rules:
@@ -7,16 +7,16 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "One more lost node may cost the quorum. `coord status` says how many."
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Another failure may lose the quorum. Run `coord status` to see the fault tolerance."
 
       - alert: CoordNoLeader
         expr: max(coord_has_leader{job="coord"}) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "no node knows a leader: nothing can be written"
-          description: "`coord status` says who is reachable from whom, and what to do."
+          summary: "the cluster has no leader and cannot accept writes"
+          description: "Run `coord status` to see which servers are unreachable."
 
       - alert: CoordNotReady
         expr: coord_ready{job="coord"} == 0
@@ -24,41 +24,41 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready: {{ $labels.check }}"
-          description: "GET /readyz on the node says why."
+          description: "GET /readyz on the server explains each failing check."
 
       - alert: CoordReplicasDiffer
         expr: coord_digest_alarm{job="coord"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "the states of the nodes differ and no majority agrees"
-          description: "Stop writing and take a backup of every node before anything else."
+          summary: "the servers' states differ and no majority agrees"
+          description: "Stop writes and back up every server, then see docs/operations/recovery.md."
 
       - alert: CoordWritesRefused
         expr: coord_writes_allowed{job="coord"} == 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes: no disk space or quota left"
-          description: "Delete nodes or make room; it resumes by itself."
+          description: "Delete znodes or free disk space. Writes resume automatically."
 
       - alert: CoordFollowerBehind
         expr: coord_peer_lag_entries{job="coord"} > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "node {{ $labels.peer }} lacks {{ $value }} entries"
-          description: "It is slower than the cluster, or cut off."
+          summary: "server {{ $labels.peer }} is {{ $value }} entries behind the leader"
+          description: "The server is overloaded or disconnected from the leader."
 
       - alert: CoordElections
         expr: max(changes(coord_term{job="coord"}[10m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "leaders change often"
-          description: "Look for a slow disk, a loaded machine or a lossy network."
+          summary: "frequent leader elections"
+          description: "Look for a slow disk, an overloaded host or packet loss."
 
       - alert: CoordStalls
         expr: rate(coord_stalls_total{job="coord"}[10m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "the event loop of {{ $labels.instance }} stands still now and then"
-          description: "The machine is overloaded or was suspended; leaders are lost that way."
+          summary: "the event loop of {{ $labels.instance }} stalls repeatedly"
+          description: "The host is overloaded or was suspended. Stalls can trigger elections."

@@ -1,4 +1,4 @@
-"""The application behind a node's HTTP port, and the port."""
+"""Builds the aiohttp application and runs its listener, with connection limits and timeouts."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ async def _keep_spare(request: web.Request, handler: Handler) -> web.StreamRespo
     if request.path in SUPERVISION:
         answer = await handler(request)
     else:
-        answer = problem(503, f"all {CONNECTIONS_MAX} connections are taken; ask another node")
+        answer = problem(503, f"too many connections (limit {CONNECTIONS_MAX}); try another server")
     answer.force_close()
     return answer
 
@@ -176,7 +176,7 @@ class _Connection(web.RequestHandler):
     ) -> web.StreamResponse:
         """The answer to it, after which the connection is closed."""
         super().handle_error(request, status, exc, message)
-        answer = problem(status, message or "the node failed to answer this; its log says why")
+        answer = problem(status, message or "internal error; see the server log")
         answer.headers.update(HEADERS)
         answer.force_close()
         return answer

@@ -1,4 +1,4 @@
-"""The state of the cluster as one verified file."""
+"""GET /v1/backup: takes a verified snapshot and streams it to the client."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def backup(call: Call) -> web.StreamResponse:
     require_operator(call)
     services = call.services
     if services.backing_up.locked():
-        raise LimitError("a backup is being sent already")
+        raise LimitError("another backup is in progress; retry later")
     async with services.backing_up:
         meta = await _taken(call)
         return await _sent(call, meta)
@@ -40,7 +40,7 @@ async def _taken(call: Call) -> SnapshotMeta:
             done.set_result(outcome)
 
     if not call.node.take_snapshot(tell):
-        raise LimitError("a snapshot is being taken or installed already")
+        raise LimitError("a snapshot is being taken or installed; retry later")
     try:
         async with asyncio.timeout(TAKEN_S):
             outcome = await done
@@ -85,7 +85,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/backup",
         backup,
-        "The newest state as a verified snapshot",
+        "Download a verified snapshot of the current state",
         {"type": "string", "format": "binary"},
         answer_type=BYTES,
     ),

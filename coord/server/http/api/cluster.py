@@ -1,6 +1,4 @@
-"""The cluster: who is a member and how each of them does, who leads and who led, changes of
-membership after saying what they do to fault tolerance.
-"""
+"""Endpoints for server and cluster status, membership changes and their dry runs."""
 
 from __future__ import annotations
 
@@ -42,7 +40,7 @@ _EFFECTS: Final[dict[str, Callable[[Sequence[Seat], int], Effect]]] = {
 
 
 async def status(call: Call) -> web.StreamResponse:
-    """What this node knows of itself."""
+    """Get this server's status."""
     return answer(call.node.statistics().as_dict())
 
 
@@ -165,7 +163,7 @@ async def change(call: Call) -> web.StreamResponse:
     if not dry_run:
         require_operator(call)
         if effect.fatal and not force:
-            raise MembershipError(f"{action} {who}: {effect.remarks[-1]}; force would do it")
+            raise MembershipError(f"{action} {who}: {effect.remarks[-1]}; set force to override")
         await _carry_out(call, action, who)
     return answer({
         "done": not dry_run,
@@ -180,12 +178,12 @@ def _effect(call: Call, action: str, who: int) -> Effect:
     seats = _seats(call)
     effect_of = _EFFECTS.get(action)
     if effect_of is None:
-        raise MembershipError(f"action is one of {', '.join(_EFFECTS)}")
+        raise MembershipError(f"action must be one of {', '.join(_EFFECTS)}")
     is_member = any(seat.id == who for seat in seats)
     if is_member is (action == "add"):
         ids = ", ".join(str(seat.id) for seat in seats)
-        known = "is a member already" if is_member else "is no member"
-        raise MembershipError(f"node {who} {known}; the members are {ids}")
+        known = "is already a member" if is_member else "is not a member"
+        raise MembershipError(f"server {who} {known}; the members are {ids}")
     return effect_of(seats, who)
 
 
@@ -230,12 +228,12 @@ _SAMPLE: Final = obj({
 })  # fmt: skip
 
 ENDPOINTS: Final = (
-    Endpoint("GET", "/v1/status", status, "What this node knows of itself", {"type": "object"}),
+    Endpoint("GET", "/v1/status", status, "Get this server's status", {"type": "object"}),
     Endpoint(
         "GET",
         "/v1/cluster",
         cluster,
-        "The members, how each does, who leads and who led",
+        "Get the members, their status, leader history and fault tolerance",
         obj({
             "node": COUNT,
             "cluster": TEXT,
@@ -255,7 +253,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/cluster/changes",
         change,
-        "Change the membership or who leads, or only say what that would do",
+        "Change membership or transfer leadership; dry_run previews the effect",
         obj({
             "done": FLAG,
             "fatal": FLAG,
@@ -271,7 +269,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/samples",
         samples,
-        "What this node did in each of the last 300 seconds, oldest first",
+        "Get per-second throughput and latency for the last 300 seconds",
         obj({"interval_ms": INTEGER, "samples": array(_SAMPLE)}),
     ),
 )  # fmt: skip

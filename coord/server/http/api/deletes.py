@@ -1,4 +1,4 @@
-"""Deleting a whole subtree: in transactions, the deepest first."""
+"""Deletes a subtree in a series of transactions, children first."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def delete_all(call: Call, path: str, guard: rq.Guard | None) -> tuple[int
                     raise
             else:
                 return revision, deleted
-    raise NotEmptyError(f"others keep adding nodes below {path}; {deleted} are deleted")
+    raise NotEmptyError(f"znodes keep being created under {path}; {deleted} were deleted")
 
 
 def _batches(paths: list[str]) -> Iterator[list[str]]:
@@ -84,9 +84,11 @@ async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
             raise error
         found += [below for below, _ in page]
         if not found:
-            raise NoNodeError(f"node {path} does not exist")
+            raise NoNodeError(f"znode {path} does not exist")
         if len(found) > DELETED_MAX:
-            raise LimitError(f"more than {DELETED_MAX} nodes lie at and below {path}")
+            raise LimitError(
+                f"cannot delete {path}: the subtree has more than {DELETED_MAX} znodes"
+            )
         after = found[-1]
         await pace.pause()
     found.reverse()

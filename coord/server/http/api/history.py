@@ -1,4 +1,4 @@
-"""What a node was, who changed it, when and from where."""
+"""GET /v1/history: lists a znode's changes with their time, user and address."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/history/{path}",
         history,
-        "What happened to a node: what it was, who changed it, when, from where",
+        "List a znode's changes with their time, user and address",
         obj({
             "path": PATH,
             "revision": REVISION,

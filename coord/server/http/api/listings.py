@@ -1,4 +1,4 @@
-"""Many nodes at a time: children in pages, how many lie below, which paths contain a word."""
+"""Endpoints that list children and watchers, count descendants and search paths."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def children(call: Call) -> web.StreamResponse:
     path, query = call.path, call.query
     after, limit = query.text("after"), query.number("limit", 100, 1, CHILDREN_MAX)
     if len(after.encode()) > NAME_BYTES_MAX:
-        raise BadArgumentsError("after is a child's name")
+        raise BadArgumentsError(f"after must be a child name of at most {NAME_BYTES_MAX} bytes")
     revision, wants_stats = query.number("revision", 0), query.is_set("stats", default=True)
     level = query.level()
     await wait_applied(call.node, query.number("min_revision", 0))
@@ -116,7 +116,7 @@ def _page(
 
 
 async def count(call: Call) -> web.StreamResponse:
-    """How many nodes lie below one."""
+    """Count a znode's descendants."""
     path = call.path
     async with call.caller() as caller:
         reply = await caller.ask(rq.CountDescendants(path))
@@ -127,7 +127,7 @@ async def search(call: Call) -> web.StreamResponse:
     """Paths that contain a word, whatever the case of its letters."""
     word, walk = call.query.text("q").casefold(), Walk(call.query, 50)
     if not 0 < len(word) <= WORD_MAX:
-        raise BadArgumentsError(f"q is a word of 1 to {WORD_MAX} characters")
+        raise BadArgumentsError(f"q must have 1 to {WORD_MAX} characters")
     async with call.services.long_work, call.caller() as caller:
 
         def pick(path: str, _: bytes) -> dict[str, Any] | None:
@@ -182,7 +182,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/children/{path}",
         children,
-        "A page of a node's children, now or as of a revision",
+        "List a znode's children, now or as of a revision",
         obj({
             "path": PATH,
             "revision": REVISION,
@@ -204,14 +204,14 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/count/{path}",
         count,
-        "How many nodes lie below one",
+        "Count a znode's descendants",
         obj({"path": PATH, "revision": REVISION, "count": COUNT}),
     ),
     Endpoint(
         "GET",
         "/v1/search",
         search,
-        "Nodes whose path contains a word",
+        "Search paths for a substring, ignoring case",
         obj({
             "found": array(obj({"path": PATH, "stat": or_null(STAT)})),
             "more": FLAG,
@@ -229,7 +229,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/watchers/{path}",
         watchers,
-        "Which clients of this node watch a node",
+        "List this server's clients that watch a znode",
         obj({"path": PATH, "watchers": array(_WATCHER), "total": COUNT, "node": COUNT}),
     ),
 )  # fmt: skip

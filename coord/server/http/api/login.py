@@ -1,4 +1,4 @@
-"""Signing in and out, for pages; scripts send HTTP Basic instead."""
+"""Endpoints for the cookie login of the web UI. Scripts use HTTP Basic instead."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ async def sign_in(call: Call) -> web.StreamResponse:
     body = await call.json()
     user, password = member(body, "user", str), member(body, "password", str)
     if not user or ":" in user:
-        raise BadArgumentsError("user is a name without a colon")
+        raise BadArgumentsError("user must not be empty or contain a colon")
     credential = f"{user}:{password}".encode()
     if len(credential) > _PASSWORD_BYTES_MAX:
-        raise BadArgumentsError(f"user and password have at most {_PASSWORD_BYTES_MAX} bytes")
+        raise BadArgumentsError(f"user and password must fit in {_PASSWORD_BYTES_MAX} bytes")
     identities = prove("digest", credential, call.node.settings.super_digest)
     token, login = call.services.logins.begin(identities)
     response = _told(call, login)
@@ -78,7 +78,7 @@ def _told(call: Call, login: Login | None) -> web.Response:
 
 
 ENDPOINTS: Final = (
-    Endpoint("GET", "/v1/login", who, "Who is signed in", _ANSWER),
+    Endpoint("GET", "/v1/login", who, "Get the signed-in user", _ANSWER),
     Endpoint(
         "POST",
         "/v1/login",

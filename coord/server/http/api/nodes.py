@@ -1,4 +1,4 @@
-"""Single nodes: read, write, create, delete; and their ACLs."""
+"""Endpoints that read, set, create and delete a znode, and read and set its ACL."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def get(call: Call) -> web.StreamResponse:
 def _wants_base64(call: Call) -> bool:
     encoding = call.query.text("encoding", "utf-8")
     if encoding not in {"utf-8", "base64"}:
-        raise BadArgumentsError("encoding is utf-8 or base64")
+        raise BadArgumentsError("encoding must be utf-8 or base64")
     return encoding == "base64"
 
 
@@ -93,7 +93,7 @@ async def put(call: Call) -> web.StreamResponse:
     write = checked(rq.SET, path, data, version)
     if may_create:
         if version != ANY or guard is not None or SEQUENCE in call.request.headers:
-            raise BadArgumentsError("create goes with no version, guard or number")
+            raise BadArgumentsError(f"create cannot be combined with version, guard or {SEQUENCE}")
         return await _set_or_create(call, path, data)
     reply, body = await perform(call, write, guard)
     return _written(path, reply.revision, body[0], created=False)
@@ -118,7 +118,7 @@ async def _set_or_create(call: Call, path: str, data: bytes) -> web.Response:
             return _written(path, reply.revision, body[1], created=True)
         except NodeExistsError:
             pass
-    raise NodeExistsError(f"others keep creating and deleting {path}; try again")
+    raise NodeExistsError(f"other clients keep creating and deleting {path}; try again")
 
 
 def _written(path: str, revision: int, stat: bytes, *, created: bool) -> web.Response:
@@ -133,7 +133,9 @@ async def post(call: Call) -> web.StreamResponse:
     create: rq.Create = checked(rq.CREATE, *create_arguments(body, path))
     if member(body, "make_parents", bool, False):
         if guard is not None or SEQUENCE in call.request.headers or create.mode in EPHEMERAL:
-            raise BadArgumentsError("make_parents goes with no guard, number or ephemeral node")
+            raise BadArgumentsError(
+                f"make_parents cannot be combined with guard, {SEQUENCE} or an ephemeral mode"
+            )
         async with call.caller() as caller:
             reply = await create_with_parents(caller, create)
             made = reply.body
@@ -150,7 +152,7 @@ async def delete(call: Call) -> web.StreamResponse:
     write = checked(rq.DELETE, path, query.number("version", ANY, ANY, 2**31 - 1))
     if query.is_set("recursive"):
         if write.version != ANY or SEQUENCE in call.request.headers:
-            raise BadArgumentsError("recursive goes with no version or number")
+            raise BadArgumentsError(f"recursive cannot be combined with version or {SEQUENCE}")
         revision, deleted = await delete_all(call, path, guard)
     else:
         reply, _ = await perform(call, write, guard)
@@ -159,7 +161,7 @@ async def delete(call: Call) -> web.StreamResponse:
 
 
 async def get_acl(call: Call) -> web.StreamResponse:
-    """Who may do what with a node."""
+    """Get a znode's ACL."""
     path, level = call.path, call.query.level()
     async with call.caller() as caller:
         reply = await caller.ask(rq.GetAcl(path, int(level)))
@@ -171,7 +173,7 @@ async def get_acl(call: Call) -> web.StreamResponse:
 
 
 async def put_acl(call: Call) -> web.StreamResponse:
-    """Replace a node's ACL."""
+    """Replace a znode's ACL."""
     version = call.query.number("version", ANY, ANY, 2**31 - 1)
     acl = acl_of(member(await call.json(), "acl", list))
     write = checked(rq.SET_ACL, call.path, acl, version)
@@ -186,7 +188,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/nodes/{path}",
         get,
-        "A node's value and stat; as bare bytes with Accept: application/octet-stream",
+        "Get a znode's value and stat, or the raw bytes with Accept: application/octet-stream",
         obj({"path": PATH, "revision": REVISION, **VALUE, "stat": STAT}),
         query={
             "level": LEVEL,
@@ -199,7 +201,7 @@ ENDPOINTS: Final = (
         "PUT",
         "/v1/nodes/{path}",
         put,
-        "Replace a node's value; any other type of body than JSON is the value itself",
+        "Set a znode's value; a body that is not application/json is stored unchanged",
         obj({"path": PATH, "revision": REVISION, "created": FLAG, "stat": STAT}),
         query={"version": VERSION, "create": FLAG, **_GUARDED},
         body=_VALUE_BODY,
@@ -210,7 +212,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/nodes/{path}",
         post,
-        "Create a node",
+        "Create a znode",
         _WRITTEN,
         query=_GUARDED,
         body=obj({}, {**VALUE, "mode": MODE, "ttl_ms": COUNT, "acl": ACL, "make_parents": FLAG}),
@@ -220,7 +222,7 @@ ENDPOINTS: Final = (
         "DELETE",
         "/v1/nodes/{path}",
         delete,
-        "Delete a node",
+        "Delete a znode",
         obj({"path": PATH, "revision": REVISION, "deleted": COUNT}),
         query={"version": VERSION, "recursive": FLAG, **_GUARDED},
     ),
@@ -228,7 +230,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/acl/{path}",
         get_acl,
-        "Who may do what with a node",
+        "Get a znode's ACL",
         obj({"path": PATH, "revision": REVISION, "acl": ACL, "stat": STAT}),
         query={"level": LEVEL},
     ),
@@ -236,7 +238,7 @@ ENDPOINTS: Final = (
         "PUT",
         "/v1/acl/{path}",
         put_acl,
-        "Replace a node's ACL",
+        "Replace a znode's ACL",
         _WRITTEN,
         query={"version": VERSION},
         body=obj({"acl": ACL}),

@@ -1,4 +1,4 @@
-"""The API described by its own table of endpoints (OpenAPI 3.1)."""
+"""Generates the OpenAPI 3.1 document from the endpoint table."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _SAFE: Final = frozenset({"GET", "HEAD"})
 _PATH_PARAMETERS: Final[dict[str, Schema]] = {
     "path": {
         "type": "string",
-        "description": "the node's path without its first slash; slashes stay, names are encoded",
+        "description": "Znode path without the leading slash; percent-encode each name",
     },
     "session": {
-        "description": "as a number, or in hexadecimal as the command line and the page write it",
+        "description": "Session id, in decimal or as 0x followed by hexadecimal digits",
         "anyOf": [
             number(1, REVISION_MAX),
             {"type": "string", "pattern": "^0x[0-9a-f]{1,13}$"},
@@ -43,13 +43,13 @@ def document(endpoints: Iterable[Endpoint], version: str) -> dict[str, Any]:
         "info": {
             "title": "coord",
             "version": version,
-            "description": "The tree, its watches, history, sessions and recipes, and the cluster.",
+            "description": "Znodes, watches, history, sessions, recipes and cluster management.",
         },
         "paths": paths,
         "components": {
             "schemas": COMPONENTS,
             "securitySchemes": {
-                "basic": {"type": "http", "scheme": "basic", "description": "a digest user"},
+                "basic": {"type": "http", "scheme": "basic", "description": "A digest user"},
                 "login": {"type": "apiKey", "in": "cookie", "name": COOKIE},
             },
         },
@@ -101,12 +101,12 @@ def _header(name: str, schema: Schema, *, required: bool = False) -> dict[str, A
 
 def _responses(endpoint: Endpoint) -> dict[str, Any]:
     answer = {
-        "description": "done",
+        "description": "Success",
         "content": {endpoint.answer_type: {"schema": endpoint.answer}},
     }
     problem = {"schema": {"$ref": "#/components/schemas/Problem"}}
     responses = {str(status): answer for status in endpoint.statuses}
     return {
         **responses,
-        "default": {"description": "a refusal", "content": {CONTENT_TYPE: problem}},
+        "default": {"description": "Error (RFC 9457)", "content": {CONTENT_TYPE: problem}},
     }

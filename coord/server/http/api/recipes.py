@@ -1,4 +1,4 @@
-"""Locks, elections and services: who holds, who waits, who is a member; and taking part."""
+"""Endpoints that inspect, join and leave locks, elections and services."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ class _Look:
         """One recipe. Raises NoNodeError."""
         listed = self._node.reader.children(path, "", NAMES_MAX)
         if listed is None:
-            raise NoNodeError(f"node {path} does not exist")
+            raise NoNodeError(f"znode {path} does not exist")
         names, stat, _ = listed
         if kind == "group":
             members = [it for name in names[:FOUND_MAX] if (it := self._one(path, name))]
@@ -150,7 +150,7 @@ async def _one(call: Call, kind: str) -> web.StreamResponse:
     async with call.caller() as caller:
         reply = await caller.ask(rq.Get(path, False, int(ReadLevel.LINEARIZABLE)))
         if reply.body[0] != MARKS[kind]:
-            raise NoNodeError(f"{path} is no {kind}")
+            raise NoNodeError(f"no {kind} exists at {path}")
         told = _Look(call, caller.conn.identities_here).told(path, kind)
     return answer({"revision": call.node.reader.revision, **told})
 
@@ -163,7 +163,7 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
     path, body = call.path, await call.json()
     wait_ms = member(body, "wait_ms", int, 0)
     if not 0 <= wait_ms <= WAIT_MS_MAX:
-        raise BadArgumentsError(f"wait_ms is from 0 to {WAIT_MS_MAX}")
+        raise BadArgumentsError(f"wait_ms must be from 0 to {WAIT_MS_MAX}")
     data, acl = value_of(body), _acl(body, path)
     async with call.caller() as caller:
         line = Line(caller, path, kind, data, acl)
@@ -182,7 +182,7 @@ async def _release(call: Call, kind: str) -> web.StreamResponse:
 
 
 async def join_service(call: Call) -> web.StreamResponse:
-    """Become a member as long as the session lives."""
+    """Register a service member until the session ends."""
     path, body = call.path, await call.json()
     name = checked_member_name(member(body, "name", str))
     created, data, acl = join(path, name), value_of(body), _acl(body, path)
@@ -202,14 +202,14 @@ def _acl(body: Mapping[str, Any], path: str) -> tuple[Acl, ...] | None:
 
 
 async def leave_service(call: Call) -> web.StreamResponse:
-    """Stop being a member."""
+    """Deregister a service member."""
     name = checked_member_name(call.query.text("name"))
     path = join(call.path, name)
     check_path(path)
     async with call.caller() as caller:
         reply = await caller.ask(rq.Ephemerals(path))
         if path not in reply.body[0]:
-            raise NoAuthError(f"{name} is no member of this session's")
+            raise NoAuthError(f"member {name} was not registered by this session")
         await caller.write_one(rq.Delete(path, -1))
     return answer({"path": parent_of(path), "name": name_of(path)})
 
@@ -253,7 +253,7 @@ def _looking(kind: str) -> tuple[Endpoint, ...]:
             "GET",
             f"/v1/{word}",
             _for(_listed, kind),
-            f"The {word} below a path",
+            f"List the {word} under a path",
             obj({
                 "revision": REVISION,
                 word: array(obj(entry)),
@@ -266,7 +266,7 @@ def _looking(kind: str) -> tuple[Endpoint, ...]:
             "GET",
             f"/v1/{word}/{{path}}",
             _for(_one, kind),
-            f"One of the {word}",
+            "Get a service's members" if kind == "group" else f"Get the {kind}'s holder and queue",
             obj({"revision": REVISION, **entry}),
         ),
     )  # fmt: skip
@@ -280,7 +280,7 @@ def _line(kind: str) -> tuple[Endpoint, ...]:
             "POST",
             path,
             _for(_acquire, kind),
-            f"Stand in line for the {kind}; 202: not granted yet, the place is kept",
+            f"Join the {kind}'s queue; 200 if granted, 202 if still queued",
             _GRANTED,
             body=obj({}, {**VALUE, "acl": ACL, "wait_ms": number(0, WAIT_MS_MAX)}),
             statuses=(200, 202),
@@ -290,7 +290,7 @@ def _line(kind: str) -> tuple[Endpoint, ...]:
             "DELETE",
             path,
             _for(_release, kind),
-            f"Give the {kind} up, or the place in line",
+            f"Release the {kind} or leave its queue",
             obj({"released": FLAG, "path": PATH}),
             in_session=True,
         ),
@@ -305,7 +305,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/services/{path}",
         join_service,
-        "Become a member as long as the session lives",
+        "Register a service member until the session ends",
         obj({"path": PATH, "name": TEXT, "revision": REVISION}),
         body=obj({"name": TEXT}, {**VALUE, "acl": ACL}),
         statuses=(201,),
@@ -315,7 +315,7 @@ ENDPOINTS: Final = (
         "DELETE",
         "/v1/services/{path}",
         leave_service,
-        "Stop being a member",
+        "Deregister a service member",
         obj({"path": PATH, "name": TEXT}),
         query={"name": TEXT},
         in_session=True,

@@ -1,4 +1,4 @@
-"""All endpoints, and the way every request takes to its handler."""
+"""Registers all endpoints, wrapping each handler in authentication and error mapping."""
 
 from __future__ import annotations
 
@@ -61,18 +61,22 @@ def add_routes(app: web.Application, services: Services) -> None:
 def _handler(services: Services, endpoint: Endpoint) -> Handler:
     async def handle(request: web.Request) -> web.StreamResponse:
         if request.method == "POST" and request.content_type != JSON:
-            return problem(415, f"send {JSON}", code="bad-arguments", definite=True)
+            return problem(415, f"Content-Type must be {JSON}", code="bad-arguments", definite=True)
         if request.headers.get("Content-Encoding", "identity").lower() != "identity":
-            return problem(415, "send the body as it is", code="bad-arguments", definite=True)
+            return problem(
+                415, "Content-Encoding is not supported", code="bad-arguments", definite=True
+            )
         try:
             identities = () if endpoint.changes_login else services.identities_of(request)
             asked = Asked(address_of(request), identities, session_of(request))
             if endpoint.in_session and asked.session is None:
-                raise BadArgumentsError(f"name the session to act in with {SESSION}")
+                raise BadArgumentsError(f"this request requires the {SESSION} header")
             return await endpoint.handler(Call(services, endpoint, request, asked))
         except CoordError as error:
             return refusal(error)
         except UnicodeEncodeError:
-            return refusal(BadArgumentsError("a lone surrogate is no text"))
+            return refusal(
+                BadArgumentsError("invalid Unicode: the request contains a lone surrogate")
+            )
 
     return handle

@@ -1,4 +1,4 @@
-"""Sessions: who is there, why one ended, and leases for clients that speak nothing but HTTP."""
+"""Endpoints that inspect open and ended sessions, and open, renew and close HTTP sessions."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ async def explained(call: Call) -> web.StreamResponse:
         return answer({"state": "open", **_open_in_full(call, row)})
     found = call.node.ended_session(session)
     if found is None:
-        raise NoNodeError(f"session {session:#x} is not known (post-mortems are kept 10 minutes)")
+        raise NoNodeError(f"session {session:#x} not found (ended sessions are kept 10 minutes)")
     return answer({"state": "ended", **_ended_in_full(call, found)})
 
 
@@ -112,7 +112,7 @@ def _session_of(call: Call) -> int:
     """As a number or, with 0x, as the command line and the page write it."""
     text = call.request.match_info["session"]
     if len(text) > _ID_DIGITS_MAX:
-        raise BadArgumentsError(f"a session's id has at most {_ID_DIGITS_MAX} digits")
+        raise BadArgumentsError(f"a session id must have at most {_ID_DIGITS_MAX} digits")
     return int(text, 16) if text.startswith("0x") else int(text)
 
 
@@ -182,10 +182,10 @@ async def begin(call: Call) -> web.StreamResponse:
     body = await call.json()
     timeout_ms = member(body, "timeout_ms", int, SESSION_TIMEOUT_MS)
     if not 0 < timeout_ms <= TIMEOUT_MS_MAX:
-        raise BadArgumentsError(f"timeout_ms is from 1 to {TIMEOUT_MS_MAX}")
+        raise BadArgumentsError(f"timeout_ms must be from 1 to {TIMEOUT_MS_MAX}")
     client = member(body, "client", str, "http")
     if len(client.encode()) > CLIENT_BYTES_MAX:
-        raise BadArgumentsError(f"client has at most {CLIENT_BYTES_MAX} bytes")
+        raise BadArgumentsError(f"client must be at most {CLIENT_BYTES_MAX} bytes")
     caller = await call.services.callers.new_lease(call.asked, client, timeout_ms)
     session = caller.conn.session
     told = {
@@ -221,7 +221,7 @@ def _own_session(call: Call) -> int:
     session = _session_of(call)
     assert call.asked.session is not None, "the endpoint asks for one"
     if call.asked.session[0] != session:
-        raise BadArgumentsError(f"{SESSION} names another session than the URL")
+        raise BadArgumentsError(f"{SESSION} does not match the session in the URL")
     return session
 
 
@@ -245,7 +245,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/sessions",
         listed,
-        "A page of the open sessions",
+        "List open sessions",
         obj({
             "revision": REVISION,
             "sessions": array(obj({**_OPEN, "ephemerals": COUNT, "here": FLAG})),
@@ -259,7 +259,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/sessions/ended",
         ended,
-        "Sessions that ended lately, newest first",
+        "List sessions that ended in the last 10 minutes, newest first",
         obj({
             "sessions": array(
                 obj({
@@ -279,7 +279,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/sessions/{session}",
         explained,
-        "A session: what it owns and watches, or why it ended and what went with it",
+        "Get a session's ephemeral znodes and watches, or the reason it ended",
         obj(
             {
                 **_OPEN,
@@ -302,7 +302,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/sessions",
         begin,
-        "Open a session; its handle goes into Coord-Session",
+        "Open a session; send the returned handle in Coord-Session",
         obj({"session": REVISION, "handle": TEXT, "timeout_ms": INTEGER}),
         body=obj({}, {"timeout_ms": number(1, TIMEOUT_MS_MAX), "client": TEXT}),
         statuses=(201,),
@@ -311,7 +311,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/sessions/{session}/keep-alive",
         keep_alive,
-        "Say that the session's client is there",
+        "Send a session heartbeat",
         obj({"session": REVISION, "timeout_ms": INTEGER, "last_sequence": COUNT}),
         body=obj({}),
         in_session=True,
@@ -320,7 +320,7 @@ ENDPOINTS: Final = (
         "DELETE",
         "/v1/sessions/{session}",
         end,
-        "Close a session; its ephemerals and holds go with it",
+        "Close a session, deleting its ephemeral znodes and releasing its locks",
         obj({"session": REVISION, "state": one_of("ended"), "revision": REVISION}),
         in_session=True,
     ),

@@ -1,4 +1,4 @@
-"""Several operations at once, all or none; and whether a hold still stands."""
+"""Endpoints for atomic transactions and fencing token checks."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/transactions",
         commit,
-        "All operations or none, at one revision",
+        "Apply operations atomically, at one revision",
         obj({"revision": REVISION, "results": array(obj({"path": PATH}, {"stat": STAT}))}),
         body=obj({"operations": array(_OPERATION)}),
     ),
@@ -89,7 +89,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/fencing/check",
         check_fence,
-        "Whether a hold still stands",
+        "Check whether a fencing token is current",
         obj({"holds": FLAG, "guard": TEXT, "token": REVISION}, {"revision": REVISION}),
         body=obj({"guard": PATH, "token": REVISION}),
     ),

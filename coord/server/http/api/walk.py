@@ -1,4 +1,4 @@
-"""A look through all nodes below a path: a bounded part of them, and where to go on."""
+"""Scans a bounded part of a subtree and returns a cursor for the next request."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Walk:
             check_path(self._after)
             below = self.under.rstrip("/") + "/"
             if self._after != self.under and not self._after.startswith(below):
-                raise BadArgumentsError("after is what the answer before called next")
+                raise BadArgumentsError("after must be the 'next' value of the previous response")
 
     @property
     def next(self) -> str | None:

@@ -1,7 +1,7 @@
-"""Watches as server-sent events: every change in order, resumed where the client left off.
+"""GET /v1/watch: streams changes in order as resumable server-sent events.
 
-A message's id is the history's id and the revision up to which everything has been told; a browser
-sends it back by itself (Last-Event-ID), to whichever node it reaches next.
+An event id holds the history id and the last revision delivered in full. A client resumes on any
+server by sending it as Last-Event-ID.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ async def watch(call: Call) -> web.StreamResponse:
     wanted = _wanted(call)
     services = call.services
     if len(services.feeds) >= WATCHES_MAX:
-        raise LimitError(f"{WATCHES_MAX} watches are open over HTTP on this node; ask another")
+        raise LimitError(f"too many HTTP watches (limit {WATCHES_MAX}); try another server")
     if wanted.resume is not None and wanted.resume[0] == call.node.history_id:
         await wait_applied(call.node, wanted.resume[1])
     feed = Feed()
@@ -98,7 +98,7 @@ def _resume_of(token: str) -> Resume:
     except ValueError:
         found = -1, -1
     if not (0 <= found[0] <= _HISTORY_MAX and 0 <= found[1] <= REVISION_MAX):
-        raise BadArgumentsError("resume (or Last-Event-ID) is the id of an earlier message")
+        raise BadArgumentsError("resume (or Last-Event-ID) must be the id of an earlier event")
     return found
 
 
@@ -194,8 +194,8 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/watch/{path}",
         watch,
-        "Changes of a node and its list of children, or of everything below it, as they happen",
-        {"type": "string", "description": "messages: open, change, bookmark, compacted, end"},
+        "Stream changes to a znode and its child list, or to its subtree",
+        {"type": "string", "description": "Events: open, change, bookmark, compacted, end"},
         query={"recursive": FLAG, "values": FLAG, "resume": TEXT},
         answer_type="text/event-stream",
     ),

@@ -1,4 +1,4 @@
-"""From what a JSON body says to the requests of the native wire, checked by its own decoder."""
+"""Converts JSON bodies to write requests, validated by the native decoder, and submits them."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def _guard(body: _Fields, path: str) -> list[Any]:
 def _compare(body: _Fields, path: str) -> list[Any]:
     field = member(body, "field", str)
     if field not in _FIELDS:
-        raise BadArgumentsError(f"field is one of {', '.join(_FIELDS)}")
+        raise BadArgumentsError(f"field must be one of {', '.join(_FIELDS)}")
     operand = value_of(body, "operand") if field == "value" else body.get("operand")
     return [rq.COMPARE, path, _FIELDS[field], member(body, "relation", str, "="), operand]
 
@@ -102,10 +102,10 @@ def transaction_of(entries: list[Any]) -> rq.Multi:
 
 def _operation(entry: Any) -> list[Any]:
     if not isinstance(entry, dict):
-        raise BadArgumentsError("an operation is an object")
+        raise BadArgumentsError("each operation must be a JSON object")
     make = _OPERATIONS.get(member(entry, "op", str))
     if make is None:
-        raise BadArgumentsError(f"op is one of {', '.join(_OPERATIONS)}")
+        raise BadArgumentsError(f"op must be one of {', '.join(_OPERATIONS)}")
     return make(entry, member(entry, "path", str))
 
 
@@ -131,7 +131,7 @@ async def perform(call: Call, write: Any, guard: rq.Guard | None = None) -> tupl
     """(the reply, the body that ``write`` alone would have got). Raises CoordError."""
     is_ephemeral = isinstance(write, rq.Create) and write.mode in EPHEMERAL
     if is_ephemeral and call.asked.session is None:
-        raise NoAuthError("an ephemeral node belongs to a session: open one (POST /v1/sessions)")
+        raise NoAuthError("an ephemeral znode requires a session: open one (POST /v1/sessions)")
     seq = sequence_of(call.request)
     if guard is None:
         reply = await _write(call, write, seq)

@@ -1,4 +1,4 @@
-"""The tree as of a revision, from what is there now and what history says has changed since."""
+"""Reconstructs the tree at a past revision from the current tree and its history."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class Past:
             if touched.path not in self._then:
                 if len(self._then) >= PATHS_MAX:
                     raise LimitError(
-                        f"more than {PATHS_MAX} nodes have changed since {self.revision}"
+                        f"more than {PATHS_MAX} znodes have changed since revision {self.revision}"
                     )
                 created = self._created[touched.path]
                 self._then[touched.path] = Then(touched.revision, touched.old, created)
@@ -135,18 +135,18 @@ class Past:
         reader = self._node.reader
         access = HistoryAccess(reader)
         if not access.may_read(path, who):
-            raise NoAuthError(f"the ACL of {path} does not allow this")
+            raise NoAuthError(f"the ACL of {path} does not allow reading")
         then = self._then.get(path)
         if then is None:
             found = reader.get(path)
         else:
             before = reader.node_before(path, then.changed)
             if before is not None and not access.may_read_former(path, before[2], who):
-                raise NoAuthError(f"the ACL of {path} did not allow this")
+                raise NoAuthError(f"the ACL of {path} did not allow reading at that revision")
             found = before and before[:2]
         stat = self.stat(path)
         if found is None or stat is None:
-            raise NoNodeError(f"node {path} did not exist at revision {self.revision}")
+            raise NoNodeError(f"znode {path} did not exist at revision {self.revision}")
         return found[0], stat
 
     async def children(self, path: str, after: str, limit: int) -> Names:
@@ -185,7 +185,7 @@ class Pasts:
     async def at(self, revision: int) -> Past:
         """Ready to be looked at until the caller lets others run. Raises CoordError."""
         if not 0 < revision <= self._node.reader.revision:
-            raise BadArgumentsError(f"this node has applied up to {self._node.reader.revision}")
+            raise BadArgumentsError(f"revision must be from 1 to {self._node.reader.revision}")
         past = self._kept.pop(revision, None) or Past(self._node, revision)
         self._kept[revision] = past
         while len(self._kept) > KEPT_MAX:

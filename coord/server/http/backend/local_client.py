@@ -1,6 +1,7 @@
-"""A client of the gateway inside its own process: requests go in as values, answers come back as
-the frames of the native wire, so that HTTP has the order, admission, limits and exactly-once of any
-other connection, and no way around them.
+"""An in-process client connection to the gateway.
+
+Requests are passed as values and replies arrive as native protocol frames, so HTTP has the same
+ordering, admission control, limits and deduplication as any other connection.
 """
 
 from __future__ import annotations
@@ -118,7 +119,7 @@ class Caller:
 
     def close(self) -> None:
         """The gateway ends the connection."""
-        self._ended = self._ended or ConnectionLostError("the node has ended this connection")
+        self._ended = self._ended or ConnectionLostError("the server closed the connection")
         answers, self._answers = self._answers, {}
         for answer in answers.values():
             if not answer.done():
@@ -212,7 +213,7 @@ class Caller:
         at once where everything would only wait for a quorum."""
         if self._gateway.is_cut_off:
             raise NotReadyError(
-                "this node is in no quorum: read with level=stale, or ask another node"
+                "this server has no quorum: read with level=stale, or try another server"
             )
         if self.conn.phase is Phase.ATTACHED:
             return
@@ -245,7 +246,7 @@ class Caller:
                 reply = await answer
         except TimeoutError:
             raise OperationTimeoutError(
-                f"no answer within {ANSWER_S:.0f} s: the cluster has no leader, or is overloaded"
+                f"no response within {ANSWER_S:.0f} s: the cluster has no leader, or is overloaded"
             ) from None
         finally:
             self._answers.pop(xid, None)

@@ -1,4 +1,4 @@
-"""What the members say of themselves, asked over the links between nodes."""
+"""Collects every member's status over the peer connections and caches it briefly."""
 
 from __future__ import annotations
 

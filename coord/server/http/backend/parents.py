@@ -1,4 +1,4 @@
-"""Creating a node together with the parents that are missing."""
+"""Creates a znode together with its missing ancestors."""
 
 from __future__ import annotations
 

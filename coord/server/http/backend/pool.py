@@ -1,4 +1,4 @@
-"""Who acts for an HTTP request: a caller for each address and user, or the session it names."""
+"""Pools in-process clients: one per address and user, HTTP session or watch."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class Callers:
     async def of_its_own(self, asked: Asked, client: str) -> AsyncIterator[Caller]:
         """A caller for one request alone, whose session ends with it. Raises CoordError."""
         if len(self._own) >= CALLERS_MAX:
-            raise LimitError(f"{CALLERS_MAX} requests of this node have sessions of their own")
+            raise LimitError(f"too many streaming requests on this server (limit {CALLERS_MAX})")
         caller = self._open(asked, client)
         self._own.add(caller)
         try:
@@ -127,7 +127,7 @@ class Callers:
         self, asked: Asked, client: str, timeout_ms: int, lease: tuple[int, bytes]
     ) -> Caller:
         if len(self._leases) >= LEASES_MAX:
-            raise LimitError(f"{LEASES_MAX} sessions opened over HTTP are attached to this node")
+            raise LimitError(f"too many HTTP sessions on this server (limit {LEASES_MAX})")
         return self._open(asked, client, timeout_ms, lease)
 
     def _keep_lease(self, session: int, caller: Caller) -> None:
@@ -148,7 +148,7 @@ class Callers:
     ) -> Caller:
         gateway = self._node.gateway
         if gateway.draining:
-            raise NotReadyError("this node is stopping; ask another")
+            raise NotReadyError("this server is stopping; try another server")
         return Caller(
             gateway,
             asked.address,
@@ -188,7 +188,7 @@ class Callers:
         """Give back the caller that has been idle longest."""
         idle = [(it.used_s, key) for key, it in self._shared.items() if not it.users]
         if not idle:
-            raise LimitError(f"{CALLERS_MAX} addresses and users are being served")
+            raise LimitError(f"too many active HTTP clients on this server (limit {CALLERS_MAX})")
         _give_up(self._shared.pop(min(idle)[1]))
 
     def close(self) -> None:

@@ -37,7 +37,7 @@ class Feed:
         self._bytes += _bytes_of(push)
         if self._bytes > PENDING_BYTES_MAX:
             self._pending.clear()
-            self.end(OverloadedError("this client reads more slowly than things happen: resume"))
+            self.end(OverloadedError("the client is reading too slowly; resume the watch"))
         elif self._ended is None:
             self._pending.append(push)
             self._news.set()

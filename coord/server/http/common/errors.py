@@ -1,4 +1,4 @@
-"""The product's errors as problem details."""
+"""Builds error responses (RFC 9457 problem details) from coord's and aiohttp's exceptions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class NotSecureError(NoAuthError):
     """A password must not travel in the clear."""
 
     def __init__(self) -> None:
-        super().__init__("passwords are taken over TLS or from this machine alone")
+        super().__init__("passwords require TLS, loopback or a network in node.http_trusted")
 
 
 CONTENT_TYPE: Final = "application/problem+json"
@@ -71,10 +71,10 @@ def problem(status: int, detail: str, **more: Any) -> web.Response:
 def of_exception(error: web.HTTPException, method: str, path: str) -> web.Response:
     """What aiohttp itself refuses: unknown paths, methods that a path does not have."""
     if error.status == HTTPStatus.NOT_FOUND:
-        return problem(error.status, f"there is nothing at {path}")
+        return problem(error.status, f"no such endpoint: {path}")
     if isinstance(error, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(error.allowed_methods))
-        answer = problem(error.status, f"{path} does not take {method}, only {allowed}")
+        answer = problem(error.status, f"{path} does not support {method}; use {allowed}")
         answer.headers["Allow"] = allowed
         return answer
     return problem(error.status, error.text or error.reason)

@@ -1,4 +1,4 @@
-"""Values of the tree as JSON, both ways. Pure."""
+"""Converts znode values, stats and ACLs to and from JSON."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def value_of(body: Mapping[str, Any], name: str = "value") -> bytes:
                 return base64.b64decode(text, validate=True)
             except (ValueError, binascii.Error):
                 raise BadArgumentsError(f"{name} is not base64") from None
-    raise BadArgumentsError("encoding is utf-8 or base64")
+    raise BadArgumentsError("encoding must be utf-8 or base64")
 
 
 def _utf8(text: str) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise BadArgumentsError("a lone surrogate is no text: send the value as base64") from None
+        raise BadArgumentsError("the value contains a lone surrogate; send it as base64") from None
 
 
 def stat_fields(packed: bytes) -> dict[str, int]:
@@ -102,7 +102,7 @@ def _acl_entry(entry: Any) -> list[Any]:
         isinstance(name, str) and name in _PERMISSIONS for name in names
     ):
         raise InvalidAclError(
-            'an ACL entry is {"permissions": […], "scheme", "id"}; permissions are'
+            'an ACL entry must be {"permissions": […], "scheme", "id"}; permissions are'
             f" {', '.join(_PERMISSIONS)}"
         )
     perms = 0
@@ -116,7 +116,7 @@ def mode_of(body: Mapping[str, Any]) -> CreateMode:
     name = member(body, "mode", str, "persistent")
     mode = MODES.get(name)
     if mode is None:
-        raise BadArgumentsError(f"mode is one of {', '.join(MODES)}")
+        raise BadArgumentsError(f"mode must be one of {', '.join(MODES)}")
     return mode
 
 

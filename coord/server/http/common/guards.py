@@ -1,4 +1,4 @@
-"""What every request and answer passes: a browser must not be made to speak for its user."""
+"""Middleware that rejects unknown hosts and cross-site requests and sets security headers."""
 
 from __future__ import annotations
 
@@ -59,12 +59,12 @@ def why_foreign(request: web.Request) -> str | None:
     Browsers say so (Fetch Metadata, and Origin with every change); other programs say nothing.
     """
     if request.headers.get("Sec-Fetch-Site", "none") not in {"none", "same-origin"}:
-        return "a page of another site asked for this"
+        return "cross-site requests are not allowed"
     origin = request.headers.get("Origin")
     if origin is not None and request.method not in _SAFE:
         scheme, _, host = origin.partition("://")
         if scheme not in {"http", "https"} or host.lower() != request.host.lower():
-            return f"a page of {origin[:200]} asked for this"
+            return f"cross-origin request from {origin[:200]} is not allowed"
     return None
 
 
@@ -89,7 +89,8 @@ async def _answer(
 ) -> web.StreamResponse:
     if not names_this_node(request.host, names):
         return problem(
-            421, f"this node is not called {request.host}; use its address, or a name it knows"
+            421,
+            f"unknown host {request.host}; use an IP address or add the name to node.http_names",
         )
     if request.path.startswith(NOT_FOR_OTHERS):
         foreign = why_foreign(request)
@@ -101,4 +102,4 @@ async def _answer(
         return of_exception(error, request.method, request.path)
     except Exception:
         log.exception("%s %s failed", request.method, request.path)
-        return problem(500, "the node failed to answer this; its log says why")
+        return problem(500, "internal error; see the server log")

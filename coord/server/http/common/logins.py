@@ -1,6 +1,6 @@
-"""Who is signed in: bounded, in memory, forgotten with the process.
+"""A bounded in-memory table of login cookies and their CSRF tokens.
 
-A digest user proves who it is with every login; what it may do is for the ACLs to say.
+A login records digest identities only; ACLs decide what the user may do.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Logins:
         if request.method in _SAFE or COOKIE not in request.cookies:
             return login
         if login is None:
-            raise AuthFailedError("the login is over: sign in again, or send no cookie")
+            raise AuthFailedError("the login has expired: sign in again, or send no cookie")
         _require_own_page(request, login)
         return login
 
@@ -81,4 +81,4 @@ class Logins:
 def _require_own_page(request: web.Request, login: Login) -> None:
     sent = request.headers.get(CSRF, "")
     if not hmac.compare_digest(sent.encode(errors="replace"), login.csrf.encode()):
-        raise AuthFailedError(f"with the login cookie a change needs its {CSRF} header")
+        raise AuthFailedError(f"a write with a login cookie requires a valid {CSRF} header")

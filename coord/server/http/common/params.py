@@ -1,4 +1,4 @@
-"""What a request says about its caller and in its parameters, checked."""
+"""Parses and validates request headers, query parameters and JSON fields."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def session_of(request: web.Request) -> tuple[int, bytes] | None:
     except ValueError:
         found = 0, b""
     if not 0 < found[0] <= REVISION_MAX or len(found[1]) != SECRET_BYTES:
-        raise BadArgumentsError(f"{SESSION} is the handle of a session: <id>.<secret>")
+        raise BadArgumentsError(f"{SESSION} must be a session handle: <id>.<secret>")
     return found
 
 
@@ -68,7 +68,7 @@ def sequence_of(request: web.Request) -> int | None:
     if text is None:
         return None
     if SESSION not in request.headers:
-        raise BadArgumentsError(f"{SEQUENCE} numbers the writes of a session: name it too")
+        raise BadArgumentsError(f"{SEQUENCE} requires the {SESSION} header")
     return _number(text, SEQUENCE, 1, REVISION_MAX)
 
 
@@ -86,7 +86,7 @@ def basic_of(request: web.Request) -> bytes | None:
             raise ValueError
         return credential
     except (ValueError, binascii.Error):
-        raise BadArgumentsError("Authorization is understood as Basic user:password") from None
+        raise BadArgumentsError("Authorization must be Basic with user:password") from None
 
 
 def path_of(request: web.Request) -> str:
@@ -102,7 +102,7 @@ class Parameters:
     def __init__(self, query: Mapping[str, str], known: frozenset[str]) -> None:
         for name in query:
             if name not in known:
-                raise BadArgumentsError(f"{name[:64]!r} is no parameter of this request")
+                raise BadArgumentsError(f"unknown query parameter {name[:64]!r}")
         self._query = query
 
     def text(self, name: str, default: str = "") -> str:
@@ -136,7 +136,7 @@ class Parameters:
         text = self._query.get("level", "linearizable")
         level = _LEVELS.get(text)
         if level is None:
-            raise BadArgumentsError(f"level is one of {', '.join(_LEVELS)}")
+            raise BadArgumentsError(f"level must be one of {', '.join(_LEVELS)}")
         return level
 
 

@@ -1,4 +1,4 @@
-"""JSON schemas that several endpoints share: what /v1/openapi.json says of values."""
+"""JSON schemas shared by the endpoints and published in /v1/openapi.json."""
 
 from __future__ import annotations
 

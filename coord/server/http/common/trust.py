@@ -1,4 +1,4 @@
-"""From where passwords may come without TLS to this node."""
+"""Decides whether a request's connection is secure enough to carry a password."""
 
 from __future__ import annotations
 

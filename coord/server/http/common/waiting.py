@@ -1,4 +1,4 @@
-"""Waiting for the node or a client, and working beside them without keeping anybody."""
+"""Waits for a revision or a slow client, and paces long work on the event loop."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def wait_applied(node: NodeAccess, revision: int) -> None:
                 await asyncio.sleep(LOOK_S)
     except TimeoutError:
         raise NotReadyError(
-            f"this node has applied up to {node.reader.revision}, not {revision}; ask another"
+            f"this server is at revision {node.reader.revision}, behind {revision}; try another"
         ) from None
 
 
@@ -48,7 +48,7 @@ async def send(request: web.Request, response: web.StreamResponse, data: bytes) 
         except TimeoutError:
             if request.transport is not None:
                 request.transport.abort()
-            raise ConnectionResetError("the client reads nothing") from None
+            raise ConnectionResetError("write timed out: the client is not reading") from None
 
 
 class Pace:

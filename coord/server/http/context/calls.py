@@ -1,4 +1,4 @@
-"""One request to the API: who asks, what for, and what it may use to answer."""
+"""Defines ``Endpoint``, a route's description, and ``Call``, the argument of its handler."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ class Call:
         except TimeoutError:
             raise BadArgumentsError(f"the body did not arrive within {BODY_S:.0f} s") from None
         except web.RequestPayloadError:
-            raise BadArgumentsError("the body is not what its headers say") from None
+            raise BadArgumentsError("the request body does not match its headers") from None
 
     async def json(self) -> dict[str, Any]:
         """The body as a JSON object. Raises BadArgumentsError."""

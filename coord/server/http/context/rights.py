@@ -1,4 +1,4 @@
-"""What no ACL governs: changing the cluster, and taking all of its data away."""
+"""Authorization outside ACLs: operator actions and the paths shown in session reports."""
 
 from __future__ import annotations
 

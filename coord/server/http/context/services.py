@@ -1,4 +1,4 @@
-"""What the handlers share for as long as the door is open."""
+"""State and background tasks shared by all handlers of one HTTP listener."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Services:
     async def stop(self) -> None:
         """End what is open."""
         for feed in self.feeds:
-            feed.end(NotReadyError("this node is stopping; resume at another"))
+            feed.end(NotReadyError("this server is stopping; resume on another server"))
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

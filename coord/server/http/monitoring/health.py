@@ -1,4 +1,4 @@
-"""Is this node alive, and should it be given work?"""
+"""The readiness checks behind /readyz."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ def readiness(node: NodeAccess) -> tuple[Check, ...]:
 
 def _serving(node: NodeAccess) -> Check:
     if node.gateway.draining:
-        return Check("serving", False, "the node is stopping; its clients go elsewhere")
-    return Check("serving", True, "clients are served")
+        return Check("serving", False, "the server is stopping and disconnecting its clients")
+    return Check("serving", True, "accepting clients")
 
 
 def _quorum(node: NodeAccess, state: Condition) -> Check:
@@ -47,24 +47,24 @@ def _quorum(node: NodeAccess, state: Condition) -> Check:
         return Check(
             "quorum",
             False,
-            f"node {leader} led when last heard, and has confirmed no session of this node lately",
+            f"the last known leader, server {leader}, has not confirmed recent session heartbeats",
         )
-    return Check("quorum", True, f"node {leader} leads in term {state.term}")
+    return Check("quorum", True, f"server {leader} is the leader in term {state.term}")
 
 
 def _caught_up(state: Condition) -> Check:
     behind = state.commit - state.applied_index
     if state.applied_term != state.term:
-        return Check("caught-up", False, f"nothing of term {state.term} has been applied here yet")
+        return Check("caught-up", False, f"no entry of term {state.term} has been applied yet")
     if behind > BEHIND_MAX:
-        return Check("caught-up", False, f"{behind} committed entries are to be applied")
+        return Check("caught-up", False, f"{behind} committed entries are not applied yet")
     if not state.has_joined:
         return Check(
             "caught-up",
             False,
-            "this node is no full member: if it is joining, it becomes one by itself",
+            "this server is not a full member; a joining server is promoted automatically",
         )
-    return Check("caught-up", True, f"entry {state.applied_index} is applied")
+    return Check("caught-up", True, f"applied up to entry {state.applied_index}")
 
 
 def _digest(state: Condition) -> Check:
@@ -72,19 +72,15 @@ def _digest(state: Condition) -> Check:
         return Check(
             "digest",
             False,
-            "the nodes' states differ and no majority agrees: see docs/operations/recovery.md",
+            "the servers' states differ and no majority agrees: see docs/operations/recovery.md",
         )
-    return Check("digest", True, "no other node has contradicted this one's state")
+    return Check("digest", True, "no digest mismatch detected")
 
 
 def _disk(node: NodeAccess, state: Condition) -> Check:
     if state.is_stuck:
-        return Check(
-            "disk", False, "the disk takes no writes of this node: see to it; clients go elsewhere"
-        )
+        return Check("disk", False, "disk writes are stalled or failing; clients are disconnected")
     if not node.writes_allowed():
         # Ready all the same: the others may be as full, and somebody must take the deletes.
-        return Check(
-            "disk", True, "too little disk space or quota is left: delete nodes, or make room"
-        )
-    return Check("disk", True, "there is space for writes")
+        return Check("disk", True, "disk space or quota is low: delete znodes or free disk space")
+    return Check("disk", True, "enough space for writes")

@@ -1,8 +1,6 @@
-"""What Prometheus is told: counters and gauges read off the node when it asks.
+"""Defines the Prometheus metrics and reads them from the node at scrape time.
 
-``METRICS`` are the plain ones, ``labelled`` has the others; docs/reference/metrics.md explains each
-line, and a test holds the two together. What is counted for metrics alone costs a request next to
-nothing (``bench/metrics_cost.py``).
+A test keeps docs/reference/metrics.md in step with this module.
 """
 
 from __future__ import annotations
@@ -75,32 +73,36 @@ def _counter(name: str, text: str, read: Read) -> Described:
 METRICS: Final = (
     _gauge(
         "is_leader",
-        "1 on the node that leads, else 0",
+        "1 if this server is the leader, else 0",
         lambda it: float(it.node.condition().is_leader),
     ),
-    _gauge("has_leader", "1 if the node knows a leader", lambda it: float(it.status.leader != 0)),
+    _gauge(
+        "has_leader", "1 if this server knows a leader", lambda it: float(it.status.leader != 0)
+    ),
     _gauge("term", "Raft term", lambda it: it.status.term),
-    _gauge("commit_index", "Newest entry known to be committed", lambda it: it.status.commit),
-    _gauge("applied_index", "Newest entry in the tree: its revision", lambda it: it.status.applied),
+    _gauge("commit_index", "Highest committed log index", lambda it: it.status.commit),
+    _gauge(
+        "applied_index", "Highest applied log index (the revision)", lambda it: it.status.applied
+    ),
     _gauge(
         "commit_lag_entries",
-        "Entries in the log that are not known to be committed",
+        "Log entries not yet committed",
         lambda it: it.status.log_last - it.status.commit,
     ),
     _gauge(
         "apply_lag_entries",
-        "Committed entries that are not in the tree yet",
+        "Committed entries not yet applied",
         lambda it: it.status.commit - it.status.applied,
     ),
-    _gauge("log_first_index", "Oldest entry in the log", lambda it: it.status.log_first),
-    _gauge("log_last_index", "Newest entry in the log", lambda it: it.status.log_last),
+    _gauge("log_first_index", "Index of the oldest log entry", lambda it: it.status.log_first),
+    _gauge("log_last_index", "Index of the newest log entry", lambda it: it.status.log_last),
     _gauge("feature_level", "Feature level of the cluster", lambda it: it.status.feature_level),
     _gauge("sessions", "Open sessions in the cluster", lambda it: it.status.sessions),
-    _gauge("connections", "Clients connected to this node", lambda it: it.status.connections),
-    _gauge("watches", "Watches held by this node", lambda it: it.status.watches),
+    _gauge("connections", "Clients connected to this server", lambda it: it.status.connections),
+    _gauge("watches", "Watches held by this server", lambda it: it.status.watches),
     _gauge(
         "writes_in_flight",
-        "Writes of this node's clients on their way",
+        "Client writes accepted and not yet answered",
         lambda it: it.status.writes_in_flight,
     ),
     _gauge(
@@ -110,49 +112,53 @@ METRICS: Final = (
     ),
     _gauge(
         "digest_alarm",
-        "1 if the nodes' states differ and no majority agrees",
+        "1 if the servers' states differ and no majority agrees",
         lambda it: float(it.status.digest_alarm),
     ),
-    _gauge("uptime_seconds", "Since the node started", lambda it: it.status.uptime_ms / 1_000),
+    _gauge(
+        "uptime_seconds", "Time since the server started", lambda it: it.status.uptime_ms / 1_000
+    ),
     _gauge(
         "longest_stall_seconds",
-        "Longest time the event loop stood still",
+        "Longest event loop stall",
         lambda it: it.status.longest_stall_ms / 1_000,
     ),
     _gauge(
         "replicated_bytes",
-        "Records that count against the quota, as of the last fold",
+        "Data counted against the storage quota, as of the last flush",
         lambda it: it.measured.replicated_bytes,
     ),
-    _gauge("tree_file_bytes", "Used in the tree's file", lambda it: it.measured.tree_file_bytes),
+    _gauge(
+        "tree_file_bytes", "Space used in the tree file", lambda it: it.measured.tree_file_bytes
+    ),
     _gauge(
         "log_bytes",
-        "Written to the log since the newest snapshot",
+        "Log data written since the latest snapshot",
         lambda it: it.status.disk.log,
     ),
     _gauge(
         "disk_free_bytes",
-        "What the file system had left when it was last asked",
+        "Free disk space at the last check",
         lambda it: it.status.disk.free,
     ),
     _gauge(
         "snapshot_revision",
-        "Newest verified snapshot; 0 without one",
+        "Revision of the latest verified snapshot; 0 if there is none",
         lambda it: it.status.snapshots[0].revision if it.status.snapshots else 0,
     ),
     _gauge(
         "snapshot_bytes",
-        "Its size",
+        "Size of the latest verified snapshot",
         lambda it: it.status.snapshots[0].bytes if it.status.snapshots else 0,
     ),
     _gauge(
         "in_flight_bytes",
-        "Bytes of the writes on their way",
+        "Size of the writes in flight",
         lambda it: it.node.gateway.admission.bytes_in_flight,
     ),
     _counter(
         "proposed_entries",
-        "Commands that this node, as leader, put into the log",
+        "Log entries proposed by this server as leader",
         lambda it: it.measured.proposed,
     ),
     _counter("requests", "Requests received from clients", lambda it: it.received),
@@ -162,13 +168,13 @@ METRICS: Final = (
     ),
     _counter(
         "folds",
-        "Times the tree's changes were written to its file",
+        "Flushes of the tree to disk",
         lambda it: it.measured.flushes,
     ),
     _counter("snapshots", "Snapshots taken since start", lambda it: it.status.snapshots_taken),
     _counter(
         "stalls",
-        "Times the event loop stood still for longer than an election timeout",
+        "Event loop stalls longer than an election timeout",
         lambda it: it.status.stalls,
     ),
 )
@@ -231,14 +237,14 @@ def _labelled(facts: Facts, http: Mapping[tuple[str, int], int]) -> Iterator[Met
     )
     yield _counter_family(
         "slow_operations",
-        "Timed requests that took longer than 0.5 s",
+        "Sampled requests that took longer than 0.5 s",
         ["operation"],
         _by_operation(traffic.slow),
     )
     timed = sorted((operation_of(kind), it) for kind, it in traffic.by_kind.items())
     yield _histogram_family(
         "operation_seconds",
-        "From a request's arrival to its answer, of a sample of requests",
+        "Latency of sampled requests",
         (([name], histogram) for name, histogram in timed if name != MALFORMED),
         0.001,
         ["operation"],
@@ -246,36 +252,36 @@ def _labelled(facts: Facts, http: Mapping[tuple[str, int], int]) -> Iterator[Met
     if measured.log_writes is not None:
         yield _histogram_family(
             "log_write_seconds",
-            "Until a write of the log was durable, its sync included",
+            "Log write latency, including the sync",
             [((), measured.log_writes)],
             1.0,
         )
     yield _counter_family(
         "elections",
-        "Changes of the leader as this node saw them",
+        "Leader changes seen by this server",
         ["reason"],
         (([reason], count) for reason, count in sorted(measured.elections.items())),
     )
     controls = measured.session_commands
     yield _counter_family(
         "session_changes",
-        "Sessions of the cluster, since this node started",
+        "Session events in the cluster since this server started",
         ["change"],
         (([change], controls.get(kind, 0)) for kind, change in _SESSION_CHANGES.items()),
     )
     yield _gauge_family(
-        "queue_length", "What waits in this node", "queue", sorted(measured.queues.items())
+        "queue_length", "Items in each internal queue", "queue", sorted(measured.queues.items())
     )
     yield _counter_family(
         "http_answers",
-        "Answers over HTTP",
+        "HTTP responses",
         ["method", "status"],
         (([method, str(status)], count) for (method, status), count in sorted(http.items())),
     )
     yield from _peers(facts.status)
     yield _gauge_family(
         "ready",
-        "1 for each condition of readiness that holds",
+        "1 for each readiness check that passes",
         "check",
         ((check.name, float(check.is_ok)) for check in readiness(node)),
     )
@@ -285,13 +291,13 @@ def _peers(status: NodeStatus) -> Iterator[Metric]:
     others = [it for it in status.members if it.id != status.node]
     yield _gauge_family(
         "peer_reachable",
-        "1 if this node is linked with the peer",
+        "1 if this server is connected to the peer",
         "peer",
         ((str(it.id), float(it.reachable)) for it in others),
     )
     yield _gauge_family(
         "peer_lag_entries",
-        "On the leader: entries the peer lacks",
+        "Log entries not yet replicated to the peer (leader only)",
         "peer",
         ((str(it.id), it.lag) for it in others if it.lag is not None),
     )
@@ -299,7 +305,7 @@ def _peers(status: NodeStatus) -> Iterator[Metric]:
 
 def _info(facts: Facts) -> Iterator[Metric]:
     info = GaugeMetricFamily(
-        "coord_info", "Always 1", labels=["node", "version", "cluster", "role"]
+        "coord_info", "Server identity; always 1", labels=["node", "version", "cluster", "role"]
     )
     status = facts.status
     info.add_metric([str(status.node), status.version, status.cluster, status.role], 1)

@@ -1,4 +1,4 @@
-"""What this node did in each of the last minutes' seconds, for charts."""
+"""Records throughput and latency once a second for the charts of the web UI."""
 
 from __future__ import annotations
 

@@ -1,11 +1,8 @@
-"""What open pages hear: the cluster's pulse, and news of the directories that they show.
+"""Computes live updates for web UI tabs: cluster state and changes to the displayed znodes.
 
-One look at the journal every tick serves all pages. It gathers which nodes were touched and
-tells how they are now, so that a node written a thousand times costs what one written once does,
-and fifty pages on one directory cost one encoding. Of many only the names are told: a page asks for
-those in its sight. Of too many it is told that there are: then it asks for all rows in its sight.
-
-A tick's work is cut into steps, and whoever uses the cluster is served between two of them.
+Each tick scans the journal once for all tabs and reports the current state of changed znodes, so
+repeated writes and additional tabs cost little. Large updates carry only names or a flag, and the
+tab reloads its visible rows. A tick yields to the event loop between steps.
 """
 
 from __future__ import annotations
@@ -174,7 +171,7 @@ class Feed:
         self._task = None
         error = task.exception()
         if error is not None:
-            log.error("the page's feed failed; pages start over", exc_info=error)
+            log.error("web UI feed failed; resetting its streams", exc_info=error)
             self._start_over()
         if self._listeners:
             self._start()

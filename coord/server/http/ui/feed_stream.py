@@ -1,4 +1,4 @@
-"""GET /page/feed: one page's stream of server-sent events."""
+"""GET /page/feed: sends a web UI tab its updates as server-sent events."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def add_routes(app: web.Application, services: Services) -> None:
 
     async def stream(request: web.Request) -> web.StreamResponse:
         if len(feed) >= PAGES_MAX:
-            return problem(503, f"{PAGES_MAX} pages of this node are open; close one")
+            return problem(503, f"too many web UI tabs (limit {PAGES_MAX}); close one")
         try:
             listener = _listener(request, services)
         except CoordError as error:
@@ -50,7 +50,7 @@ def _listener(request: web.Request, services: Services) -> Listener:
     """Raises CoordError."""
     directories = request.query.getall("dir", [])
     if len(directories) > DIRECTORIES_MAX:
-        raise BadArgumentsError(f"a page follows at most {DIRECTORIES_MAX} directories")
+        raise BadArgumentsError(f"at most {DIRECTORIES_MAX} dir parameters are allowed")
     for path in directories:
         check_path(path)
     identities = services.identities_of(request)

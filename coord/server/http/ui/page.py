@@ -1,4 +1,4 @@
-"""The page that a browser gets from every node: a few files, read once, sent as they are."""
+"""Serves the static files of the web UI from memory, with ETags and a content security policy."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ async def test_a_session_is_found_by_either_form_of_its_id(api: Api) -> None:
     for wrong, status in (("0x", 404), ("0xg", 404), ("2a", 404), ("0x" + "f" * 20, 400)):
         assert (await api.refused("GET", f"/v1/sessions/{wrong}")).status == status
     unknown = await api.refused("GET", "/v1/sessions/0xfffff")
-    assert "session 0xfffff is not known" in unknown.json["detail"]
+    assert "session 0xfffff not found" in unknown.json["detail"]
     kept = await api.post(f"/v1/sessions/{number:#x}/keep-alive", {}, headers=own)
     assert kept["session"] == number
     gone = await api.ask("DELETE", f"/v1/sessions/{number:#x}", headers=own)

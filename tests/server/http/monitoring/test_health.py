@@ -80,13 +80,13 @@ def _stuck(single: Single, patch: pytest.MonkeyPatch) -> None:
     [
         (_drain, "serving", "stopping"),
         (_leaderless, "quorum", "an election is under way"),
-        (_cut_off, "quorum", "confirmed no session"),
-        (_new_term, "caught-up", "nothing of term"),
+        (_cut_off, "quorum", "has not confirmed"),
+        (_new_term, "caught-up", "no entry of term"),
         (_behind, "caught-up", "20000 committed entries"),
-        (_joining, "caught-up", "no full member"),
-        (_wiped, "caught-up", "no full member"),
+        (_joining, "caught-up", "not a full member"),
+        (_wiped, "caught-up", "not a full member"),
         (_alarm, "digest", "differ"),
-        (_stuck, "disk", "takes no writes"),
+        (_stuck, "disk", "writes are stalled"),
     ],
 )
 def test_every_reason_is_named(
@@ -112,7 +112,7 @@ def test_a_full_disk_is_a_remark(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(type(single.store), "writes_allowed", lambda _: False)
 
     assert not not_ok(single)
-    assert "make room" in readiness(NodeAccess(single.node))[-1].says
+    assert "free disk space" in readiness(NodeAccess(single.node))[-1].says
 
 
 def test_a_plain_learner_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,6 +135,6 @@ def test_a_node_is_not_ready_while_its_tree_cannot_be_written(
         patch.setattr(single.store.machine, "apply_steps", fails_with(StorageError("EIO")))
         client.send(create("/a"))
         single.pass_ms(LEAVE_MS + 100)
-        assert "takes no writes" in not_ok(single)["disk"]
+        assert "writes are stalled" in not_ok(single)["disk"]
     single.pass_ms(APPLY_RETRY_MS)
     assert "disk" not in not_ok(single)

@@ -300,7 +300,7 @@ async def test_a_tick_that_fails(
     with monkeypatch.context() as broken:
         broken.setattr(Feed, "steps", lambda _self: 1 // 0)
         await reset(page)
-    assert "the page's feed failed" in caplog.text
+    assert "web UI feed failed" in caplog.text
     assert feed._task is not None
     feed.close()
 

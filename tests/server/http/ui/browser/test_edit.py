@@ -85,7 +85,7 @@ def test_a_change_of_somebody_else_is_never_overwritten_unseen(
     page.get_by_text("it is at version 1 now. Nothing was written.").wait_for()
     assert client.get("/conflict").data == b"theirs"
 
-    page.get_by_role("button", name="Replace theirs").click()
+    page.get_by_role("button", name="Overwrite").click()
     page.get_by_role("button", name="Save", exact=True).click()
     page.get_by_text("Saved as version 2.").wait_for()
     assert client.get("/conflict").data == b"mine"
@@ -124,17 +124,17 @@ def test_a_deletion_says_what_will_go(tab: Tab, client: SyncClient) -> None:
     page = tab.open("#/tree/doomed")
     sign_in(page)
     page.get_by_role("button", name="Delete", exact=True).click()
-    page.get_by_text("This deletes 5 nodes").wait_for()
+    page.get_by_text("This deletes 5 znodes").wait_for()
     page.get_by_role("dialog").get_by_text("/doomed/three").wait_for()
     page.get_by_role("dialog").get_by_text("and 1 child").wait_for()
 
-    page.get_by_role("button", name="Delete all of it").click()
-    page.get_by_text("What you typed is not the path.").wait_for()
+    page.get_by_role("button", name="Delete subtree").click()
+    page.get_by_text("The path does not match.").wait_for()
     assert client.exists("/doomed") is not None
 
     page.get_by_label("Type /doomed to confirm").fill("/doomed")
-    page.get_by_role("button", name="Delete all of it").click()
-    page.get_by_text("Deleted 5 nodes.").wait_for()
+    page.get_by_role("button", name="Delete subtree").click()
+    page.get_by_text("Deleted 5 znodes.").wait_for()
     assert client.exists("/doomed") is None
 
 

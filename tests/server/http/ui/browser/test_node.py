@@ -79,11 +79,11 @@ def test_details_and_access_are_in_words(tab: Tab, client: SyncClient) -> None:
     page = tab.open("#/tree/words?tab=details")
     page.get_by_text("2 B, version 1").wait_for()
     page.get_by_text("changed once since created").wait_for()
-    page.get_by_text("stays until it is deleted").wait_for()
+    page.get_by_text("persistent").wait_for()
     with client.watch("/words"):
         page.reload()
         page.get_by_role("cell", name="orders-service").or_(
-            page.get_by_text("Nobody who is connected to node 1 watches this.")
+            page.get_by_text("No client of server 1 watches this znode.")
         ).wait_for()
     page.get_by_role("tab", name="Access").click()
     page.get_by_role("cell", name="everybody").wait_for()
@@ -119,7 +119,7 @@ def test_the_tree_as_of_a_revision(tab: Tab, client: SyncClient) -> None:
     client.create("/then/new")
     page = tab.open("#/tree/then/gone?tab=history")
     page.get_by_text("deleted").wait_for()
-    page.get_by_role("link", name="tree as of").nth(1).click()
+    page.get_by_role("link", name="view tree").nth(1).click()
     page.get_by_text("This is the tree as of revision").wait_for()
     page.get_by_text("still here").wait_for()
     page.get_by_role("treeitem", name=re.compile("^gone")).wait_for()
@@ -128,5 +128,5 @@ def test_the_tree_as_of_a_revision(tab: Tab, client: SyncClient) -> None:
 
     page.get_by_role("button", name="Back to now").click()
     page.get_by_role("treeitem", name=re.compile("^new")).wait_for()
-    page.get_by_text("There is no such node.").wait_for()
+    page.get_by_text("This znode does not exist.").wait_for()
     tab.errors = [error for error in tab.errors if "404" not in error]

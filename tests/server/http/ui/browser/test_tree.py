@@ -35,7 +35,7 @@ def test_changes_appear_as_they_happen(tab: Tab, client: SyncClient) -> None:
     row(page, "b").wait_for(state="detached")
 
     client.delete("/live/a")
-    page.get_by_text("There is no such node.").wait_for()
+    page.get_by_text("This znode does not exist.").wait_for()
     row(page, "a").wait_for(state="detached")
 
 
@@ -221,12 +221,12 @@ def test_dark_and_light(tab: Tab, client: SyncClient) -> None:
     assert contrast(page) > 7
     assert background(page) != dark
 
-    page.get_by_role("button", name="Colours: as the system").click()
-    page.get_by_role("button", name="Colours: light").click()
-    page.get_by_role("button", name="Colours: dark").wait_for()
+    page.get_by_role("button", name="Theme: system").click()
+    page.get_by_role("button", name="Theme: light").click()
+    page.get_by_role("button", name="Theme: dark").wait_for()
     assert background(page) == dark
     page.reload()
-    page.get_by_role("button", name="Colours: dark").wait_for()
+    page.get_by_role("button", name="Theme: dark").wait_for()
     assert background(page) == dark
 
 

@@ -25,10 +25,10 @@ def test_a_lost_node(new_tab: OpenTab, cluster: PageCluster, client: SyncClient)
     page.get_by_role("tabpanel").get_by_text("before").wait_for()
     cluster[node].kill()
     try:
-        page.get_by_text(f"Node {node} has not answered since").wait_for()
-        page.locator("#topbar").get_by_text("not answering").wait_for()
+        page.get_by_text(f"Server {node} has been unreachable since").wait_for()
+        page.locator("#topbar").get_by_text("unreachable").wait_for()
         assert page.get_by_text("before").is_visible()
-        other = page.get_by_role("link", name="node 1")
+        other = page.get_by_role("link", name="server 1")
         assert other.get_attribute("href") == cluster.url(1, "#/tree/lost")
         client.set("/lost", b"meanwhile")
         client.create("/lost/child")
@@ -37,7 +37,7 @@ def test_a_lost_node(new_tab: OpenTab, cluster: PageCluster, client: SyncClient)
     page.locator("#topbar").get_by_text("live", exact=True).wait_for()
     page.get_by_role("tabpanel").get_by_text("meanwhile").wait_for()
     page.get_by_role("treeitem", name=re.compile("^lost, 1 child")).wait_for()
-    assert page.get_by_text("has not answered since").count() == 0
+    assert page.get_by_text("has been unreachable since").count() == 0
 
 
 def test_the_leader_goes(new_tab: OpenTab, cluster: PageCluster, client: SyncClient) -> None:
@@ -53,23 +53,23 @@ def test_the_leader_goes(new_tab: OpenTab, cluster: PageCluster, client: SyncCli
         page.get_by_text(
             re.compile(rf"leads now, in term \d+; before it was node {leader}")
         ).wait_for()
-        page.get_by_text(f"Node {leader} cannot be reached").wait_for()
+        page.get_by_text(f"Server {leader} cannot be reached").wait_for()
         client.set("/elected", b"under the new leader")
         page.get_by_role("tabpanel").get_by_text("under the new leader").wait_for()
     finally:
         cluster.run(leader)
-    page.get_by_text(f"Node {leader} cannot be reached").wait_for(state="detached")
+    page.get_by_text(f"Server {leader} cannot be reached").wait_for(state="detached")
 
 
 def test_no_quorum(new_tab: OpenTab, cluster: PageCluster, client: SyncClient) -> None:
-    """Nobody leads: the page says why, and what this node knows can still be read."""
+    """No leader: the page says why, and what this node knows can still be read."""
     client.create("/alone", b"")
     client.create("/alone/known", b"from this node's own tree")
     page = new_tab(errors_allowed=True).open("#/tree/alone")
     for node in (2, 3):
         cluster[node].kill()
     try:
-        page.get_by_text("Nobody leads: only 1 of 3 voters can be reached").wait_for()
+        page.get_by_text("No leader: only 1 of 3 voters can be reached").wait_for()
         page.get_by_role("tree").press("ArrowRight")
         page.get_by_role("treeitem", name=re.compile("^known")).click()
         page.get_by_text("from this node's own tree").wait_for()

@@ -51,12 +51,12 @@ def test_a_session_and_its_end(tab: Tab, cluster: PageCluster, client: SyncClien
         other.create("/owned/lease", b"", mode=CreateMode.EPHEMERAL)
         panel(page, "Open").get_by_role("row").filter(has_text="<i>batch job").click()
         page.wait_for_url(re.compile(f"#/sessions/{session:#x}$"))
-        panel(page, "Owns").get_by_role("link", name="/owned/lease").wait_for()
+        panel(page, "Ephemeral znodes").get_by_role("link", name="/owned/lease").wait_for()
         panel(page, "Watches").get_by_role("link", name="/owned", exact=True).wait_for()
-        panel(page, "Its story so far").get_by_text("opened").wait_for()
+        panel(page, "Timeline").get_by_text("opened").wait_for()
     panel(page, "Why it ended").get_by_text("closed by its client").wait_for()
-    page.get_by_text("1 ephemeral node went with it").wait_for()
-    panel(page, "Went with it").get_by_role("link", name="/owned/lease").wait_for()
+    page.get_by_text("1 ephemeral znode deleted").wait_for()
+    panel(page, "Deleted ephemeral znodes").get_by_role("link", name="/owned/lease").wait_for()
 
 
 def test_a_list_stays_where_it_was_scrolled_to(
@@ -83,10 +83,10 @@ def test_why_a_session_expired(tab: Tab, cluster: PageCluster, client: SyncClien
     opened = ask(cluster, "POST", "/v1/sessions", timeout_ms=1_000, client="silent")
     page = tab.open(f"#/sessions/{opened['session']}")
     story = panel(page, "Why it ended")
-    story.get_by_text("last heard of").wait_for()
-    story.get_by_text(re.compile(r"then silence for .+ with a timeout of 1 s")).wait_for()
-    story.get_by_text(re.compile(r"decided by node \d, leading then")).wait_for()
-    panel(page, "Ended lately").get_by_role("row").filter(has_text="silent").first.wait_for()
+    story.get_by_text("last contact").wait_for()
+    story.get_by_text(re.compile(r"no heartbeat for .+ with a timeout of 1 s")).wait_for()
+    story.get_by_text(re.compile(r"decided by server \d, the leader at the time")).wait_for()
+    panel(page, "Recently ended").get_by_role("row").filter(has_text="silent").first.wait_for()
 
 
 def test_locks_elections_and_services(tab: Tab, cluster: PageCluster, client: SyncClient) -> None:
@@ -103,11 +103,11 @@ def test_locks_elections_and_services(tab: Tab, cluster: PageCluster, client: Sy
 
     page = tab.open("#/services")
     locks = panel(page, "Locks").get_by_role("row").filter(has_text="/recipes/nightly")
-    locks.get_by_text("holds").wait_for()
-    assert locks.locator("td").nth(1).inner_text().startswith("holds host-0")
+    locks.get_by_text("held by").wait_for()
+    assert locks.locator("td").nth(1).inner_text().startswith("held by host-0")
     assert locks.locator(".queue li span").all_inner_texts() == ["host-1", "host-2"]
     elections = panel(page, "Elections").get_by_role("row").filter(has_text="/recipes/leader")
-    assert "leads <b>first" in elections.inner_text()
+    assert "leader <b>first" in elections.inner_text()
     panel(page, "Services").get_by_text("w1 10.0.0.1:80").wait_for()
 
     ask(cluster, "DELETE", "/v1/locks/recipes/nightly", handles[0])
@@ -120,15 +120,17 @@ def test_the_cluster(tab: Tab, cluster: PageCluster, client: SyncClient) -> None
     """How it stands, node by node, and how it performs."""
     client.put("/busy-node", b"1")
     page = tab.open("#/cluster")
-    page.get_by_role("heading", name=re.compile(r"Serving, led by node \d in term \d+")).wait_for()
+    page.get_by_role(
+        "heading", name=re.compile(r"Serving, led by server \d in term \d+")
+    ).wait_for()
     page.get_by_text("3 voters, majority 2: survives 1 further failure").wait_for()
     members = panel(page, "Members").get_by_role("row")
     assert members.count() == 4
-    link = page.get_by_role("link", name="node 2", exact=True)
+    link = page.get_by_role("link", name="server 2", exact=True)
     assert link.get_attribute("href") == cluster.url(2, "#/cluster")
-    panel(page, "Readiness of node 1").get_by_text("clients are served").wait_for()
+    panel(page, "Readiness of server 1").get_by_text("accepting clients").wait_for()
     panel(page, "Leaders").get_by_role("listitem").first.wait_for()
-    chart = page.get_by_role("img", name=re.compile("^Throughput a second, newest sample: reads"))
+    chart = page.get_by_role("img", name=re.compile("^Operations per second, newest sample: reads"))
     chart.locator("path.line").first.wait_for(state="attached")
 
 
@@ -146,7 +148,7 @@ def test_who_led_before_a_restart_of_all_nodes(
     cluster.run(*cluster.nodes)
     page = tab.open("#/cluster")
     leaders = panel(page, "Leaders").get_by_role("listitem")
-    leaders.filter(has_text=f"node {led} · term {term} ").wait_for()
+    leaders.filter(has_text=f"server {led} · term {term} ").wait_for()
     assert f"term {term} " not in leaders.first.inner_text()
 
 
@@ -156,7 +158,7 @@ def test_what_a_change_of_membership_would_do(
     """Before and after, in failures that are survived; nothing is changed."""
     assert client.session_id
     page = tab.open("#/cluster")
-    change = panel(page, "What a change would do")
+    change = panel(page, "Membership change preview")
     change.get_by_role("cell", name="1 more failure").wait_for()
     change.get_by_role("cell", name="0 more failures").wait_for()
     change.get_by_text("one more failure would stop the cluster").wait_for()

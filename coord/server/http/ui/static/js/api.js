@@ -42,8 +42,8 @@ export async function ask(method, path, { query = {}, body, headers = {}, signal
   } catch (error) {
     if (signal?.aborted) throw error;
     const how =
-      error.name === "TimeoutError" ? `did not answer within ${PATIENCE_MS / 1000} s` : "does not answer";
-    throw new Problem(`This node ${how}.`);
+      error.name === "TimeoutError" ? `did not respond within ${PATIENCE_MS / 1000} s` : "is unreachable";
+    throw new Problem(`This server ${how}.`);
   }
   return understood(answer, text);
 }
@@ -53,7 +53,7 @@ function understood(answer, text) {
   try {
     value = text ? JSON.parse(text) : null;
   } catch {
-    throw new Problem(`The answer is not JSON (status ${answer.status}).`, answer.status || 500);
+    throw new Problem(`The response is not JSON (status ${answer.status}).`, answer.status || 500);
   }
   if (answer.ok) return value;
   const said = value?.detail ?? answer.statusText;

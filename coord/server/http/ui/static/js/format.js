@@ -30,11 +30,11 @@ export function bytes(size) {
 
 /** Why another node, or the same one again, came to lead. */
 const CHANGES_OF_LEADER = {
-  "handed over": "the leader before handed over",
-  "link lost": "the link to the leader before was lost",
-  "silent or handed over": "the leader before fell silent or handed over",
-  superseded: "elected over the leader before",
-  start: "the first that was heard of after a start",
+  "handed over": "leadership was transferred",
+  "link lost": "the connection to the previous leader was lost",
+  "silent or handed over": "the previous leader timed out or transferred leadership",
+  superseded: "replaced the previous leader",
+  start: "first leader seen after startup",
 };
 
 export function whyLeading(reason) {

@@ -12,9 +12,9 @@ export function signIn() {
       body: h(
         "p",
         {},
-        "A password would travel in the clear over this connection. Open the page over TLS, through a tunnel to the node, or from a network that node.http_trusted names.",
+        "This connection would send the password unencrypted. Connect over TLS, through a tunnel, or from a network in node.http_trusted.",
       ),
-      action: "Understood",
+      action: "OK",
       submit: async () => {},
     });
     return;
@@ -32,7 +32,7 @@ export function signIn() {
       h(
         "p.muted",
         {},
-        "A user is a name and a password that access lists name, as digest:name. There are no accounts: a wrong password is simply somebody else.",
+        "Enter the credentials of a digest ACL entry. There are no accounts: a wrong password signs in without that user's permissions.",
       ),
       field("User", user),
       field("Password", password),

@@ -67,8 +67,8 @@ export class Shell {
   announce(known, leader, term) {
     this.newLeader =
       known.leader === leader
-        ? `Node ${leader} was elected again, in term ${term}.`
-        : `Node ${leader} leads now, in term ${term}; before it was node ${known.leader}.`;
+        ? `Server ${leader} was re-elected in term ${term}.`
+        : `Server ${leader} is the new leader in term ${term}, replacing server ${known.leader}.`;
     clearTimeout(this.timer);
     this.timer = setTimeout(() => {
       this.newLeader = null;
@@ -119,22 +119,22 @@ export class Shell {
   lost() {
     const { live, pulse } = app;
     if (live.state !== "lost") return null;
-    const button = h("button.small", { type: "button", onclick: () => live.retry() }, "Try now");
+    const button = h("button.small", { type: "button", onclick: () => live.retry() }, "Retry now");
     if (live.isAnswering) {
-      const text = "This node answers, but tells this page no news: it may serve too many already.";
-      return { tone: "doubt", text: `${text} What you see is from when it was read.`, button };
+      const text = "Live updates are unavailable: this server may have too many web UI tabs open.";
+      return { tone: "doubt", text: `${text} The data shown may be stale.`, button };
     }
-    const name = pulse ? `Node ${pulse.node}` : "This node";
-    const text = `${name} has not answered since ${moment(live.lostAt)}. What you see is what it said last;`;
-    return { tone: "bad", text: `${text} the page keeps trying.`, links: linksToOthers(pulse), button };
+    const name = pulse ? `Server ${pulse.node}` : "This server";
+    const text = `${name} has been unreachable since ${moment(live.lostAt)}. The data shown may be stale.`;
+    return { tone: "bad", text: `${text} Reconnecting…`, links: linksToOthers(pulse), button };
   }
 
   quorum() {
     const { pulse, live } = app;
     if (!pulse || live.state === "lost") return null;
     if (pulse.leader) return this.newLeader ? { tone: "doubt", text: this.newLeader } : null;
-    const why = pulse.why || "an election is under way";
-    const text = `Nobody leads: ${why}. Reads show what this node knows; nothing can be changed.`;
+    const why = pulse.why || "an election is in progress";
+    const text = `No leader: ${why}. Reads may be stale, and writes are unavailable.`;
     return { tone: "bad", text };
   }
 
@@ -143,7 +143,7 @@ export class Shell {
     if (!pulse?.leader || live.state === "lost") return null;
     const down = pulse.members.filter(({ reachable }) => !reachable).map(({ id }) => id);
     if (!down.length) return null;
-    return { tone: "doubt", text: `Node ${down.join(", ")} cannot be reached from node ${pulse.node}.` };
+    return { tone: "doubt", text: `Server ${down.join(", ")} cannot be reached from server ${pulse.node}.` };
   }
 
   past() {
@@ -153,7 +153,7 @@ export class Shell {
       location.hash = address("tree", path, { ...query, at: null });
     };
     const button = h("button.small", { type: "button", onclick: goBack }, "Back to now");
-    return { tone: "past", text: `This is the tree as of revision ${count(app.asOf)}.`, button };
+    return { tone: "past", text: `This is the tree as of revision ${app.asOf}.`, button };
   }
 }
 
@@ -162,7 +162,7 @@ function noticeElement({ tone, text, links = [], button }) {
     `div.notice.is-${tone}`,
     {},
     icon(tone === "past" ? "clock" : "warning"),
-    h("p.grow", {}, text, links.length ? [" The same page on ", links] : null),
+    h("p.grow", {}, text, links.length ? [" Open this view on ", links] : null),
     button,
   );
 }
@@ -171,7 +171,7 @@ function noticeElement({ tone, text, links = [], button }) {
 function linksToOthers(pulse) {
   const others = (pulse?.members ?? []).filter(({ id, http }) => http && id !== pulse.node);
   return others.flatMap(({ id, http }) => [
-    h("a", { href: `${location.protocol}//${http}/${location.hash}` }, `node ${id}`),
+    h("a", { href: `${location.protocol}//${http}/${location.hash}` }, `server ${id}`),
     " ",
   ]);
 }
@@ -180,16 +180,16 @@ function linksToOthers(pulse) {
 function where({ node, leader, term, revision }) {
   const bar = () => h("span.separator", {}, " │ ");
   const strong = (value) => h("b", {}, value);
-  const led = leader ? [", led by ", strong(leader)] : ", no leader";
+  const led = leader ? [", leader ", strong(leader)] : ", no leader";
   return h("span.optional", {}, [
-    [bar(), "node ", strong(node), leader === node ? " leads" : led],
+    [bar(), "server ", strong(node), leader === node ? " (leader)" : led],
     [bar(), "term ", strong(count(term))],
-    [bar(), "revision ", strong(count(revision))],
+    [bar(), "revision ", strong(String(revision))],
   ]);
 }
 
 function standing(pulse, state) {
-  if (state === "lost") return ["bad", "not answering"];
+  if (state === "lost") return ["bad", "unreachable"];
   if (state === "opening" || !pulse) return ["doubt", "connecting"];
   if (state === "hidden") return ["doubt", "paused"];
   if (!pulse.leader) return ["bad", "no leader"];

@@ -17,7 +17,7 @@ export function themeButton() {
     theme = ORDER.includes(wanted) ? wanted : "auto";
     localStorage.setItem(KEY, theme);
     setAttributes(document.documentElement, { "data-theme": theme === "auto" ? null : theme });
-    const label = theme === "auto" ? "Colours: as the system" : `Colours: ${theme}`;
+    const label = theme === "auto" ? "Theme: system" : `Theme: ${theme}`;
     setAttributes(button, { "aria-label": label, title: label });
     replace(button, icon(ICONS[theme]));
   };

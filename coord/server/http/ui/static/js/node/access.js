@@ -11,19 +11,19 @@ const PERMISSIONS = [
   ["write", "change the value"],
   ["create", "create children"],
   ["delete", "delete children"],
-  ["admin", "change this list"],
+  ["admin", "change the ACL"],
 ];
 
 const WHO = {
   world: () => "everybody",
-  auth: () => "whoever is signed in",
+  auth: () => "any authenticated user",
   digest: (id) => `user ${id.split(":")[0]}`,
   ip: (id) => `clients from ${id}`,
-  super: () => "the super user",
+  super: () => "the superuser",
 };
 
 export function accessTab(node) {
-  const body = h("section", {}, h("p.muted", {}, "Asking…"));
+  const body = h("section", {}, h("p.muted", {}, "Loading…"));
   get(`/v1/acl${escaped(node.path)}`, app.asOf === null ? readQuery() : {}).then(
     (found) => replace(body, listed(found)),
     (problem) => replace(body, problemBox(problem)),
@@ -44,10 +44,10 @@ function listed({ acl, stat }) {
     h(
       "p.muted",
       {},
-      `Access list version ${stat.acl_version}. It counts for this node alone, not for what is below it`,
-      app.asOf === null ? "." : "; shown as it is now.",
+      `ACL version ${stat.acl_version}. It applies to this znode only, not to its descendants`,
+      app.asOf === null ? "." : ". This is the current ACL.",
     ),
-    table("Access list", [["Who"], ["Identity"], ["May"], [""]], rows),
+    table("ACL", [["Principal"], ["Identity"], ["Permissions"], [""]], rows),
   ];
 }
 

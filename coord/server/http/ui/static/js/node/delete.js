@@ -15,7 +15,7 @@ const RECURSIVE_MAX = 10_000;
 export function askDelete(node, done) {
   const { stat, path } = node;
   const hasChildren = stat.children > 0;
-  const what = h("div", {}, h("p.muted", {}, "Looking at what would go…"));
+  const what = h("div", {}, h("p.muted", {}, "Counting znodes…"));
   const typed = h("input", {
     autocomplete: "off",
     spellcheck: "false",
@@ -32,12 +32,12 @@ export function askDelete(node, done) {
   const { button } = openDialog({
     title: `Delete ${namedText(path)}`,
     body: [what, confirm],
-    action: hasChildren ? "Delete all of it" : "Delete",
+    action: hasChildren ? "Delete subtree" : "Delete",
     tone: "danger",
     submit: async () => {
-      if (hasChildren && typed.value !== path) throw new Error("What you typed is not the path.");
+      if (hasChildren && typed.value !== path) throw new Error("The path does not match.");
       const deleted = hasChildren ? await deleteAll(path) : await deleteAlone(node);
-      toast(`Deleted ${counted(deleted, "node")}.`);
+      toast(`Deleted ${counted(deleted, "znode")}.`);
       done();
     },
   });
@@ -53,7 +53,7 @@ async function deleteAlone(node) {
   try {
     await writeSeen(node, { op: "delete" });
   } catch (error) {
-    if (isConflict(error)) error.message = "Somebody else has changed it since. Nothing was deleted.";
+    if (isConflict(error)) error.message = "Another client has changed the znode. Nothing was deleted.";
     throw error;
   }
   return 1;
@@ -76,11 +76,11 @@ async function describe({ path, stat }, what, button) {
       "p",
       {},
       "This deletes ",
-      h("b", {}, counted(below + 1, "node")),
-      ": the node itself and all below it, children first. Others see it go piece by piece.",
+      h("b", {}, counted(below + 1, "znode")),
+      ": this znode and its descendants, children first. The deletion is not atomic.",
     ),
     below + 1 > RECURSIVE_MAX
-      ? h("p.bad", {}, `That is more than ${count(RECURSIVE_MAX)} at once: delete parts of it first.`)
+      ? h("p.bad", {}, `The limit is ${count(RECURSIVE_MAX)} znodes. Delete smaller subtrees first.`)
       : null,
     h(
       "ul.going",
@@ -96,14 +96,14 @@ async function describe({ path, stat }, what, button) {
         ),
       ),
       stat.children > children.length
-        ? h("li.muted", {}, `and ${count(stat.children - children.length)} more beside these`)
+        ? h("li.muted", {}, `and ${count(stat.children - children.length)} more`)
         : null,
     ),
     owned
       ? h(
           "p.doubt",
           {},
-          `${counted(owned, "of these is", "of these are")} ephemeral: owned by sessions that are at work.`,
+          `${counted(owned, "of these is", "of these are")} ephemeral: owned by open sessions.`,
         )
       : null,
   );
@@ -114,7 +114,7 @@ function goingAlone(path, stat) {
     h(
       "p",
       {},
-      "This deletes the node ",
+      "This deletes the znode ",
       pathElement(path),
       ` with its value of ${size(stat.bytes)}, if it is still at version ${stat.version}.`,
     ),
@@ -122,9 +122,9 @@ function goingAlone(path, stat) {
       ? h(
           "p.doubt",
           {},
-          `It is ephemeral: session ${sessionName(stat.owner_session)} is at work and may rely on it, as for a lock that it holds.`,
+          `It is ephemeral: session ${sessionName(stat.owner_session)} is open and may depend on it, for example to hold a lock.`,
         )
       : null,
-    h("p.muted", {}, "Its past stays in the history for as long as that is kept."),
+    h("p.muted", {}, "Earlier versions remain in the history until it is compacted."),
   ];
 }

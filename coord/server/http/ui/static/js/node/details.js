@@ -22,11 +22,11 @@ export function statFacts(stat) {
     ],
     [
       "Children",
-      counted(stat.children, "node"),
-      stat.children_revision ? muted(` list changed at revision ${count(stat.children_revision)}`) : "",
+      counted(stat.children, "znode"),
+      stat.children_revision ? muted(` list changed at revision ${stat.children_revision}`) : "",
     ],
     [
-      "Access list",
+      "ACL",
       `version ${count(stat.acl_version)}`,
       muted(stat.acl_version ? ` changed ${times(stat.acl_version)}` : " never changed"),
     ],
@@ -35,14 +35,14 @@ export function statFacts(stat) {
 }
 
 const muted = (text) => h("span.muted", {}, text);
-const revision = (number) => muted(` · revision ${count(number)}`);
+const revision = (number) => muted(` · revision ${number}`);
 const times = (number) => (number === 1 ? "once" : `${count(number)} times`);
 
 function lifetime({ owner_session: owner }) {
-  if (!owner) return "stays until it is deleted";
+  if (!owner) return "persistent";
   return [
     badge("ephemeral", "accent"),
-    " goes with its owner, ",
+    " owned by ",
     sessionLink(owner, "session "),
     h("span", {}, ownerOf(owner)),
   ];
@@ -59,7 +59,7 @@ function ownerOf(session) {
 }
 
 function watchers(path) {
-  const body = h("div", {}, h("p.muted", {}, "Asking…"));
+  const body = h("div", {}, h("p.muted", {}, "Loading…"));
   get(`/v1/watchers${escaped(path)}`).then(
     (found) => replace(body, listed(found)),
     (problem) => replace(body, problemBox(problem)),
@@ -71,14 +71,14 @@ function watchers(path) {
       "div.section-head",
       {},
       h("h2", {}, "Watchers"),
-      h("span.muted.small", {}, "clients of this node that hear of changes here"),
+      h("span.muted.small", {}, "clients of this server only"),
     ),
     body,
   );
 }
 
 function listed({ watchers: found, node }) {
-  if (!found.length) return h("p.muted", {}, `Nobody who is connected to node ${node} watches this.`);
+  if (!found.length) return h("p.muted", {}, `No client of server ${node} watches this znode.`);
   return table(
     "Watchers",
     [["Session"], ["Client"], ["Address"], ["Watches"]],
@@ -87,7 +87,7 @@ function listed({ watchers: found, node }) {
         one.session ? sessionLink(one.session) : "—",
         one.client || "unnamed",
         one.address,
-        one.recursive ? "this and all below" : "this node",
+        one.recursive ? "subtree" : "this znode",
       ],
     })),
   );

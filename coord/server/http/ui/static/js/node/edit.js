@@ -17,10 +17,10 @@ const EDITABLE_MAX = 256 * 1024;
 const VALUE_MAX = 0xfffff;
 
 const MODES = [
-  ["persistent", "persistent: stays until it is deleted"],
-  ["persistent-sequential", "sequential: the name gets a growing number"],
-  ["container", "container: goes when its last child has gone"],
-  ["persistent-ttl", "with a time to live: goes when unchanged for so long"],
+  ["persistent", "persistent: kept until deleted"],
+  ["persistent-sequential", "sequential: a counter is appended to the name"],
+  ["container", "container: deleted after its last child is deleted"],
+  ["persistent-ttl", "TTL: deleted if unchanged for the time to live"],
 ];
 
 /** A field for a value as text or as hexadecimal bytes. */
@@ -103,14 +103,14 @@ class ValueField {
       return new TextEncoder().encode(this.mark + this.endings.restore(this.area.value));
     const digits = this.area.value.replace(/\s+/g, "");
     if (!/^([0-9a-f]{2})*$/i.test(digits))
-      throw new Error("Bytes in hexadecimal are pairs of the digits 0 to f.");
+      throw new Error("Enter hexadecimal bytes as pairs of the digits 0 to f.");
     return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
   }
 
   get body() {
     const bytes = this.read();
     if (bytes.length > VALUE_MAX)
-      throw new Error(`A value has at most ${size(VALUE_MAX)}; this one has ${size(bytes.length)}.`);
+      throw new Error(`The value is ${size(bytes.length)}; the limit is ${size(VALUE_MAX)}.`);
     return { value: base64Of(bytes), encoding: "base64" };
   }
 }
@@ -118,20 +118,20 @@ class ValueField {
 export function askEdit(node) {
   const bytes = bytesOf(node);
   if (bytes.length > EDITABLE_MAX) {
-    toast(`Values of more than ${size(EDITABLE_MAX)} are changed with the command: coord set --file.`);
+    toast(`Use coord set --file to edit values larger than ${size(EDITABLE_MAX)}.`);
     return;
   }
   const value = new ValueField(bytes);
   let seen = node;
   openDialog({
-    title: `Change ${namedText(node.path)}`,
+    title: `Edit ${namedText(node.path)}`,
     isWide: true,
     body: [
       value.element,
       h(
         "p.muted.small",
         {},
-        `Made from version ${seen.stat.version}. If somebody has changed the node meanwhile, nothing is written and you are told.`,
+        `Editing version ${seen.stat.version}. Saving fails if another client changes the znode first.`,
       ),
     ],
     action: "Save",
@@ -153,8 +153,8 @@ export function askEdit(node) {
 /** Says what the node is now, and offers to write on top of that. */
 async function explainConflict(error, seen, accept) {
   const now = await get(`/v1/nodes${escaped(seen.path)}`, { level: "stale" });
-  const how = now.stat.created_revision === seen.stat.created_revision ? "changed it" : "created it anew";
-  error.message = `Somebody else has ${how}: it is at version ${now.stat.version} now. Nothing was written.`;
+  const how = now.stat.created_revision === seen.stat.created_revision ? "changed it" : "recreated it";
+  error.message = `Another client has ${how}: it is at version ${now.stat.version} now. Nothing was written.`;
   const button = h(
     "button.small",
     {
@@ -165,7 +165,7 @@ async function explainConflict(error, seen, accept) {
         button.textContent = `Save will replace version ${now.stat.version}`;
       },
     },
-    "Replace theirs",
+    "Overwrite",
   );
   error.remedy = [button];
 }
@@ -186,11 +186,11 @@ export function askCreate(parent) {
   const isOwn = h("input", { type: "checkbox" });
   const value = new ValueField(new Uint8Array());
   openDialog({
-    title: `Create a node in ${namedText(parent)}`,
+    title: `Create a znode in ${namedText(parent)}`,
     isWide: true,
     body: [
       field("Name", name, "Any characters but /"),
-      field("Kind", mode),
+      field("Mode", mode),
       ttlField,
       value.element,
       h("label.choice", {}, isOwn, `Only ${app.login.user} may read or change it`),
@@ -198,7 +198,7 @@ export function askCreate(parent) {
     action: "Create",
     submit: async () => {
       if (!name.value || name.value.includes("/"))
-        throw new Error("A name has at least one character, and no slash.");
+        throw new Error("The name must not be empty or contain a slash.");
       const body = { ...value.body, mode: mode.value };
       if (mode.value === "persistent-ttl") body.ttl_ms = Math.round(Number(ttl.value) * 1000);
       if (isOwn.checked)

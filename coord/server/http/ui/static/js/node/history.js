@@ -32,7 +32,7 @@ export class HistoryTab {
   draw(body, path, node, query) {
     const key = `${path} ${node?.stat.modified_revision ?? 0} ${node?.stat.acl_version ?? 0}`;
     if (path !== this.path || !this.query) this.query = query;
-    if (path !== this.path) replace(body, h("p.empty", {}, "Reading…"));
+    if (path !== this.path) replace(body, h("p.empty", {}, "Loading…"));
     if (key === this.key && body.contains(this.element)) return;
     this.path = path;
     this.key = key;
@@ -84,8 +84,8 @@ export class HistoryTab {
     this.difference = h("div.difference", { tabindex: 0, role: "region", "aria-label": "Difference" });
     if (!this.changes.length) {
       this.element = empty(
-        "No change of this node is kept.",
-        `Changes after revision ${count(this.floor)} are.`,
+        "No history is available for this znode.",
+        `History is retained after revision ${this.floor}.`,
       );
       replace(body, this.element);
       return;
@@ -93,9 +93,9 @@ export class HistoryTab {
     const headings = [
       ["From / to", "pick"],
       ["Revision", "number"],
-      ["What"],
-      ["When"],
-      ["Who"],
+      ["Change"],
+      ["Time"],
+      ["Changed by"],
       ["Value", "preview"],
       [""],
     ];
@@ -119,7 +119,7 @@ export class HistoryTab {
       );
     else
       this.element.firstChild.append(
-        h("p.empty.small", {}, `This is all: changes after revision ${count(this.floor)} are kept.`),
+        h("p.empty.small", {}, `No older changes. History is retained after revision ${this.floor}.`),
       );
     keepFocus(body, () => replace(body, this.element));
     this.drawDifference();
@@ -129,7 +129,7 @@ export class HistoryTab {
     const [kind, tone] = KINDS[change.kind] ?? [change.kind, ""];
     return [
       hasValue(change) && this.picked ? this.radios(change.revision) : "",
-      count(change.revision),
+      String(change.revision),
       badge(kind, tone),
       when(change.wall_ms),
       who(change),
@@ -140,7 +140,7 @@ export class HistoryTab {
           href: address("tree", this.path, { at: change.revision, tab: "value" }),
           title: "The whole tree as of this revision",
         },
-        "tree as of",
+        "view tree",
       ),
     ];
   }
@@ -165,7 +165,7 @@ export class HistoryTab {
 
   async drawDifference() {
     if (!this.picked) {
-      replace(this.difference, h("p.empty", {}, "With a second value there will be a difference to see."));
+      replace(this.difference, h("p.empty", {}, "Two versions are needed for a comparison."));
       return;
     }
     const { path, picked, difference: place } = this;
@@ -201,7 +201,7 @@ export class HistoryTab {
       h(
         "div.difference-head",
         {},
-        h("h2", {}, `Revision ${count(from.revision)} → ${count(to.revision)}`),
+        h("h2", {}, `Revision ${from.revision} → ${to.revision}`),
         h("span.muted.small", {}, `${moment(from.wall_ms)} → ${moment(to.wall_ms)} · as ${FORMS[left.form]}`),
         h("span.grow"),
         added || removed
@@ -267,7 +267,7 @@ function lineElement({ kind, text, left, right, count: skipped }) {
       h("span.line-number"),
       h("span.line-number"),
       h("span.sign"),
-      `${skipped} equal lines`,
+      `${skipped} unchanged lines`,
     );
   const sign = { added: "+", removed: "−", same: " " }[kind];
   const word = { added: "added: ", removed: "removed: ", same: "" }[kind];

@@ -34,9 +34,9 @@ export class NodePane {
     this.rest = 0;
     this.loadedAt = 0;
     this.head = h("header.node-head");
-    this.bar = tabs("About this node", TABS, this.tab, (key) => this.choose(key));
+    this.bar = tabs("Znode views", TABS, this.tab, (key) => this.choose(key));
     this.body = h("div.node-body", { role: "tabpanel", id: "tab-panel", tabindex: -1 });
-    this.element = h("section.node.second", { "aria-label": "Node" }, this.head, this.bar, this.body);
+    this.element = h("section.node.second", { "aria-label": "Znode" }, this.head, this.bar, this.body);
     this.value = new ValueTab();
     this.history = new HistoryTab();
   }
@@ -170,9 +170,9 @@ export class NodePane {
   async copyPath() {
     try {
       await navigator.clipboard.writeText(this.path);
-      toast("The path is on the clipboard.");
+      toast("Path copied.");
     } catch {
-      toast("The browser did not let the page copy.");
+      toast("The browser denied access to the clipboard.");
     }
   }
 
@@ -184,7 +184,7 @@ export class NodePane {
         {},
         h(
           "button.quiet",
-          { type: "button", onclick: () => signIn(), title: "Nodes are changed by users who are signed in" },
+          { type: "button", onclick: () => signIn(), title: "Sign in to create, edit or delete znodes" },
           icon("lock"),
           "Sign in to change",
         ),
@@ -237,7 +237,7 @@ export class NodePane {
       return;
     }
     if (!this.node && this.tab !== "history") {
-      replace(this.body, h("p.empty", { "aria-busy": "true" }, "Reading…"));
+      replace(this.body, h("p.empty", { "aria-busy": "true" }, "Loading…"));
       return;
     }
     if (this.tab === "value") this.value.draw(this.body, this.node);
@@ -250,8 +250,8 @@ export class NodePane {
     if (!this.problem.isMissing) return problemBox(this.problem, () => this.load());
     const isPast = app.asOf !== null;
     return empty(
-      isPast ? "There was no such node then." : "There is no such node.",
-      "Its past may still be known: ",
+      isPast ? "This znode did not exist at that revision." : "This znode does not exist.",
+      "Earlier versions may be in its ",
       h("a", { href: nodeAddress(this.path, { tab: "history" }) }, "history"),
       ".",
     );

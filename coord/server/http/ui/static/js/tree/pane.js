@@ -29,7 +29,7 @@ export class TreePane {
     this.foot = h("div.tree-foot");
     this.create = h(
       "button.quiet.square",
-      { title: "Create a node below the selected one", "aria-label": "Create a node" },
+      { title: "Create a znode below the selected one", "aria-label": "Create a znode" },
       icon("plus"),
     );
     this.element = h(
@@ -190,13 +190,13 @@ export class TreePane {
     const directory =
       this.tree.directory(selected) ?? this.tree.directory(parentOf(selected)) ?? this.tree.directory(ROOT);
     if (!directory) return;
-    const known = directory.isComplete ? "" : `, the first ${count(directory.names.length)} read`;
+    const known = directory.isComplete ? "" : `, the first ${count(directory.names.length)} loaded`;
     replace(this.foot);
     append(this.foot, [
       h(
         "span.ellipsis",
         {},
-        `${counted(directory.total, "node")} in `,
+        `${counted(directory.total, "znode")} in `,
         h("bdi.mono", {}, directory.path),
         known,
       ),

@@ -25,9 +25,9 @@ export class Search {
       "aria-expanded": "false",
       "aria-controls": "found",
       "aria-autocomplete": "list",
-      "aria-label": "Search nodes, or go to a path",
+      "aria-label": "Search znodes, or go to a path",
     });
-    this.list = h("div.found", { id: "found", role: "listbox", "aria-label": "Nodes found", hidden: true });
+    this.list = h("div.found", { id: "found", role: "listbox", "aria-label": "Znodes found", hidden: true });
     this.element = h(
       "div.search",
       {},
@@ -55,7 +55,7 @@ export class Search {
       return this.show(
         [{ path: text.length > 1 ? text.replace(/\/+$/, "") : text }],
         text,
-        "Enter goes there",
+        "Press Enter to open",
       );
     this.cancel = new AbortController();
     try {
@@ -75,16 +75,16 @@ export class Search {
       found.push(...page.found);
       looked += page.looked_at ?? 0;
       after = page.more ? page.next : undefined;
-      const state = after && found.length < SHOWN_MAX ? `looking… ${count(looked)} nodes so far` : "";
+      const state = after && found.length < SHOWN_MAX ? `searching… ${count(looked)} znodes scanned` : "";
       this.show(found, text, state || this.summary(found, after));
     } while (after !== undefined && found.length < SHOWN_MAX);
   }
 
   summary(found, after) {
-    if (!found.length) return "No path contains this.";
+    if (!found.length) return "No matching paths.";
     return after === undefined
       ? `${count(found.length)} found`
-      : `The first ${count(found.length)}: more letters narrow it down`;
+      : `Showing the first ${count(found.length)} matches; type more to narrow the search`;
   }
 
   show(found, text, note) {

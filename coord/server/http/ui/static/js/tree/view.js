@@ -26,7 +26,7 @@ export class TreeView extends EventTarget {
     this.sizer = h("div.tree-sizer", { role: "presentation" });
     this.element = h(
       "div.tree",
-      { role: "tree", tabindex: 0, "aria-label": "Nodes", id: "tree" },
+      { role: "tree", tabindex: 0, "aria-label": "Znodes", id: "tree" },
       this.sizer,
     );
     this.element.addEventListener("scroll", () => this.draw(), { passive: true });
@@ -121,7 +121,7 @@ export class TreeView extends EventTarget {
   }
 
   fillWaiting({ parts }, problem) {
-    setText(parts.label, problem ? `${problem.message} Click to try again.` : "reading…");
+    setText(parts.label, problem ? `${problem.message} Click to try again.` : "loading…");
     parts.badge.hidden = true;
   }
 
@@ -146,7 +146,7 @@ export class TreeView extends EventTarget {
     const facts = [
       counted(children, "child", "children"),
       stat ? bytes(stat.bytes) : "",
-      owner ? `ephemeral, of session ${sessionName(owner)}` : "",
+      owner ? `ephemeral, owned by session ${sessionName(owner)}` : "",
     ];
     setAttributes(element, {
       "aria-label": [namedText(row.name), ...facts.filter(Boolean)].join(", "),

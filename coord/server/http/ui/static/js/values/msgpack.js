@@ -25,7 +25,7 @@ class Reader {
 
   take(length) {
     const from = this.at;
-    if (from + length > this.bytes.length) throw new RangeError("the value is cut off");
+    if (from + length > this.bytes.length) throw new RangeError("the value is truncated");
     this.at += length;
     return from;
   }
@@ -118,12 +118,12 @@ class Reader {
   }
 
   list(length, depth) {
-    if (length > this.bytes.length - this.at) throw new RangeError("the list is cut off");
+    if (length > this.bytes.length - this.at) throw new RangeError("the list is truncated");
     return Array.from({ length }, () => this.value(depth + 1));
   }
 
   map(length, depth) {
-    if (2 * length > this.bytes.length - this.at) throw new RangeError("the map is cut off");
+    if (2 * length > this.bytes.length - this.at) throw new RangeError("the map is truncated");
     const pairs = Array.from({ length }, () => [this.value(depth + 1), this.value(depth + 1)]);
     const isPlain = pairs.every(([key]) => typeof key === "string");
     if (!isPlain) return { $map: pairs };

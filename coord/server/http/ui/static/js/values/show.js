@@ -22,14 +22,14 @@ export function shown(bytes, looked, form) {
       : h(
           "p.nothing.muted",
           {},
-          `… the first ${size(TEXT_MAX)} of ${size(text.length)}; Download has the rest.`,
+          `… the first ${size(TEXT_MAX)} of ${size(text.length)}; download the value to see the rest.`,
         );
   return h("pre.value.text", { tabindex: 0, role: "region", "aria-label": `Value as ${form}` }, body, rest);
 }
 
 function missing(form) {
   if (form === "text") return "These bytes are not UTF-8 text.";
-  return `These bytes are not ${form === "json" ? "JSON" : "one MessagePack value"}, or too many to tell.`;
+  return `These bytes are not ${form === "json" ? "JSON" : "one MessagePack value"}, or are too large to parse.`;
 }
 
 const TOKEN = /("(?:[^"\\]|\\.)*")(\s*:)?|(-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?)|\b(true|false|null)\b/g;

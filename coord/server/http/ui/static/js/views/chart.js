@@ -88,7 +88,7 @@ export class Chart {
         s(
           "text.axis",
           { x: this.width / 2, y: HEIGHT / 2, "text-anchor": "middle" },
-          "gathering the first samples…",
+          "collecting samples…",
         ),
       ];
     const last = this.samples.length - 1;

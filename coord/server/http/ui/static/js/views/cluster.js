@@ -18,7 +18,7 @@ export class ClusterView extends PollingView {
   constructor() {
     super("Cluster", 2000);
     this.throughput = new Chart(
-      "Throughput a second",
+      "Operations per second",
       [
         { name: "reads", read: (sample) => sample.reads },
         { name: "writes", read: (sample) => sample.writes },
@@ -29,8 +29,8 @@ export class ClusterView extends PollingView {
     this.latency = new Chart(
       "Latency of reads and writes",
       [
-        { name: "median", read: (sample) => sample.latency_p50_ms },
-        { name: "99 of 100 within", read: (sample) => sample.latency_p99_ms },
+        { name: "p50", read: (sample) => sample.latency_p50_ms },
+        { name: "p99", read: (sample) => sample.latency_p99_ms },
       ],
       (ms) => (ms === 0 ? "under 1 ms" : duration(ms)),
     );
@@ -60,7 +60,7 @@ export class ClusterView extends PollingView {
     const span = h(
       "span.muted.small",
       {},
-      `node ${cluster.node}, the last ${duration(Math.max(1, seconds) * 1000)}`,
+      `server ${cluster.node}, last ${duration(Math.max(1, seconds) * 1000)}`,
     );
     return [
       headline(cluster, ready),
@@ -74,12 +74,12 @@ export class ClusterView extends PollingView {
       h(
         "div.columns",
         {},
-        panel("What a change would do", this.membership.element),
+        panel("Membership change preview", this.membership.element),
         h(
           "div.stack",
           {},
-          panel(`Readiness of node ${cluster.node}`, checks(ready)),
-          panel("Leaders", leaders(cluster), h("span.muted.small", {}, "newest first, as the members know them")),
+          panel(`Readiness of server ${cluster.node}`, checks(ready)),
+          panel("Leaders", leaders(cluster), h("span.muted.small", {}, "newest first")),
         ),
       ),
     ];
@@ -104,8 +104,8 @@ function headline(cluster, ready) {
     : down.length || !ready.ready || cluster.digests_agree === false
       ? "doubt"
       : "good";
-  const text = isServing ? `Serving, led by node ${cluster.leader} in term ${cluster.term}` : "Nobody leads";
-  const lost = down.length ? `node ${down.map(({ id }) => id).join(", ")} cannot be reached from here` : "";
+  const text = isServing ? `Serving, led by server ${cluster.leader} in term ${cluster.term}` : "No leader";
+  const lost = down.length ? `server ${down.map(({ id }) => id).join(", ")} is unreachable from this server` : "";
   return h(
     "div.page-head",
     {},
@@ -122,7 +122,7 @@ function headline(cluster, ready) {
 
 function membersTable(cluster) {
   const headings = [
-    ["Node"],
+    ["Server"],
     ["Role"],
     ["Link"],
     ["Term", "number"],
@@ -135,7 +135,7 @@ function membersTable(cluster) {
     ["Disk free", "number"],
     ["Snapshots", "number"],
     ["Digest"],
-    ["Up"],
+    ["Uptime"],
     ["Version"],
   ];
   return table(
@@ -155,19 +155,19 @@ function memberCells(member, cluster) {
           {
             href: `${location.protocol}//${member.http}/${location.hash}`,
             rel: "noreferrer",
-            title: `This page on node ${member.id}`,
+            title: `Open this view on server ${member.id}`,
           },
-          `node ${member.id}`,
+          `server ${member.id}`,
         )
-      : `node ${member.id}`;
+      : `server ${member.id}`;
   const known = (value, show = count) =>
     status && value !== undefined && value !== null ? show(value) : h("span.faint", {}, "—");
   return [
-    h("span.nowrap", {}, h("b", {}, name), " ", here ? badge("this page", "accent") : null),
+    h("span.nowrap", {}, h("b", {}, name), " ", here ? badge("current", "accent") : null),
     member.leader ? badge("leader", "good") : badge(member.role),
     member.reachable ? h("span.good", {}, "up") : badge("unreachable", "bad"),
     known(status?.term),
-    known(status?.applied),
+    known(status?.applied, String),
     member.lag === null || member.lag === undefined
       ? h("span.faint", {}, "—")
       : h(member.lag > 1000 ? "span.doubt" : "span", {}, count(member.lag)),
@@ -180,7 +180,7 @@ function memberCells(member, cluster) {
     status?.digest
       ? h(
           "span.mono.faint",
-          { title: `at revision ${count(status.digest.revision)}` },
+          { title: `at revision ${status.digest.revision}` },
           String(status.digest.value).slice(0, 8),
         )
       : h("span.faint", {}, "—"),
@@ -192,7 +192,7 @@ function memberCells(member, cluster) {
 function snapshots(status) {
   if (!status?.snapshots) return h("span.faint", {}, "—");
   const newest = status.snapshots[0];
-  const title = newest ? `newest: revision ${count(newest.revision)}, ${bytes(newest.bytes)}` : "none yet";
+  const title = newest ? `newest: revision ${newest.revision}, ${bytes(newest.bytes)}` : "none yet";
   return h(
     "span",
     { title },
@@ -202,9 +202,9 @@ function snapshots(status) {
 }
 
 function digests({ digests_agree: agree }) {
-  if (agree === true) return badge("contents agree", "good");
-  if (agree === false) return badge("contents differ", "bad");
-  return badge("contents not compared yet");
+  if (agree === true) return badge("digests match", "good");
+  if (agree === false) return badge("digests differ", "bad");
+  return badge("digests not compared yet");
 }
 
 function checks(ready) {
@@ -229,7 +229,7 @@ function checks(ready) {
 }
 
 function leaders({ leaders: found, leader, term }) {
-  if (!found?.length) return h("p.empty", {}, "No member knows of a leader yet.");
+  if (!found?.length) return h("p.empty", {}, "No leader has been elected yet.");
   return h(
     "div.panel-body.tall",
     { tabindex: 0, role: "region", "aria-label": "Leaders, newest first" },
@@ -243,7 +243,7 @@ function leaders({ leaders: found, leader, term }) {
           h(
             "div",
             {},
-            h("b", {}, one.leader ? `node ${one.leader}` : "nobody"),
+            h("b", {}, one.leader ? `server ${one.leader}` : "none"),
             h("span.muted", {}, ` · term ${count(one.term)}`),
             ` · ${whyLeading(one.reason)}`,
             h("div.small.muted", {}, when(one.since_ms)),

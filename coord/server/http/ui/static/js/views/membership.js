@@ -10,7 +10,7 @@ const ACTIONS = [
   ["remove", "remove"],
   ["add", "add"],
   ["promote", "promote to voter"],
-  ["transfer", "hand leadership to"],
+  ["transfer", "transfer leadership to"],
 ];
 
 export class Membership {
@@ -30,7 +30,7 @@ export class Membership {
         {},
         this.action,
         this.member,
-        h("span.muted.small", {}, "asks only; nothing is changed"),
+        h("span.muted.small", {}, "dry run; nothing is changed"),
       ),
       this.result,
     );
@@ -64,7 +64,7 @@ export class Membership {
     replace(
       this.member,
       candidates.map((id) =>
-        h("option", { value: id }, `node ${id}${id === this.cluster.leader ? " (leads)" : ""}`),
+        h("option", { value: id }, `server ${id}${id === this.cluster.leader ? " (leader)" : ""}`),
       ),
     );
     if (candidates.map(String).includes(chosen)) this.member.value = chosen;
@@ -73,7 +73,7 @@ export class Membership {
     else
       replace(
         this.result,
-        h("p.muted", {}, "There is no learner: a member that was added is one until it is promoted."),
+        h("p.muted", {}, "There is no learner to promote. New members join as learners."),
       );
   }
 

@@ -18,7 +18,7 @@ export class PollingView {
     this.place = place;
     this.isShown = true;
     document.title = `${this.title} · coord`;
-    if (this.answer === null) replace(this.element, h("p.empty", { "aria-busy": "true" }, "Asking…"));
+    if (this.answer === null) replace(this.element, h("p.empty", { "aria-busy": "true" }, "Loading…"));
     return this.refresh();
   }
 

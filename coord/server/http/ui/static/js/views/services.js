@@ -23,7 +23,7 @@ export class ServicesView {
   constructor() {
     this.element = h("div.page", { "aria-label": "Services and locks" });
     this.summary = h("span.muted", { role: "status" });
-    this.again = h("button.small", { type: "button", onclick: () => this.scan() }, "Look again");
+    this.again = h("button.small", { type: "button", onclick: () => this.scan() }, "Rescan");
     this.body = h("div.stack");
     replace(
       this.element,
@@ -56,7 +56,7 @@ export class ServicesView {
     this.again.disabled = true;
     try {
       await Promise.all(KINDS.map((kind) => this.scanKind(kind, cancel.signal)));
-      setText(this.summary, "what programs hold and wait for, through coord's recipes");
+      setText(this.summary, "elections, locks and services created with coord's recipes");
     } catch (problem) {
       if (cancel.signal.aborted) return;
       setText(this.summary, problem.message);
@@ -74,7 +74,7 @@ export class ServicesView {
       const page = await get(`/v1/${kind}`, { limit: PAGE, after }, signal);
       for (const entry of page[kind]) fresh.set(entry.path, entry);
       after = page.more ? page.next : undefined;
-      if (after !== undefined) setText(this.summary, "looking through the tree…");
+      if (after !== undefined) setText(this.summary, "scanning the tree…");
       for (const [path, entry] of fresh) this.found.get(kind).set(path, entry);
       this.draw();
     } while (after !== undefined && fresh.size < SHOWN_MAX);
@@ -119,8 +119,8 @@ export class ServicesView {
     keepFocus(this.body, () =>
       replace(
         this.body,
-        holds("Elections", elections, ["leads", "nobody leads", "candidate"]),
-        holds("Locks", locks, ["holds", "free", "waiter"]),
+        holds("Elections", elections, ["leader", "no leader", "candidate"]),
+        holds("Locks", locks, ["held by", "free", "waiter"]),
         members(services),
       ),
     );
@@ -159,8 +159,8 @@ function holds(title, entries, [verb, none, waiter]) {
           : badge(none, "doubt"),
       ),
       h("td", {}, holder ? when(holder.since_ms) : ""),
-      h("td.number", {}, holder ? count(holder.token) : ""),
-      h("td", {}, waiting ? queue(waiters, waiting, waiter) : h("span.faint", {}, "nobody")),
+      h("td.number.nowrap", {}, holder ? String(holder.token) : ""),
+      h("td", {}, waiting ? queue(waiters, waiting, waiter) : h("span.faint", {}, "none")),
     ),
   );
   return tablePanel(
@@ -169,8 +169,8 @@ function holds(title, entries, [verb, none, waiter]) {
       ["Path", "w-25"],
       ["Holder", "w-25"],
       ["Since", "w-15"],
-      ["Token", "number.w-10"],
-      ["Waiting, in order", "w-25"],
+      ["Token", "number.w-revision"],
+      ["Wait queue", "w-25"],
     ],
     rows,
     entries.length,
@@ -235,7 +235,7 @@ function members(entries) {
     [
       ["Path", "w-25"],
       ["Members", "number.w-10"],
-      ["Who", "w-65"],
+      ["Instances", "w-65"],
     ],
     rows,
     entries.length,
@@ -251,7 +251,7 @@ function tablePanel(title, headings, rows, shown) {
   );
   return panel(
     title,
-    [body, shown >= SHOWN_MAX ? h("p.empty.small", {}, `The first ${count(shown)}.`) : null],
+    [body, shown >= SHOWN_MAX ? h("p.empty.small", {}, `Showing the first ${count(shown)}.`) : null],
     h("span.muted.small", {}, count(shown)),
   );
 }

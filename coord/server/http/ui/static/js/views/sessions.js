@@ -20,7 +20,7 @@ const SHOWN_PATHS = 100;
 const REASONS = {
   expired: ["expired", "bad"],
   closed: ["closed", ""],
-  "all ended": ["ended with all others", "doubt"],
+  "all ended": ["ended by restore", "doubt"],
 };
 
 export class SessionsView extends PollingView {
@@ -50,7 +50,7 @@ export class SessionsView extends PollingView {
         h(
           "span.muted",
           {},
-          `${count(open.total)} open, ${counted(ended.sessions.length, "other")} ended in the last ten minutes`,
+          `${count(open.total)} open, ${count(ended.sessions.length)} ended in the last ten minutes`,
         ),
       ),
       h(
@@ -60,10 +60,10 @@ export class SessionsView extends PollingView {
         one
           ? detail(one)
           : panel(
-              "A session",
+              "Session details",
               empty(
-                "Choose a session to see its story.",
-                "What it owns and watches, from where it came, and why it ended.",
+                "Select a session.",
+                "Its ephemeral znodes, watches and timeline appear here.",
               ),
             ),
       ),
@@ -82,7 +82,7 @@ function openPanel({ sessions, total, more }, chosen) {
     ["Address"],
     ["Opened"],
     ["Timeout", "number"],
-    ["Owns", "number"],
+    ["Ephemerals", "number"],
   ];
   const rows = sessions.map((one) => ({
     cells: [
@@ -101,14 +101,14 @@ function openPanel({ sessions, total, more }, chosen) {
     "Open",
     [
       h("div.tall", {}, body),
-      more ? h("p.empty.small", {}, `The first ${count(sessions.length)} of ${count(total)}.`) : null,
+      more ? h("p.empty.small", {}, `Showing the first ${count(sessions.length)} of ${count(total)}.`) : null,
     ],
-    h("span.muted.small", {}, "here: attached to this node"),
+    h("span.muted.small", {}, "here: attached to this server"),
   );
 }
 
 function endedPanel({ sessions }, chosen) {
-  const headings = [["Session"], ["How"], ["When"], ["Client"], ["Address"]];
+  const headings = [["Session"], ["Reason"], ["Time"], ["Client"], ["Address"]];
   const rows = sessions.map((one) => ({
     cells: [
       sessionLink(one.session),
@@ -121,7 +121,7 @@ function endedPanel({ sessions }, chosen) {
     isSelected: one.session === chosen,
   }));
   return panel(
-    "Ended lately",
+    "Recently ended",
     rows.length
       ? table("Ended sessions", headings, rows)
       : empty("No session has ended in the last ten minutes."),
@@ -133,9 +133,9 @@ function detail(one) {
   if (one.problem) {
     const text =
       one.problem.isMissing || one.problem.status === 410
-        ? "Nothing is known of this session."
+        ? "Session not found."
         : one.problem.message;
-    return panel(title, empty(text, "Of an ended session everything is kept for ten minutes."));
+    return panel(title, empty(text, "Ended sessions are kept for ten minutes."));
   }
   const isOpen = one.state === "open";
   return h(
@@ -147,17 +147,17 @@ function detail(one) {
       isOpen ? badge("open", "good") : badge(...(REASONS[one.reason.kind] ?? [one.reason.kind])),
     ),
     panel(
-      isOpen ? "Its story so far" : "Why it ended",
+      isOpen ? "Timeline" : "Why it ended",
       h("div.panel-body", {}, h("ol.line-of", {}, story(one, isOpen))),
     ),
     paths(
-      isOpen ? "Owns" : "Went with it",
+      isOpen ? "Ephemeral znodes" : "Deleted ephemeral znodes",
       one.ephemerals,
       one.ephemeral_count
-        ? `${counted(one.ephemeral_count, "node")} where you may not list them.`
+        ? `${counted(one.ephemeral_count, "znode")} hidden by ACLs.`
         : isOpen
-          ? "No ephemeral node."
-          : "It owned no ephemeral node.",
+          ? "No ephemeral znodes."
+          : "It owned no ephemeral znodes.",
     ),
     isOpen ? watches(one) : null,
   );
@@ -168,7 +168,7 @@ function about(one, isOpen) {
     ["Client", one.client || "unnamed"],
     ["Address", h("span.mono", {}, one.address)],
     ["Timeout", duration(one.timeout_ms)],
-    isOpen ? ["Attached", one.here ? "to this node" : "to another node"] : null,
+    isOpen ? ["Attached", one.here ? "to this server" : "to another server"] : null,
   ]);
 }
 
@@ -177,7 +177,7 @@ function story(one, isOpen) {
   const steps = [...changesOfLeader(one), ...attaches(one), ...(isOpen ? [] : silence(one))];
   steps.sort((a, b) => a.at - b.at);
   const end = isOpen
-    ? step("is-now", "now", "open", one.here ? ", heard by this node" : "")
+    ? step("is-now", "now", "open", one.here ? ", connected to this server" : "")
     : step("is-end", when(one.ended_ms), ENDINGS[one.reason.kind] ?? one.reason.kind, ending(one));
   return [
     step("", when(one.opened_ms), "opened", ` from ${one.address}`),
@@ -189,8 +189,8 @@ function story(one, isOpen) {
 function changesOfLeader({ leaders }) {
   return leaders.map(({ since_ms: at, leader, term, reason }) => ({
     at,
-    what: `node ${leader} leads`,
-    more: ` in term ${count(term)}: ${whyLeading(reason)}; the timeout began anew`,
+    what: `server ${leader} became leader`,
+    more: ` in term ${count(term)}: ${whyLeading(reason)}; the session timeout restarted`,
   }));
 }
 
@@ -199,8 +199,8 @@ function attaches(one) {
     .filter(({ revision }) => revision !== one.session) // The first is its opening.
     .map(({ wall_ms: at, address: from, revision }) => ({
       at,
-      what: "attached again",
-      more: ` from ${from}, revision ${count(revision)}`,
+      what: "reconnected",
+      more: ` from ${from}, revision ${revision}`,
     }));
 }
 
@@ -208,15 +208,15 @@ function attaches(one) {
 function silence({ ended_ms: ended, timeout_ms: timeout, reason }) {
   const steps = reason.pauses.map(({ ago_ms: ago, lasted_ms: lasted }) => ({
     at: ended - ago,
-    what: "a pause of the leader itself",
-    more: `: node ${reason.leader} stood still for ${duration(lasted)}, which is not counted against a session`,
+    what: "leader stalled",
+    more: `: server ${reason.leader} paused for ${duration(lasted)}, which does not count toward the timeout`,
   }));
   const { last_heard_ms: silent } = reason;
   if (silent !== null)
     steps.push({
       at: ended - silent,
-      what: "last heard of",
-      more: `; then silence for ${duration(silent)}, with a timeout of ${duration(timeout)}`,
+      what: "last contact",
+      more: `; no heartbeat for ${duration(silent)}, with a timeout of ${duration(timeout)}`,
     });
   return steps;
 }
@@ -224,13 +224,13 @@ function silence({ ended_ms: ended, timeout_ms: timeout, reason }) {
 const ENDINGS = {
   expired: "expired",
   closed: "closed by its client",
-  "all ended": "ended with all others, as the cluster was restored",
+  "all ended": "ended by a cluster restore",
 };
 
 function ending({ ended_revision: revision, ephemeral_count: owned, reason }) {
   const decided =
-    reason.kind === "expired" && reason.leader ? `; decided by node ${reason.leader}, leading then` : "";
-  return ` at revision ${count(revision)}${decided}; ${counted(owned, "ephemeral node")} went with it`;
+    reason.kind === "expired" && reason.leader ? `; decided by server ${reason.leader}, the leader at the time` : "";
+  return ` at revision ${revision}${decided}; ${counted(owned, "ephemeral znode")} deleted`;
 }
 
 function step(mark, time, what, more) {
@@ -253,11 +253,11 @@ function paths(title, found, none) {
           : null,
       )
     : empty(none);
-  return panel(title, body, h("span.muted.small", {}, counted(found.length, "node")));
+  return panel(title, body, h("span.muted.small", {}, counted(found.length, "znode")));
 }
 
 function watches(one) {
   if (one.watches === null)
-    return panel("Watches", empty("Known to the node it is attached to.", "Open that node's page."));
-  return paths("Watches", one.watches, "It watches nothing.");
+    return panel("Watches", empty("The session is not connected here.", "Its own server lists its watches."));
+  return paths("Watches", one.watches, "No watches.");
 }
