@@ -25,7 +25,7 @@ _PATH_PARAMETERS: Final[dict[str, Schema]] = {
         "description": "Session id, in decimal or as 0x followed by hexadecimal digits",
         "anyOf": [
             number(1, REVISION_MAX),
-            {"type": "string", "pattern": "^0x[0-9a-f]{1,13}$"},
+            {"type": "string", "pattern": "^0x[0-9a-f]{1,14}$"},
         ],
     },
 }
@@ -86,7 +86,7 @@ def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
         {"name": name, "in": "query", "schema": schema} for name, schema in endpoint.query.items()
     ]
     if "{path}" in endpoint.path or endpoint.in_session:
-        handle = {"type": "string", "pattern": r"^[1-9][0-9]{0,14}\.[0-9a-f]{32}$"}
+        handle = {"type": "string", "pattern": r"^[1-9][0-9]{0,15}\.[0-9a-f]{32}$"}
         found.append(_header(SESSION, handle, required=endpoint.in_session))
     if endpoint.method not in _SAFE:
         found.append(_header(CSRF, TEXT))

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import socket
 import threading
 from collections.abc import Iterator
@@ -26,11 +27,12 @@ from schemathesis.specs.openapi.checks import (
     unsupported_method,
 )
 
+from coord.model.limits import REVISION_MAX, SECRET_BYTES
 from coord.server.http.api.openapi import document
 from coord.server.http.api.routes import ENDPOINTS
 from coord.server.http.app import HttpDoor
 from coord.server.http.common import waiting
-from coord.server.http.common.params import SESSION
+from coord.server.http.common.params import SESSION, handle_of
 from tests.node.single import Single
 
 EXAMPLES: Final = int(os.environ.get("COORD_HTTP_API_EXAMPLES", "2"))
@@ -126,3 +128,11 @@ def test_requests_made_from_the_description(
 
     with contextlib.suppress(Unsatisfiable):  # Some take nothing that could be wrong.
         ask()
+
+
+def test_the_description_admits_the_largest_session_id() -> None:
+    """Session ids are revisions, which have 16 digits after a restore."""
+    operation = document(ENDPOINTS, "0")["paths"]["/v1/sessions/{session}"]["delete"]
+    schemas = {it["name"]: it["schema"] for it in operation["parameters"]}
+    assert re.match(schemas[SESSION]["pattern"], handle_of(REVISION_MAX, bytes(SECRET_BYTES)))
+    assert re.match(schemas["session"]["anyOf"][1]["pattern"], hex(REVISION_MAX))
