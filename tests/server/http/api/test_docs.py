@@ -16,41 +16,41 @@ from coord.server.http.ui import feed_stream
 
 DOCS = Path(__file__).parents[4] / "docs" / "reference" / "http.md"
 BOUNDS = {
-    "connections of a node": (app.CONNECTIONS_MAX,),
-    "a connection that asks nothing": (
+    "Connections": (app.CONNECTIONS_MAX,),
+    "Idle connection": (
         f"{app.KEEP_ALIVE_S:.0f} s",
-        f"{app.SPARE_CONNECTIONS} more {app.SPARE_S:.0f} s",
+        f"{app.SPARE_S:.0f} s on the {app.SPARE_CONNECTIONS}",
     ),
-    "an answer of which nothing is taken": (f"{waiting.STALLED_S:.0f} s",),
-    "request line, header": (f"{app.LINE_BYTES_MAX // KIB} KiB",),
-    "body": (
+    "Unread response": (f"{waiting.STALLED_S:.0f} s",),
+    "Request line, header": (f"{app.LINE_BYTES_MAX // KIB} KiB",),
+    "Request body": (
         f"{calls.BODY_BYTES_MAX // MIB} MiB",
         services.LARGE_BODIES_MAX,
         f"{calls.LARGE_BODY_BYTES // KIB} KiB",
         f"{calls.BODY_S:.0f} s",
     ),
-    "an answer from the cluster": (f"{local_client.ANSWER_S:.0f} s",),
-    "waiting in line": (f"{recipes.WAIT_MS_MAX // 1000} s",),
-    "callers, by address and user": (pool.CALLERS_MAX,),
-    "sessions opened over HTTP, on one node": (pool.LEASES_MAX,),
-    "sign-ins": (logins.LOGINS_MAX, f"{logins.LOGIN_S // 3600} hours"),
-    "a page of a list": (
+    "Wait for the cluster": (f"{local_client.ANSWER_S:.0f} s",),
+    "`wait_ms`": (f"{recipes.WAIT_MS_MAX // 1000} s",),
+    "Clients, by address and user": (pool.CALLERS_MAX,),
+    "HTTP sessions": (pool.LEASES_MAX,),
+    "Logins": (logins.LOGINS_MAX, f"{logins.LOGIN_S // 3600} hours"),
+    "Page size": (
         listings.CHILDREN_MAX,
         sessions.LISTED_MAX,
         history.CHANGES_MAX,
         walk.FOUND_MAX,
     ),
-    "waiters that are told of one line": (recipes.WAITERS_TOLD_MAX,),
-    "search, past, lists of recipes": (services.LONG_WORK_MAX, walk.LOOKED_MAX),
-    "nodes changed since a `revision` that is read": (as_of.PATHS_MAX,),
-    "nodes deleted with `recursive`, parents made": (deletes.DELETED_MAX, parents.PARENTS_MAX),
-    "watches": (
+    "Waiters listed per queue": (recipes.WAITERS_TOLD_MAX,),
+    "Searches, past listings, recipe lists": (services.LONG_WORK_MAX, walk.LOOKED_MAX),
+    "Znodes changed since the requested `revision`": (as_of.PATHS_MAX,),
+    "Znodes per `recursive` delete, per `make_parents`": (deletes.DELETED_MAX, parents.PARENTS_MAX),
+    "Watches": (
         watch.WATCHES_MAX,
         f"{watch_feed.PENDING_BYTES_MAX // MIB} MiB",
         f"{waiting.STALLED_S:.0f} s",
     ),
-    "pages": (feed_stream.PAGES_MAX, feed_stream.DIRECTORIES_MAX),
-    "backups": ("1 at a time", f"{waiting.STALLED_S:.0f} s"),
+    "Web UI tabs": (feed_stream.PAGES_MAX, feed_stream.DIRECTORIES_MAX),
+    "Backups": ("1 at a time", f"{waiting.STALLED_S:.0f} s"),
 }
 """Each row of the table of bounds, and what it has to say."""
 
@@ -63,7 +63,7 @@ def test_every_endpoint_is_documented() -> None:
 
 def test_every_bound_is_documented_as_it_is() -> None:
     """Row by row, and no row is about anything else."""
-    table = DOCS.read_text("utf-8").partition("\n## Bounds\n")[2]
+    table = DOCS.read_text("utf-8").partition("\n## Limits\n")[2]
     rows = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \| [^|]+ \|$", table, re.MULTILINE)[1:])
     assert list(rows) == list(BOUNDS)
     for what, values in BOUNDS.items():
