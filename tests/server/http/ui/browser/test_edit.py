@@ -101,7 +101,7 @@ def test_what_took_the_place_of_a_node_is_neither_deleted_nor_overwritten(
     sign_in(page)
     for name, action, says in (
         ("Delete", "Delete", "Nothing was deleted."),
-        ("Edit", "Save", "Somebody else has created it anew: it is at version 0 now."),
+        ("Edit", "Save", "Another client has recreated it: it is at version 0 now."),
     ):
         page.get_by_role("button", name=name, exact=True).click()
         dialog = page.get_by_role("dialog")

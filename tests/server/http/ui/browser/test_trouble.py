@@ -51,7 +51,7 @@ def test_the_leader_goes(new_tab: OpenTab, cluster: PageCluster, client: SyncCli
     cluster[leader].kill()
     try:
         page.get_by_text(
-            re.compile(rf"leads now, in term \d+; before it was node {leader}")
+            re.compile(rf"is the new leader in term \d+, replacing server {leader}")
         ).wait_for()
         page.get_by_text(f"Server {leader} cannot be reached").wait_for()
         client.set("/elected", b"under the new leader")

@@ -67,7 +67,7 @@ export function segments(label, entries, chosen, choose, disabled = []) {
 /** To a session's story; `word` stands before its id. */
 export function sessionLink(session, word = "") {
   const name = sessionName(session);
-  return h("a.link", { href: address("sessions", `/${name}`) }, word, name);
+  return h("a.link.nowrap", { href: address("sessions", `/${name}`) }, word, name);
 }
 
 export function badge(text, tone = "") {

@@ -95,7 +95,7 @@ export class HistoryTab {
       ["Revision", "number"],
       ["Change"],
       ["Time"],
-      ["Changed by"],
+      ["Changed by", "author"],
       ["Value", "preview"],
       [""],
     ];
@@ -231,7 +231,7 @@ function who({ who: users, session, address: from }) {
 
 function preview(change) {
   if (change.value === undefined || change.value === null)
-    return h("span.faint", {}, change.kind === "deleted" ? "gone" : size(change.stat?.bytes));
+    return h("span.faint", {}, change.kind === "deleted" ? "—" : size(change.stat?.bytes));
   const bytes = bytesOf(change);
   if (!bytes.length) return h("span.faint", {}, "empty");
   const { text, likely } = look(bytes);

@@ -120,12 +120,12 @@ function effect({ before, after, remarks, fatal }) {
           ),
         ),
       ),
-      h("tbody", {}, row("now", before), row("then", after)),
+      h("tbody", {}, row("now", before), row("after", after)),
     ),
     h(
       "ul",
       {},
-      fatal ? h("li.bad", {}, badge("refused", "bad"), " it would stop the cluster") : null,
+      fatal ? h("li.bad", {}, badge("refused", "bad"), " this change would stop the cluster") : null,
       remarks.map((text) => h("li.choice", {}, h("span.faint", {}, icon("chevron")), text)),
     ),
   ];

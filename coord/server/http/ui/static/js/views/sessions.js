@@ -54,7 +54,7 @@ export class SessionsView extends PollingView {
         ),
       ),
       h(
-        "div.columns",
+        "div.columns.is-wide-first",
         {},
         h("div.stack", {}, openPanel(open, chosen), endedPanel(ended, chosen)),
         one
