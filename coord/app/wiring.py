@@ -14,6 +14,7 @@ from coord.app.parts import LoopScheduler, Parts
 from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError
+from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import TICK_MS
 from coord.node.node import Node
 from coord.node.peers.bootstrap import InitialMember, digest_of
@@ -33,8 +34,6 @@ if TYPE_CHECKING:
     from coord.config import Config
     from coord.store.datadir.open import MemberStore
 
-FEATURE_LEVEL: Final = 1
-"""Newest feature level that this version can be raised to."""
 SNAPSHOT_TURNS: Final = 5
 """As many members take their snapshots one after the other."""
 _LOOPBACK_REDIAL_MS: Final = 100
