@@ -338,10 +338,6 @@ class Node:
         """The voters' states differ and none has a majority."""
         return self.digests.alarm
 
-    @digest_alarm.setter
-    def digest_alarm(self, alarm: bool) -> None:
-        self.digests.alarm = alarm
-
     @property
     def has_joined(self) -> bool:
         """The configuration lists this data directory, and not as one that is yet to vote: until

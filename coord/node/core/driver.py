@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model.commands import STAMP
 from coord.model.limits import MIB, NODE_BYTES_IN_FLIGHT_MAX, NODE_WRITES_IN_FLIGHT_MAX
-from coord.node.core.applier import APPLY_RETRY_MS, Applier
+from coord.node.core.applier import Applier
 from coord.node.core.snapshot_transfer import SnapshotTransfer
 from coord.node.peers.outbox import PeerOutbox
 from coord.raft import NO_NODE, RaftRefusal, Role
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from coord.raft.messages import Message
     from coord.store.log.log_writer import LogWriter
     from coord.store.store import MemberStore
-
-__all__ = ["APPLY_RETRY_MS", "Driver"]
 
 PROPOSALS_MAX: Final = 7 * NODE_WRITES_IN_FLIGHT_MAX
 """Commands waiting for a leader that may not propose yet; past it new ones are dropped and

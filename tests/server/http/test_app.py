@@ -17,7 +17,7 @@ from tests.server.http.conftest import House
 
 async def test_a_node_that_answers_is_alive(house: House) -> None:
     """Whatever else is wrong."""
-    house.single.node.digest_alarm = True
+    house.single.node.digests.alarm = True
     async with house.client.get(house.url("/livez")) as answer:
         assert (answer.status, await answer.json()) == (200, {"alive": True})
 

@@ -10,7 +10,7 @@ import pytest
 
 from coord.model.errors import StorageError
 from coord.node.access import NodeAccess
-from coord.node.core.driver import APPLY_RETRY_MS
+from coord.node.core.applier import APPLY_RETRY_MS
 from coord.raft.types import NO_NODE, MemberRole, Membership, Term
 from coord.server.http.monitoring.health import readiness
 from tests.node.core.test_sick_disk import LEAVE_MS, fails_with
@@ -39,7 +39,7 @@ def _drain(single: Single, _: pytest.MonkeyPatch) -> None:
 
 
 def _alarm(single: Single, _: pytest.MonkeyPatch) -> None:
-    single.node.digest_alarm = True
+    single.node.digests.alarm = True
 
 
 def _cut_off(single: Single, _: pytest.MonkeyPatch) -> None:

@@ -119,7 +119,7 @@ def test_readiness_is_a_metric_too() -> None:
     """One line for each condition."""
     single = Single()
     assert samples(single)["coord_ready", "digest"] == 1
-    single.node.digest_alarm = True
+    single.node.digests.alarm = True
     told = samples(single)
     assert (told["coord_ready", "digest"], told["coord_digest_alarm",]) == (0, 1)
 
