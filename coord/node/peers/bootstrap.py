@@ -99,11 +99,23 @@ def decide(
         return _follow(own, known)
     if discovering:
         return Wait("looking for an existing cluster")
+    if running := {peer: hello for peer, hello in seen.items() if _has_quorum(hello, own, seen)}:
+        return _follow(own, running)
     if inviting := {peer: hello for peer, hello in seen.items() if _invites(hello, own)}:
         return _follow(own, inviting)
     if seen:
         return _vetoed_by(seen[min(seen)])
     return veto or _bootstrap(own, initial, hellos)
+
+
+def _has_quorum(hello: Hello, own: Hello, seen: Mapping[NodeId, Hello]) -> bool:
+    """Whether the sender's cluster lists this id and a majority of its voters are connected. It
+    can then admit this server, even if every other initial member has been removed."""
+    voters = Membership(hello.membership.voters)
+    connected = sum(
+        peer.cluster_id == hello.cluster_id and peer.is_listed_in(voters) for peer in seen.values()
+    )
+    return hello.membership.find(own.node_id) is not None and 2 * connected > len(voters.members)
 
 
 def _invites(hello: Hello, own: Hello) -> bool:
@@ -113,12 +125,12 @@ def _invites(hello: Hello, own: Hello) -> bool:
 
 
 def _vetoed_by(hello: Hello) -> Wait:
+    """Not an alarm: in a healthy cluster, a server added later may just be the first to connect."""
     return Wait(
         f"not bootstrapping: server {hello.node_id} of cluster {hello.cluster_id.hex()} has"
         " contacted this server. Start the restored server, or name a running member in"
         f" cluster.initial. To bootstrap a new cluster, stop server {hello.node_id} and"
-        " restart this server",
-        alarm=True,
+        " restart this server"
     )
 
 

@@ -270,3 +270,18 @@ def test_a_configured_peer_outranks_a_restored_copy():
     """Testing a backup must not capture a wiped server of the running cluster."""
     _, decided, _ = _discovering(RESTORED, _member_of(b"old", 2, 1, 2, 3))
     assert decided == [Join(b"old")]
+
+
+def test_a_wiped_server_rejoins_after_the_other_initial_members_were_removed():
+    """Its configuration still names servers 2 and 3; servers 4 and 5 are the majority now."""
+    four, five = (_member_of(b"old", node, 1, 4, 5) for node in (4, 5))
+    waiting = decide(hello(1), INITIAL, others(four))
+    assert isinstance(waiting, Wait)
+    assert not waiting.alarm
+    assert decide(hello(1), INITIAL, others(four, five)) == Join(b"old")
+
+
+def test_a_surviving_minority_is_not_joined():
+    """Two of five voters can never admit the server."""
+    survivors = others(_member_of(b"old", 4, 1, 2, 3, 4, 5), SURVIVOR)
+    assert isinstance(decide(hello(1), INITIAL, survivors), Wait)
