@@ -13,6 +13,7 @@ import pytest
 from coord.app.binding import bind, explained, holder_of
 from coord.app.failures import PortTakenError
 from coord.model.errors import ConfigError
+from tests.integration.processes import free_port
 
 LINE = (
     "   0: 0100007F:08E9 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 "
@@ -35,13 +36,6 @@ def test_a_bound_socket_does_not_listen_yet() -> None:
         pytest.raises(ConnectionRefusedError),
     ):
         early.connect(made.getsockname())
-
-
-def free_port() -> int:
-    """A port nobody listens on."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def test_a_taken_port_names_its_holder(taken: socket.socket) -> None:

@@ -6,7 +6,6 @@ import asyncio
 import json
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from coord.cli.root import root
 from coord_client import connect
 from tests.integration.processes import READY_WITHIN_S, ServedNode
 from tests.integration.test_cluster import changed, to, voters_are
+from tests.polling import until
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "leader.py"
 SESSION_TIMEOUT_S = 4
@@ -26,15 +26,8 @@ async def _coord(*arguments):
     return await asyncio.to_thread(CliRunner().invoke, root, list(map(str, arguments)))
 
 
-async def _until(condition, describe):
-    deadline = time.monotonic() + READY_WITHIN_S
-    while not condition():
-        assert time.monotonic() < deadline, describe()
-        await asyncio.sleep(0.05)
-
-
 async def _logs(server, text):
-    await _until(lambda: text in server.log(), server.log)
+    await until(lambda: text in server.log(), server.log)
 
 
 async def _restore(source, server, wait_s):
@@ -103,7 +96,7 @@ class Candidates:
 
     async def lead_after(self, revision):
         """Wait for a leader elected after ``revision``, with both other copies queued behind it."""
-        await _until(lambda: self.newest_token() > revision, self.file.read_text)
+        await until(lambda: self.newest_token() > revision, self.file.read_text)
         async with asyncio.timeout(READY_WITHIN_S), connect(self.hosts) as client:
             while len(await client.children("/examples/leader")) < 3:
                 self.newest_token()
@@ -141,7 +134,7 @@ async def test_one_leader_through_two_restores(make_cluster, candidates, tmp_pat
     await _add(cluster, 4, 1, 2, 3, 5)
     await candidates.lead_after(first["revision"])
     record = cluster[4].directory / "former-cluster.json"
-    await _until(lambda: not record.exists(), record.read_text)
+    await until(lambda: not record.exists(), record.read_text)
 
     _lose(cluster, 1, 2, 3, 4, 5)
     second = await _restore(source, cluster[4], SESSION_TIMEOUT_S)

@@ -19,8 +19,7 @@ from urllib.request import urlopen
 import pytest
 
 from coord.cli.common import exits
-from coord.cli.dev.layout import is_free
-from tests.cli.processes import is_running
+from tests.cli.processes import dev_port, is_running
 
 pytestmark = [
     pytest.mark.integration,
@@ -35,16 +34,6 @@ ENVIRONMENT = {key: value for key, value in os.environ.items() if not key.starts
 
 IGNORING_SIGINT = ("sh", "-c", "trap '' INT; exec \"$@\"", "sh")
 """Runs what follows with SIGINT ignored, as a shell starts its background jobs."""
-
-
-def _ports() -> int:
-    """A first port for three nodes, their peers and what follows."""
-    first = 12_000 + os.getpid() % 500 * 10
-    return next(
-        port
-        for port in range(first, 20_000, 10)
-        if all(is_free(port + kind + k) for kind in (0, 100, 200) for k in range(3))
-    )
 
 
 class Dev:
@@ -128,7 +117,7 @@ def _wait_gone(pid: int) -> None:
 
 def test_every_node_tells_its_health_and_metrics(tmp_path: Path) -> None:
     """At the address that is printed."""
-    with _dev(tmp_path, _ports()) as dev:
+    with _dev(tmp_path, dev_port(3)) as dev:
         for address in dev.http.values():
             while not _is_ready(address):
                 pass
@@ -153,7 +142,7 @@ def _is_ready(address: str) -> bool:
 
 def test_killed_node_comes_back_and_the_data_stays(tmp_path: Path) -> None:
     """A killed node is restarted; all ends with SIGTERM; the next run finds what was written."""
-    port = _ports()
+    port = dev_port(3)
     with _dev(tmp_path, port) as dev:
         assert dev.run("set", "--create", "/kept", "value").returncode == 0
         victim = dev.pids[2]
@@ -175,7 +164,7 @@ def test_interrupt_works_where_it_was_ignored(tmp_path: Path) -> None:
     """Started by a shell as a background job, SIGINT is inherited as ignored; it stops all the
     same, within its promise.
     """
-    with _dev(tmp_path, _ports(), wrapper=IGNORING_SIGINT) as dev:
+    with _dev(tmp_path, dev_port(3), wrapper=IGNORING_SIGINT) as dev:
         pids = list(dev.pids.values())
 
         assert dev.stop(signal.SIGINT) == 0
@@ -184,7 +173,7 @@ def test_interrupt_works_where_it_was_ignored(tmp_path: Path) -> None:
 
 def test_nodes_die_with_a_killed_dev(tmp_path: Path) -> None:
     """A supervisor killed by SIGKILL leaves no process and no stale lock: it starts again."""
-    port = _ports()
+    port = dev_port(3)
     with _dev(tmp_path, port) as dev:
         pids = list(dev.pids.values())
         assert dev.stop(signal.SIGKILL) == -signal.SIGKILL
@@ -197,7 +186,7 @@ def test_nodes_die_with_a_killed_dev(tmp_path: Path) -> None:
 
 def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
     """With two of three nodes dead: who is missing, what is needed, exit 69; stale reads work."""
-    with _dev(tmp_path, _ports(), "--no-restart") as dev:
+    with _dev(tmp_path, dev_port(3), "--no-restart") as dev:
         dev.run("create", "/a", "old")
         for node in (1, 3):
             os.kill(dev.pids[node], signal.SIGKILL)
@@ -217,7 +206,7 @@ def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
 def test_lines_to_paste_work_as_printed(tmp_path: Path) -> None:
     """The three lines that `coord dev` ends with, each pasted into a shell of its own."""
     process = subprocess.Popen(
-        [*COORD, "dev", "--dir", str(tmp_path), "--port", str(_ports())],
+        [*COORD, "dev", "--dir", str(tmp_path), "--port", str(dev_port(3))],
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         text=True,
@@ -248,7 +237,7 @@ def test_lines_to_paste_work_as_printed(tmp_path: Path) -> None:
 
 def test_every_command_against_a_real_cluster(tmp_path: Path) -> None:
     """One session through the commands, as a person would use them."""
-    with _dev(tmp_path, _ports()) as dev:
+    with _dev(tmp_path, dev_port(3)) as dev:
         created = dev.run("create", "-p", "-s", "/jobs/job-", "one")
         assert created.stdout == "/jobs/job-0000000000\n", created.stderr
         assert dev.run("ls", "/jobs").stdout == "job-0000000000\n"
@@ -292,7 +281,7 @@ def test_one_node_is_stopped_and_started_from_another_shell(tmp_path: Path) -> N
     """`coord dev stop 3` ends one node in good order while the rest serves; `start` brings it
     back; settings reach the nodes; when nothing runs any more, the commands say so."""
     directory = str(tmp_path)
-    with _dev(tmp_path, _ports(), "--set", "sessions.timeout_ms_min=2s") as dev:
+    with _dev(tmp_path, dev_port(3), "--set", "sessions.timeout_ms_min=2s") as dev:
         stopped = dev.run("dev", "stop", "3", "--dir", directory)
         assert stopped.stdout == "server 3 stopped\n", stopped.stderr
         assert dev.event() == {"event": "stop", "id": 3, "pid": dev.pids[3], "code": 0}
@@ -320,7 +309,7 @@ def test_acls_of_a_real_cluster(tmp_path: Path) -> None:
     auth = tmp_path / "alice"
     auth.write_text("digest:alice:secret\n")
     alice = ("--auth-file", str(auth))
-    with _dev(tmp_path / "cluster", _ports()) as dev:
+    with _dev(tmp_path / "cluster", dev_port(3)) as dev:
         dev.run("create", "/a", "private")
         mine = dev.run("acl", "set", "/a", "auth::cdrwa", *alice)
         assert mine.stdout == "acl version 1\n", mine.stderr
@@ -340,7 +329,7 @@ def test_program_of_the_readme_elects_a_leader(tmp_path: Path) -> None:
     """The ten lines in README.md work as printed, but for the ports."""
     text = (Path(__file__).parents[3] / "README.md").read_text(encoding="utf-8")
     program = text.partition("```python\n")[2].partition("```")[0]
-    with _dev(tmp_path, _ports()) as dev:
+    with _dev(tmp_path, dev_port(3)) as dev:
         program = program.replace("127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183", dev.hosts)
         assert dev.hosts in program
         leader = subprocess.Popen(
@@ -359,7 +348,7 @@ def test_leadership_outlives_the_raft_leader(tmp_path: Path) -> None:
     """`coord elect` keeps its leadership while the node that leads the cluster is killed, and its
     command can still write under its token.
     """
-    with _dev(tmp_path, _ports()) as dev:
+    with _dev(tmp_path, dev_port(3)) as dev:
         leader = json.loads(dev.run("status", "--json").stdout)["leader"]
         coord = " ".join(COORD)
         script = (

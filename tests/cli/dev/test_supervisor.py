@@ -15,23 +15,14 @@ from typing import Any
 
 import pytest
 
-from coord.cli.dev.layout import DevNode, Layout, is_free
+from coord.cli.dev.layout import DevNode, Layout
 from coord.cli.dev.supervisor import Running, Supervisor
 from coord.model.errors import ConfigError
-from tests.cli.processes import is_running
+from tests.cli.processes import dev_port, is_running
+from tests.polling import until
 
 ROOT = Path(__file__).parents[3]
 STUB = Path(__file__).parents[1] / "stub_node.py"
-
-
-def _free_port(count: int) -> int:
-    """The first of ``count`` consecutive free ports; each test process looks elsewhere first."""
-    first = 21_000 + os.getpid() % 500 * 20
-    return next(
-        port
-        for port in range(first, 32_000, 10)
-        if all(is_free(port + offset) for offset in range(count))
-    )
 
 
 def _stub(*behaviour: str) -> Callable[[DevNode], list[str]]:
@@ -49,7 +40,7 @@ async def _supervised(
     restart: bool = True,
     restart_after_s: float = 0.01,
 ) -> AsyncIterator[Supervisor]:
-    layout = Layout.of(directory, _free_port(2), 2)
+    layout = Layout.of(directory, dev_port(2), 2)
     layout.prepare()
     supervisor = Supervisor(
         layout,
@@ -73,12 +64,6 @@ def pid_of(running: Running) -> int | None:
     return running.pid
 
 
-async def _until(condition: Callable[[], bool]) -> None:
-    """Wait for processes to act; the test's own timeout bounds it."""
-    while not condition():
-        await asyncio.sleep(0.01)
-
-
 async def test_killed_node_is_restarted_and_reported(tmp_path: Path) -> None:
     """A node that dies is reported with its signal, then runs again under a new process."""
     events: list[dict[str, Any]] = []
@@ -87,7 +72,7 @@ async def test_killed_node_is_restarted_and_reported(tmp_path: Path) -> None:
         old = victim.pid
         assert old is not None
         os.kill(old, signal.SIGKILL)
-        await _until(lambda: len(events) == 2)
+        await until(lambda: len(events) == 2)
         new = victim.pid
 
     assert events == [
@@ -104,7 +89,7 @@ async def test_without_restart_it_ends_with_its_last_node(tmp_path: Path) -> Non
         for one in supervisor.running:
             assert one.pid is not None
             os.kill(one.pid, signal.SIGKILL)
-        await _until(lambda: len(events) == 2)
+        await until(lambda: len(events) == 2)
 
     assert {(event["event"], event["id"]) for event in events} == {("exit", 1), ("exit", 2)}
 
@@ -143,7 +128,7 @@ async def test_node_stopped_on_purpose_stays_stopped(tmp_path: Path) -> None:
         assert first.pid is not None
         await supervisor.stop_nodes([2])
         os.kill(first.pid, signal.SIGKILL)
-        await _until(lambda: events[-1]["event"] == "restart")
+        await until(lambda: events[-1]["event"] == "restart")
         assert pid_of(second) is None
         (started,) = await supervisor.start_nodes([2])
         new = started.pid
@@ -194,7 +179,7 @@ async def test_node_that_ended_by_itself_can_be_started(tmp_path: Path) -> None:
         victim = supervisor.running[0]
         assert victim.pid is not None
         os.kill(victim.pid, signal.SIGKILL)
-        await _until(lambda: bool(events))
+        await until(lambda: bool(events))
         await supervisor.start_nodes([1])
         assert victim.pid is not None
 
@@ -208,7 +193,7 @@ async def test_stop_ends_the_wait_for_a_restart(tmp_path: Path) -> None:
         victim = supervisor.running[0]
         assert victim.pid is not None
         os.kill(victim.pid, signal.SIGKILL)
-        await _until(lambda: bool(events))
+        await until(lambda: bool(events))
         await supervisor.stop_nodes([1])
         await supervisor.start_nodes([1])
 
@@ -217,7 +202,7 @@ async def test_stop_ends_the_wait_for_a_restart(tmp_path: Path) -> None:
 
 async def test_node_that_cannot_start_is_explained(tmp_path: Path) -> None:
     """A node that ends before the cluster is ready: its code and the end of its log."""
-    layout = Layout.of(tmp_path, _free_port(1), 1)
+    layout = Layout.of(tmp_path, dev_port(1), 1)
     layout.prepare()
     program = "import sys; print('unknown key: colour'); sys.exit(78)"
     supervisor = Supervisor(
@@ -239,7 +224,7 @@ async def test_node_that_cannot_start_is_explained(tmp_path: Path) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prctl and /proc")
 async def test_nodes_die_with_a_killed_supervisor(tmp_path: Path) -> None:
     """Kill -9 of the supervisor takes its nodes along, even those that ignore everything else."""
-    port = _free_port(2)
+    port = dev_port(2)
     program = f"""
 import asyncio, sys
 from pathlib import Path
@@ -267,7 +252,7 @@ asyncio.run(main())
     process.kill()
     await process.wait()
 
-    await _until(lambda: not any(map(is_running, pids)))
+    await until(lambda: not any(map(is_running, pids)))
 
 
 def test_another_shape_needs_another_directory(tmp_path: Path) -> None:
@@ -281,7 +266,7 @@ def test_another_shape_needs_another_directory(tmp_path: Path) -> None:
 
 def test_taken_port_is_named(tmp_path: Path) -> None:
     """Before anything starts, a port that is in use is named."""
-    layout = Layout.of(tmp_path, _free_port(1), 1)
+    layout = Layout.of(tmp_path, dev_port(1), 1)
     with socket.socket() as other:
         other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         other.bind(("127.0.0.1", layout.port))

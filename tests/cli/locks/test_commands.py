@@ -22,14 +22,9 @@ from coord.cli.root import root
 from coord_client import Client
 from coord_client.recipes import Lock
 from tests.client.fake_server import FakeCluster
+from tests.polling import until
 
 Meanwhile = Callable[[FakeCluster, Client], None]
-
-
-async def _until(condition: Callable[[], bool]) -> None:
-    """Wait for another process to act; the test's own timeout bounds it."""
-    while not condition():
-        await asyncio.sleep(0.005)
 
 
 class Service:
@@ -58,7 +53,7 @@ class Service:
                 watching.cancel()
 
     async def _act(self, client: Client) -> None:
-        await _until(self.started.exists)
+        await until(self.started.exists)
         if self.meanwhile is not None:
             self.meanwhile(self.cluster, client)
 
