@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
@@ -28,7 +28,8 @@ from coord_client.arguments import checked_acl, checked_data, checked_path, mill
 from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread
 from coord_client.credentials import checked_credential, checked_credentials
 from coord_client.forks import fork_count
-from coord_client.hosts import Rotation, parse_connect_string
+from coord_client.hosts import Rotation, join_hosts, parse_connect_string, shuffled
+from coord_client.log import log
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.retry import backoff_ms
 from coord_client.session import ConnectionState, Session
@@ -71,7 +72,7 @@ class Client:
 
     def __init__(
         self,
-        hosts: str,
+        hosts: str | Sequence[str],
         settings: SessionSettings | None = None,
         *,
         request_timeout_s: float = REQUEST_TIMEOUT_S,
@@ -81,62 +82,104 @@ class Client:
         auth: Iterable[tuple[str, str | bytes]] = (),
         machine: Callable[..., Session] = Session,
         default_acl: Iterable[Acl] | None = None,
+        background: bool = False,
     ) -> None:
         """Tests inject ``dial``, ``clock_ms``, ``spread`` (jitter) and ``machine``."""
-        address = parse_connect_string(hosts)
-        self._hosts = hosts
+        self._hosts = join_hosts(hosts)
+        address = parse_connect_string(self._hosts)
+        self._servers = address.hosts
         self._chroot = address.chroot
         self._timeout_ms = milliseconds(request_timeout_s)
         self._clock_ms = clock_ms
         self._spread = spread
-        self._session = machine(settings or SessionSettings(), spread, self._pushed)
-        rotation = Rotation(address.hosts, int(spread() * len(address.hosts)))
-        self._connector = Connector(
-            self._session,
-            rotation,
-            self,
-            dial=dial or TcpDialer(),
-            clock_ms=clock_ms,
-            spread=spread,
-        )
-        self._watches = WatchTable(
-            self._session_submit, self._strip, self._position, self._list_in_pages
-        )
+        self._dial = dial or TcpDialer()
+        self._new_session = lambda: machine(settings or SessionSettings(), spread, self._pushed)
+        self._connects_in_background = background
         self._callbacks: dict[Callable[[ConnectionState], None], None] = {}
         self._connected: list[asyncio.Future[None]] = []
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._closing: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._forks = fork_count()
         self._auth = checked_credentials(auth)
         self.default_acl: Final = checked_acl(default_acl)
         """The ACL of znodes that are created without ``acl``; None if no default was given."""
         self.admin: Final = Admin(self._ask_admin, self._full)
+        self._reset()
+
+    def _reset(self) -> None:
+        """Create the state that a failed start() uses up."""
+        self._session: Session = self._new_session()
+        self._connector: Connector = Connector(
+            self._session,
+            Rotation(shuffled(self._servers, self._spread()), 0),
+            self,
+            dial=self._dial,
+            clock_ms=self._clock_ms,
+            spread=self._spread,
+        )
+        self._watches: WatchTable = WatchTable(
+            self._session_submit, self._strip, self._position, self._list_in_pages
+        )
+        self._closing: asyncio.Task[None] | None = None
+        self._start_failed = False
+        self._disconnected_at_ms: int | None = None
+        self._background_proofs: list[asyncio.Future[Reply]] = []
+        self.failure: BaseException | None = None
+        """The rejection of a credential that closed a ``background`` client, or None."""
 
     # --- life ----------------------------------------------------------------------------------
 
     async def start(self, timeout_s: float | None = None) -> Self:
-        """Connect and open the session.
+        """Connect and open the session. A ``background`` client returns without waiting.
 
-        Raises AuthFailedError, or OperationTimeoutError with the last failure of each host.
+        Raises AuthFailedError, or OperationTimeoutError with the last failure of each host. After
+        a failure, ``start()`` can be called again.
         """
-        if self._loop is not None:
+        if self._start_failed:
+            self._start_failed = False
+            await self._close(self._stop)
+            self._reset()
+        elif self._loop is not None:
             raise MisuseError("the client is already started")
         self._loop = asyncio.get_running_loop()
         self._connector.start()
         proofs = [self._prove(credential) for credential in self._auth]
+        if self._connects_in_background:
+            self._background_proofs = proofs
+            for proof in proofs:
+                proof.add_done_callback(lambda _: self._close_if_rejected())
+            _ = self.spawn(self._warn_if_unreachable(timeout_s), "coord-client-start")
+            return self
         try:
             await self.wait_connected(timeout_s)
             await self._proven(proofs, timeout_s)
         except BaseException:
+            self._start_failed = self._closing is None
             await self._close(self._stop)
             raise
         return self
 
+    async def _warn_if_unreachable(self, timeout_s: float | None) -> None:
+        """A mistyped connect string raises nothing in the background, so it must be logged."""
+        try:
+            await self.wait_connected(timeout_s)
+        except OperationTimeoutError as error:
+            log.warning("%s; still trying", error)
+
+    def _close_if_rejected(self) -> None:
+        """Queued requests must not run without an identity that the caller asked for."""
+        for proof in self._background_proofs:
+            if self._closing is None and proof.done() and proof.exception() is not None:
+                self.failure = proof.exception()
+                log.error("closing the client: %s", self.failure)
+                self._session.close()
+                self._closing = asyncio.create_task(self._stop(), name="coord-client-close")
+
     async def close(self) -> None:
         """Close the session, which deletes its ephemeral znodes, and disconnect.
 
-        Never fails. If the call is cancelled, closing continues in the background.
+        Never fails. During an outage the session is left to expire. If the call is cancelled,
+        closing continues in the background.
         """
         if self._loop is not None:
             await self._close(self._end)
@@ -153,8 +196,9 @@ class Client:
             if self._session.session_id and self._forks == fork_count():
                 self._session.let_go()
                 self.on_state_change(self._session.state)  # Holds end before the service hears.
-                with contextlib.suppress(CoordError):
-                    await self._call(rq.Close(), Kind.WRITE, CLOSE_S, bounded=False)
+                if wait_s := self.cleanup_wait_s:
+                    with contextlib.suppress(CoordError):
+                        await self._call(rq.Close(), Kind.WRITE, wait_s, bounded=False)
         finally:
             await self._stop()
 
@@ -546,6 +590,17 @@ class Client:
         else:
             _ = self.spawn(work, "coord-clean-up")
 
+    @property
+    def cleanup_wait_s(self) -> float:
+        """How long leaving a block should wait for the cluster.
+
+        The time counts from the loss of the connection. That outlasts a failover, and nested blocks
+        do not add up their waits during an outage.
+        """
+        if self._disconnected_at_ms is None:
+            return CLOSE_S
+        return max(0.0, CLOSE_S - (self._clock_ms() - self._disconnected_at_ms) / 1_000)
+
     def _finished(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
@@ -600,6 +655,8 @@ class Client:
         if self._loop is None:
             raise MisuseError("the client has not been started: use `async with connect(…)`")
         if self._session.state is ConnectionState.CLOSED:
+            if self.failure is not None:
+                raise self.failure.with_traceback(None)
             raise MisuseError("the client is closed")
 
     def _full(self, path: str) -> str:
@@ -620,15 +677,20 @@ class Client:
     def on_attached(self) -> None:
         """Part of Observer."""
         self._watches.renew(self._session.epoch)
+        self._close_if_rejected()
 
     def on_state_change(self, state: ConnectionState) -> None:
         """Part of Observer."""
+        if state is ConnectionState.CONNECTED:
+            self._disconnected_at_ms = None
+        elif self._disconnected_at_ms is None:
+            self._disconnected_at_ms = self._clock_ms()
         if state in (ConnectionState.CONNECTED, ConnectionState.CLOSED):
             for waiter in self._connected:
                 if not waiter.done() and state is ConnectionState.CONNECTED:
                     waiter.set_result(None)
                 elif not waiter.done():
-                    waiter.set_exception(MisuseError("the client was closed"))
+                    waiter.set_exception(self.failure or MisuseError("the client was closed"))
         for callback in tuple(self._callbacks):
             assert self._loop is not None
             self._loop.call_soon(callback, state)

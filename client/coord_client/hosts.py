@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple, TypeVar
 
 from coord.model.errors import MisuseError
 from coord.model.paths import check_path
 from coord_client.retry import backoff_ms
+
+T = TypeVar("T")
 
 DEFAULT_PORT: Final = 2181
 
@@ -27,6 +29,37 @@ class ConnectString(NamedTuple):
 
     hosts: tuple[Host, ...]
     chroot: str
+
+
+def join_hosts(hosts: str | Sequence[str]) -> str:
+    """Turn a list of hosts into a connect string. Raises MisuseError.
+
+    A chroot can follow any of the entries, and applies to all.
+    """
+    if isinstance(hosts, str):
+        return hosts
+    given: object = hosts
+    entries = list(given) if isinstance(given, Iterable) else []
+    if not entries or not all(isinstance(entry, str) for entry in entries):
+        raise MisuseError(f"hosts must be a connect string or a list of host:port, not {hosts!r}")
+    parts = [entry.rstrip("/").partition("/") for entry in entries]
+    chroots = sorted({slash + path for _, slash, path in parts if path})
+    if len(chroots) > 1:
+        raise MisuseError(f"the hosts have different chroots: {', '.join(chroots)}")
+    return ",".join(host for host, _, _ in parts) + "".join(chroots)
+
+
+def shuffled(items: Iterable[T], spread: float) -> list[T]:
+    """The distinct ``items`` in the order that the random ``spread`` in [0, 1) selects.
+
+    A random start in a fixed order would send all clients of a failed server to the same successor.
+    """
+    rest = list(dict.fromkeys(items))
+    order = []
+    while rest:
+        index, spread = divmod(spread * len(rest), 1)
+        order.append(rest.pop(int(index)))
+    return order
 
 
 def parse_connect_string(text: str) -> ConnectString:
@@ -70,7 +103,7 @@ class Rotation:
 
     @property
     def hosts(self) -> tuple[Host, ...]:
-        """All hosts, in the order of the connect string."""
+        """All hosts, in the order in which they are tried."""
         return self._hosts
 
     def next_host(self, spread: float) -> tuple[Host, int]:

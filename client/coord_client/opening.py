@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from coord.model.acl import Acl
 from coord.model.limits import SESSION_TIMEOUT_MS
@@ -13,7 +13,7 @@ from coord_client.settings import SessionSettings
 
 
 def connect(
-    hosts: str,
+    hosts: str | Sequence[str],
     *,
     session_timeout_s: float = SESSION_TIMEOUT_MS / 1_000,
     request_timeout_s: float = REQUEST_TIMEOUT_S,
@@ -22,10 +22,15 @@ def connect(
     tls: ssl.SSLContext | None = None,
     auth: Iterable[tuple[str, str | bytes]] = (),
     default_acl: Iterable[Acl] | None = None,
+    background: bool = False,
 ) -> Client:
     """Create a client. Use it with ``async with``, or call ``start()`` and ``close()``.
 
-    ``hosts`` lists some or all servers and an optional chroot: "h1:2181,h2:2181/app".
+    ``hosts`` lists some or all servers and an optional chroot: "h1:2181,h2:2181/app", or
+    ``["h1:2181", "h2:2181/app"]``.
+
+    With ``background``, ``start()`` returns immediately and the client keeps connecting for as long
+    as it takes. Operations wait for the connection until their timeout.
 
     ``session_timeout_s`` is how long the session outlives its last heartbeat. ``request_timeout_s``
     is the default timeout of each operation.
@@ -34,7 +39,7 @@ def connect(
     work without a quorum.
 
     ``auth`` lists credentials as for :meth:`Client.add_auth`. If one is rejected, ``start()``
-    raises AuthFailedError.
+    raises AuthFailedError. A ``background`` client closes instead, and later calls raise it.
 
     ``default_acl`` is the ACL of znodes created without ``acl``, including missing parents and the
     paths of new recipes.
@@ -46,4 +51,5 @@ def connect(
         dial=TcpDialer(tls),
         auth=auth,
         default_acl=default_acl,
+        background=background,
     )

@@ -17,7 +17,7 @@ import atexit
 import ssl
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
@@ -49,7 +49,7 @@ def _close_all() -> None:
 
 
 def connect(
-    hosts: str,
+    hosts: str | Sequence[str],
     *,
     session_timeout_s: float = SESSION_TIMEOUT_MS / 1_000,
     request_timeout_s: float = REQUEST_TIMEOUT_S,
@@ -58,6 +58,7 @@ def connect(
     tls: ssl.SSLContext | None = None,
     auth: Iterable[tuple[str, str | bytes]] = (),
     default_acl: Iterable[Acl] | None = None,
+    background: bool = False,
 ) -> SyncClient:
     """Create a blocking client. Use it with ``with``, or call ``start()`` and ``close()``.
 
@@ -73,6 +74,7 @@ def connect(
             tls=tls,
             auth=auth,
             default_acl=default_acl,
+            background=background,
         )
     )
 
@@ -172,6 +174,10 @@ class SyncClient:
     def default_acl(self) -> tuple[Acl, ...] | None:
         """See Client.default_acl."""
         return self.read(lambda inner: inner.default_acl)
+
+    def wait_connected(self, timeout_s: float | None = None) -> None:
+        """See Client.wait_connected."""
+        self.call(lambda inner: inner.wait_connected(timeout_s))
 
     def on_state(self, callback: Callable[[ConnectionState], None]) -> Callable[[], None]:
         """Like Client.on_state; ``callback`` runs on the background thread and must not block."""
