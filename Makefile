@@ -1,44 +1,47 @@
-# Two verbs do everything on a fresh machine with Python 3.11, 3.12 or 3.13:
+# With Python 3.11, 3.12 or 3.13. Each target creates .venv and installs what it needs.
 #
-#   make run            make .venv, install, start a three-node cluster (PORT=2181 DIR=.coord)
-#   make test           make .venv, install, run every test; names what it skipped and why
+#   make run              start a three-server cluster (PORT=2181 DIR=.coord)
+#   make check            formatting, lint, types, import contracts and unit tests
+#   make test             the main test suite; lists what it skipped and why
+#   make test-all         make test, then test-long, crash, damage, zk-differential and jepsen-ci
+#   make lint types       static checks only; make format applies automatic fixes
 #
-# For developers:
+# Long tests:
 #
-#   make check          format, lint, types, import rules, fast tests
-#   make lint types     one of them;  make format  rewrites
-#   make sim            the night's simulation: corpus, 5,000 new schedules (on a compiled copy),
-#                       lines executed, planted bugs; up to an hour. SCHEDULES=500: a part of it;
-#                       LEDGER=FILE: as a part of that campaign
-#   make sim SEED=17    replay one simulated cluster;  make sim PLAN=FILE  the plans of a file
-#   make campaign       a longer search (TOTAL=100000 schedules), resumed from the ledger
-#                       .sim/campaign.jsonl, or LEDGER=FILE
-#   make crash          5,000 crash images of the real store, 100 of them served, and the controls;
-#                       needs gcc and root (IMAGES=… SERVED=…)
-#   make damage         files of one node damaged at random: 1,060 trials (TRIALS=… SEED=…)
-#   make jepsen         break real clusters in twelve ways, 30 s each, and judge what they did
-#   make jepsen-ci      six of them, shorter, with several faults at once: four minutes
-#   make jepsen-campaign
-#                       ten workloads, twelve faults on 3 and 5 nodes, hours; goes on where it stopped
-#   make http-api       the HTTP API against its own OpenAPI description, EXAMPLES=100 each, drawn
-#   make zk-differential
-#                       SEQUENCES=2000 drawn from SEED=1 play against a real ZooKeeper as well
-#   make node-client    the ZooKeeper client for Node.js that the tests run (needs npm)
-#   make compile        build/compiled: a copy whose hot modules are compiled, a quarter faster; needs
-#                       gcc and Python's headers. PYTHONPATH=build/compiled .venv/bin/coord … runs it
-#   make test-compiled  the fast tests against that copy, but for the simulator, which needs the sources
-#   make bench          compare both builds with ZooKeeper and etcd, 40 minutes; writes docs/reference/performance.md
-#                       BENCH='--quick' or other options of bench/run.py: print the results only
-#   make bench-deps     Debian, root: ZooKeeper, etcd and what their load generators need
-#   make image          the container image coord:local (BASE=python:3.12-slim-bookworm)
-#   make base-image     Debian, root: a base for it where none can be pulled (coord-base:bookworm)
-#   make demo-image     the same for the demo's HAProxy (HAPROXY_IMAGE=coord-haproxy:bookworm)
-#   make compose-test   the cluster of docker-compose.yml is killed, cut off, wiped and restarted
-#   make docs           the documentation site, in build/site
-#   make system-deps    Debian, root: what any suite needs from the system
-#   make clean          everything a target above has made
+#   make test-long        simulation sweeps, other languages' clients and fault tests
+#   make sim              SCHEDULES=6500 new simulated schedules, line coverage and planted bugs;
+#                         up to an hour. LEDGER=FILE records the results
+#   make sim SEED=17      replay one schedule; PLAN=FILE replays the plans in a file
+#   make campaign         TOTAL=100000 schedules, resumed from .sim/campaign.jsonl or LEDGER=FILE
+#   make crash            recover from 5,000 crash images; needs gcc and root (IMAGES= SERVED=)
+#   make damage           corrupt one server's files in 1,060 trials (TRIALS= SEED=)
+#   make jepsen           twelve 30-second fault runs on real clusters
+#   make jepsen-ci        six shorter runs with combined faults
+#   make jepsen-campaign  every workload and fault on 3 and 5 servers; takes hours, resumable
+#   make http-api         test the HTTP API against its OpenAPI description (EXAMPLES=100)
+#   make zk-differential  compare random sequences with a real ZooKeeper (SEQUENCES=2000 SEED=)
+#   make compose-test     fault tests on the docker-compose.yml cluster
 #
-# PYTHON=python3.12 chooses the interpreter, VENV=dir where its environment lives.
+# Builds and benchmarks:
+#
+#   make compile          compile the hot modules into build/compiled; needs gcc and Python's
+#                         headers. Run the result with PYTHONPATH=build/compiled
+#   make test-compiled    the unit tests against that build
+#   make bench            compare both builds with ZooKeeper and etcd and rewrite the performance
+#                         page; 40 minutes. BENCH='--quick' or other options only print results
+#   make image            the container image coord:local (BASE=python:3.12-slim-bookworm)
+#   make docs             the documentation site, in build/site
+#   make node-client      install the Node.js ZooKeeper client for the tests; needs npm
+#   make clean            remove everything that these targets created
+#
+# On Debian, as root:
+#
+#   make system-deps      install the system packages that the tests need
+#   make bench-deps       install ZooKeeper, etcd and the load generators' dependencies
+#   make base-image       build coord-base:bookworm, if no base image can be pulled
+#   make demo-image       the same for the demo (HAPROXY_IMAGE=coord-haproxy:bookworm)
+#
+# PYTHON=python3.12 selects the interpreter, VENV=dir the environment's directory.
 
 USABLE := import sys; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 14))
 PYTHON ?= $(shell for p in python3 python3.13 python3.12 python3.11; do \
@@ -67,7 +70,7 @@ unexport PYTHONDONTWRITEBYTECODE
 INSTALL := $(BIN)/python -m pip install --quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test check lint types format imports fast-test sim simulator campaign crash \
+.PHONY: help docs run test test-long test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test
@@ -115,20 +118,28 @@ $(VENV)/.has-$(NODE_CLIENT): $(MADE)
 run: $(VENV)/.has-server
 	@exec $(BIN)/coord dev --port $(PORT) --dir $(DIR)
 
-test: $(VENV)/.has-test $(if $(shell command -v npm),node-client)
-	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup
+PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup
+UNIT := not integration and not slow and not simulation and not fuzz and not long
+
+test: $(VENV)/.has-test
+	@$(PYTEST) -m 'not long'
+
+test-long: $(VENV)/.has-test $(if $(shell command -v npm),node-client)
+	@$(PYTEST) -m long
+
+test-all: test test-long crash damage jepsen-ci
+	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1
 
 fast-test: $(VENV)/.has-test
-	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup -m 'not integration and not slow'
+	@$(PYTEST) -m '$(UNIT)'
 
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
 
 test-compiled: $(VENV)/.has-test compile
 	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/build/compiled \
-	  $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
-	  -o pythonpath='build/compiled .' --ignore tests/sim \
-	  -m 'not integration and not slow and not uncompiled'
+	  $(PYTEST) -o pythonpath='build/compiled .' --ignore tests/sim \
+	  -m 'not integration and not slow and not long and not uncompiled'
 
 check: lint types fast-test
 
@@ -180,10 +191,10 @@ jepsen: $(VENV)/.has-test
 	@$(BIN)/python -m jepsen_lite matrix --small --time 30 --ok 1000 --again 1 \
 	  --ledger jepsen-runs/small.jsonl
 
-# Lasts until enough was done: longer on a slow machine. What still is unknown then is a failure.
 http-api: $(VENV)/.has-test
 	COORD_HTTP_API_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest -q tests/server/http/api/test_openapi.py
 
+# Each run lasts until enough operations have succeeded. An UNKNOWN verdict is a failure.
 jepsen-ci: $(VENV)/.has-test
 	@rm -f jepsen-runs/ci.jsonl
 	@$(BIN)/python -m jepsen_lite matrix --ci --time 15 --ok 1000 --rate 200 --again 2 \

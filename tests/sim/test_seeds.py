@@ -52,6 +52,7 @@ def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
 
 
 @pytest.mark.simulation
+@pytest.mark.long
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_clusters_hold(first: int) -> None:
     """Under the faults of each seed's plan everything promised holds, and the cluster recovers."""
