@@ -18,6 +18,8 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, settings
 
+from coord.testing.plugin import coord_cluster  # noqa: F401 - works without the entry point
+
 _UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("ci", _UNTIMED, derandomize=True)
 settings.register_profile("explore", _UNTIMED, max_examples=2_000)
