@@ -111,6 +111,7 @@ def open_member_store(
         log.written_bytes,
         lambda: keeper.machine.data_bytes,
         options.quota_bytes,
+        lambda: keeper.env.unflushed_bytes,
     )
     return MemberStore(
         log,

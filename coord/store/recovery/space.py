@@ -63,6 +63,7 @@ class SpaceGuard:
 
     ``free_bytes``: what the file system has left. ``written_bytes``: what the log has written so
     far, a number that only grows. ``replicated_bytes``: what counts against the quota.
+    ``unflushed_bytes``: accepted writes that will take disk space at the next flush.
     """
 
     def __init__(
@@ -72,12 +73,14 @@ class SpaceGuard:
         written_bytes: Callable[[], int] = lambda: 0,
         replicated_bytes: Callable[[], int] = lambda: 0,
         quota_bytes: int | None = None,
+        unflushed_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self._free_bytes = free_bytes
         self._reserve = reserve
         self._written_bytes = written_bytes
         self._replicated_bytes = replicated_bytes
         self._quota_bytes = quota_bytes
+        self._unflushed_bytes = unflushed_bytes
         self._calls = 0
         self._seen_bytes = 0
         self.free_bytes = 0
@@ -118,6 +121,7 @@ class SpaceGuard:
             reserve.make()
             free = self._free_bytes()
         self.free_bytes = free
+        free = max(0, free - self._unflushed_bytes())
         used = self._replicated_bytes()
         self.disk_is_short = not reserve.held or free < reserve.size
         if self.disk_is_short:

@@ -211,6 +211,11 @@ class WriteBehind:
         return self._changes > 0 or self._steps is not None
 
     @property
+    def unflushed_bytes(self) -> int:
+        """Bytes of committed records that have not reached the file."""
+        return self._bytes + (self._frozen_bytes if self._steps is not None else 0)
+
+    @property
     def is_folding(self) -> bool:
         """A fold is under way."""
         return self._steps is not None

@@ -151,3 +151,15 @@ def test_free_bytes_are_those_of_the_file_system(tmp_path: Path) -> None:
     """The default reading agrees with the system's own."""
     found = os.statvfs(tmp_path)
     assert 0 < free_bytes_of(tmp_path)() <= found.f_blocks * found.f_frsize
+
+
+def test_unflushed_changes_count_as_used_space(tmp_path):
+    """Otherwise the next flush fills the disk before any write has been refused."""
+    unflushed = [2 * SIZE]
+    reserve = ReserveFile(tmp_path, SIZE)
+    guard = SpaceGuard(lambda: 3 * SIZE, reserve, unflushed_bytes=lambda: unflushed[0])
+    assert guard.writes_allowed()
+    unflushed[0] += 1
+    guard.look()
+    assert not guard.writes_allowed()
+    assert reserve.held
