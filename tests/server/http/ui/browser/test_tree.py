@@ -75,7 +75,7 @@ def test_no_letter_is_lost_on_the_way_to_the_search(tab: Tab) -> None:
     assert page.evaluate(PRESS_FOR_SEARCH) == "search"
     page.wait_for_url(re.compile("#/tree/$"))
     page.go_back()
-    page.get_by_role("heading", name="Members").wait_for()
+    page.get_by_role("heading", name="Members", exact=True).wait_for()
 
 
 NAMES: Final = (
