@@ -9,17 +9,23 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from coord_client import LeaderElection, connect
+from coord_client import Hold, LeaderElection, connect
 
 
 async def main(hosts: str = "127.0.0.1:2181", name: str = "me", timeout_s: str = "10") -> None:
     """Campaign, lead, and campaign again after each loss."""
-    async with connect(hosts, client_name=name, session_timeout_s=float(timeout_s)) as client:
-        while True:
-            async with LeaderElection(client, "/examples/leader", name) as leadership:
-                print(f"{name} leads with token {leadership.token}", flush=True)
-                await leadership.wait_lost()
+
+    async def lead(leadership: Hold) -> None:
+        print(f"{name} leads with token {leadership.token}", flush=True)
+        try:
+            await leadership.wait_lost()
+        finally:
             print(f"{name} leads no longer", flush=True)
+
+    async with connect(
+        hosts, client_name=name, session_timeout_s=float(timeout_s), background=True
+    ) as client:
+        await LeaderElection(client, "/examples/leader", name).run_forever(lead)
 
 
 if __name__ == "__main__":

@@ -37,9 +37,51 @@ class _Call(Generic[T]):
             self._task.cancel()
             self._task.add_done_callback(self._take_back)
 
+    def wait(self) -> T:
+        """Return the result. Runs on the caller's thread."""
+        return self.outcome.get().result()
+
     def _take_back(self, task: asyncio.Task[T]) -> None:
         if not task.cancelled() and task.exception() is None and self._undo is not None:
             self._undo(task.result())
+
+
+class _Request(Generic[T]):
+    """A _Call without a task, which saves two event loop iterations."""
+
+    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        self._work = work
+        self._reply: asyncio.Future[Any] | None = None
+        self.outcome: Final[queue.SimpleQueue[tuple[T] | BaseException]] = queue.SimpleQueue()
+
+    def begin(self, _: object = None) -> None:
+        """Run the coroutine until it waits for a reply or ends."""
+        try:
+            self._reply = reply = self._work.send(None)
+        except StopIteration as end:
+            self.outcome.put((end.value,))
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
+            self.outcome.put(error)
+        else:
+            reply.add_done_callback(self.begin)
+
+    def abandon(self) -> None:
+        """The caller was interrupted: withdraw the request if it has not been sent."""
+        if self._reply is None:
+            self._work.close()
+        else:
+            self._reply.cancel()
+
+    def wait(self) -> T:
+        """Return the result. Runs on the caller's thread."""
+        outcome = self.outcome.get()
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome[0]
+
+
+async def _called(function: Callable[[], T]) -> T:
+    return function()
 
 
 class Background:
@@ -66,15 +108,24 @@ class Background:
 
         Raises MisuseError after a fork, after :meth:`stop`, and on the thread itself.
         """
+        return self._wait(work, _Call(work, undo))
+
+    def request(self, work: Coroutine[Any, Any, T]) -> T:
+        """A faster :meth:`run` for ``work`` that awaits nothing but the client's replies.
+
+        It has no task, so it cannot use ``asyncio.timeout`` and only closing the client ends it.
+        """
+        return self._wait(work, _Request(work))
+
+    def _wait(self, work: Coroutine[Any, Any, T], call: _Call[T] | _Request[T]) -> T:
         try:
             self._check_caller()
         except MisuseError:
             work.close()
             raise
-        call = _Call(work, undo)
         try:
             if self._submit(call.begin):
-                return call.outcome.get().result()
+                return call.wait()
         except asyncio.CancelledError:
             raise MisuseError("the client was closed during the call") from None
         except BaseException:
@@ -85,11 +136,18 @@ class Background:
 
     def finish(self, work: Coroutine[Any, Any, None]) -> None:
         """Run what ends a block: once the client is closed, nothing is left to do."""
+        self.run_or(work, None)
+
+    def run_or(
+        self, work: Coroutine[Any, Any, T], closed: T, undo: Callable[[T], object] | None = None
+    ) -> T:
+        """Like :meth:`run`, but return ``closed`` if the client is closed, before or meanwhile."""
         try:
-            self.run(work)
+            return self.run(work, undo)
         except MisuseError:
             if not self._is_stopped:
                 raise
+            return closed
 
     def _submit(self, step: Callable[[], None]) -> bool:
         """Have the thread do ``step``; False if it has been stopped."""
@@ -101,11 +159,11 @@ class Background:
 
     def read(self, function: Callable[[], T], undo: Callable[[T], object] | None = None) -> T:
         """What ``function`` returns on the thread; ``undo`` as for :meth:`run`."""
+        return self.run(_called(function), undo)
 
-        async def call() -> T:
-            return function()
-
-        return self.run(call(), undo)
+    def read_or(self, function: Callable[[], T], closed: T) -> T:
+        """Like :meth:`read`, but return ``closed`` if the client is closed."""
+        return self.run_or(_called(function), closed)
 
     def stop(self) -> None:
         """End the thread, unless that was done; what still runs there is cancelled."""

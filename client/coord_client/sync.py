@@ -31,7 +31,7 @@ from coord_client.background import Background
 from coord_client.client import REQUEST_TIMEOUT_S, Client
 from coord_client.recipes import Group, LeaderElection, Lock
 from coord_client.session import ConnectionState
-from coord_client.sync_recipes import SyncGroup, SyncLock
+from coord_client.sync_recipes import SyncElection, SyncGroup, SyncLock
 from coord_client.transaction import Operations, Result
 from coord_client.values import Created, Listing, Node, WatchBatch
 from coord_client.watches import WatchStream
@@ -204,7 +204,8 @@ class SyncClient:
         timeout_s: float | None = None,
     ) -> Node:
         """See Client.get."""
-        return self.call(lambda inner: inner.get(path, level=level, timeout_s=timeout_s))
+        background, inner = self._started()
+        return background.request(inner.get(path, level=level, timeout_s=timeout_s))
 
     def exists(
         self,
@@ -214,7 +215,8 @@ class SyncClient:
         timeout_s: float | None = None,
     ) -> Stat | None:
         """See Client.exists."""
-        return self.call(lambda inner: inner.exists(path, level=level, timeout_s=timeout_s))
+        background, inner = self._started()
+        return background.request(inner.exists(path, level=level, timeout_s=timeout_s))
 
     def children(
         self,
@@ -268,7 +270,8 @@ class SyncClient:
         self, path: str, data: bytes, *, version: int = -1, timeout_s: float | None = None
     ) -> Stat:
         """See Client.set."""
-        return self.call(lambda inner: inner.set(path, data, version=version, timeout_s=timeout_s))
+        background, inner = self._started()
+        return background.request(inner.set(path, data, version=version, timeout_s=timeout_s))
 
     def put(
         self,
@@ -356,10 +359,12 @@ class SyncClient:
         background, inner = self._started()
         return SyncLock(background, inner, Lock(inner, path, data, acl=acl))
 
-    def election(self, path: str, identity: str, *, acl: Iterable[Acl] | None = None) -> SyncLock:
+    def election(
+        self, path: str, identity: str, *, acl: Iterable[Acl] | None = None
+    ) -> SyncElection:
         """See coord_client.LeaderElection."""
         background, inner = self._started()
-        return SyncLock(background, inner, LeaderElection(inner, path, identity, acl=acl))
+        return SyncElection(background, inner, LeaderElection(inner, path, identity, acl=acl))
 
     def group(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncGroup:
         """See coord_client.Group."""

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import Final, Self
 
+from coord.model.errors import CoordError
 from coord.model.requests import Guard
 from coord_client.background import Background
 from coord_client.client import Client
-from coord_client.recipes import Group, GroupView, Hold, Lock, Membership
+from coord_client.recipes import Group, GroupView, Hold, LeaderElection, Lock, Membership
+from coord_client.recipes.election import Candidacy
 from coord_client.recipes.lock import Holder
 
 
@@ -26,29 +28,29 @@ class SyncHold:
     @property
     def is_held(self) -> bool:
         """See Hold.is_held."""
-        return self._background.read(lambda: self._inner.is_held)
+        return self._background.read_or(lambda: self._inner.is_held, False)
 
     @property
     def remaining_s(self) -> float:
         """See Hold.remaining_s."""
-        return self._background.read(lambda: self._inner.remaining_s)
+        return self._background.read_or(lambda: self._inner.remaining_s, 0.0)
 
     def guard(self) -> Guard:
         """See Hold.guard."""
         return self._inner.guard()
 
-    def wait_lost(self, timeout_s: float | None = None) -> bool:
+    def wait_lost(self, timeout_s: float | None = None, *, margin_s: float = 0.0) -> bool:
         """Wait up to ``timeout_s`` (None: no limit); return whether the hold was lost."""
 
         async def wait() -> bool:
             try:
                 async with asyncio.timeout(timeout_s):
-                    await self._inner.wait_lost()
+                    await self._inner.wait_lost(margin_s)
             except TimeoutError:
                 return False
             return True
 
-        return self._background.run(wait())
+        return self._background.run_or(wait(), True)
 
     def release(self, timeout_s: float | None = None) -> None:
         """See Hold.release."""
@@ -56,7 +58,7 @@ class SyncHold:
 
 
 class SyncLock:
-    """See coord_client.Lock and coord_client.LeaderElection."""
+    """See coord_client.Lock."""
 
     def __init__(self, background: Background, client: Client, inner: Lock) -> None:
         self._background = background
@@ -97,6 +99,46 @@ class SyncLock:
         self._background.finish(self._inner.__aexit__(kind, error, trace))
 
 
+class SyncElection(SyncLock):
+    """See coord_client.LeaderElection.
+
+    ``work`` runs on the calling thread. A thread cannot be cancelled, so ``work`` must return once
+    ``is_held`` is False: ``while not leadership.wait_lost(timeout_s=1): ...``.
+    """
+
+    _inner: LeaderElection
+
+    def campaign(self, timeout_s: float | None = None) -> SyncHold:
+        """See LeaderElection.campaign."""
+        return self.acquire(timeout_s)
+
+    def leader(self) -> str | None:
+        """See LeaderElection.leader."""
+        return self._background.run(self._inner.leader())
+
+    def run(self, work: Callable[[SyncHold], object]) -> None:
+        """See LeaderElection.run. A CoordError raised after the loss counts as cancellation."""
+        while True:
+            with self as leadership:
+                try:
+                    work(leadership)
+                except CoordError:
+                    if leadership.is_held:
+                        raise
+                if leadership.is_held:
+                    return
+
+    def run_forever(self, work: Callable[[SyncHold], object]) -> None:
+        """See LeaderElection.run_forever. Returns when the client is closed."""
+        background, candidacy = self._background, Candidacy(self._client, self._inner)
+        while (hold := background.run_or(candidacy.next_term(), None, self._give_back)) is not None:
+            try:
+                with candidacy.logging_errors():
+                    work(SyncHold(background, hold))
+            finally:
+                background.finish(candidacy.resign(hold))
+
+
 class SyncGroup:
     """See coord_client.Group."""
 
@@ -105,10 +147,12 @@ class SyncGroup:
         self._client = client
         self._inner = inner
 
-    def join(self, name: str, data: bytes = b"", *, wait: bool = False) -> SyncMembership:
+    def join(
+        self, name: str, data: bytes = b"", *, wait: bool = False, background: bool = False
+    ) -> SyncMembership:
         """See Group.join."""
         membership = self._background.run(
-            self._inner.join(name, data, wait=wait),
+            self._inner.join(name, data, wait=wait, background=background),
             lambda unclaimed: self._client.clean_up(unclaimed.leave()),
         )
         return SyncMembership(self._background, membership)
@@ -117,9 +161,9 @@ class SyncGroup:
         """See Group.members."""
         return self._background.run(self._inner.members())
 
-    def view(self) -> SyncGroupView:
+    def view(self, *, background: bool = False) -> SyncGroupView:
         """See Group.view."""
-        return SyncGroupView(self._background, self._inner.view())
+        return SyncGroupView(self._background, self._inner.view(background=background))
 
 
 class SyncMembership:
@@ -128,6 +172,11 @@ class SyncMembership:
     def __init__(self, background: Background, inner: Membership) -> None:
         self._background = background
         self._inner = inner
+
+    @property
+    def is_member(self) -> bool:
+        """See Membership.is_member."""
+        return self._background.read_or(lambda: self._inner.is_member, False)
 
     def update(self, data: bytes) -> None:
         """See Membership.update."""
@@ -146,7 +195,7 @@ class SyncMembership:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._background.finish(self._inner.leave())
+        self._background.finish(self._inner.__aexit__(kind, error, trace))
 
 
 class SyncGroupView:

@@ -6,23 +6,27 @@ import asyncio
 
 import pytest
 
-from coord_client import Client, ConnectionState, errors
+from coord_client import Client, ConnectionState, ForeignPathError, Group, LeaderElection, errors
+from coord_client.sync import SyncClient
 from tests.client.helpers import client_of
 from tests.client.virtual import fast_in_virtual_time, now_ms
 
 
 def stop(cluster):
+    """Take all servers down."""
     for host in cluster.connect_string.split(","):
         cluster.kill(host)
 
 
 def background_client(cluster, **options):
+    """A client that does not wait in start()."""
     hosts = cluster.connect_string.split(",")
     return Client(hosts, dial=cluster.dial, clock_ms=now_ms, background=True, **options)
 
 
 @fast_in_virtual_time
 async def test_background_client_connects_when_the_cluster_starts(cluster, caplog):
+    """Meanwhile it logs why it has no connection."""
     stop(cluster)
     async with background_client(cluster, auth=[("digest", "alice:secret")]) as client:
         with pytest.raises(errors.OperationTimeoutError):
@@ -35,6 +39,7 @@ async def test_background_client_connects_when_the_cluster_starts(cluster, caplo
 
 @fast_in_virtual_time
 async def test_rejected_credential_closes_a_background_client(cluster):
+    """A queued write is not sent without the identity."""
     async with background_client(cluster, auth=[("digest", "alice:wrong")]) as client:
         write, wait = await asyncio.gather(
             client.create("/a"), client.wait_connected(), return_exceptions=True
@@ -48,6 +53,7 @@ async def test_rejected_credential_closes_a_background_client(cluster):
 
 @fast_in_virtual_time
 async def test_failed_start_can_be_retried(cluster):
+    """But a closed client stays closed."""
     stop(cluster)
     client = client_of(cluster)
     for _ in range(2):
@@ -59,3 +65,111 @@ async def test_failed_start_can_be_retried(cluster):
     assert client.state is ConnectionState.CLOSED
     with pytest.raises(errors.MisuseError):
         await client.start()
+
+
+@pytest.mark.parametrize("reaction", ["returns", "times out", "is cancelled", "has a bug"])
+@fast_in_virtual_time
+async def test_run_forever_leads_again_after_an_outage(cluster, reaction, caplog):
+    """Each term has a greater token, and closing the client ends the loop."""
+    tokens = []
+
+    async def lead(leadership):
+        tokens.append(leadership.token)
+        while reaction == "times out":
+            await client.get("/", timeout_s=1)
+            await asyncio.sleep(1)
+        if reaction == "is cancelled":
+            await asyncio.Event().wait()
+        await leadership.wait_lost(margin_s=2)
+        if reaction == "has a bug":
+            raise ZeroDivisionError
+
+    stop(cluster)
+    async with background_client(cluster) as client:
+        running = asyncio.create_task(LeaderElection(client, "/e", "me").run_forever(lead))
+        for term in (1, 2, 3):
+            await asyncio.sleep(60)
+            if term == 3:
+                cluster.expire(client.session_id)
+            cluster.down.clear()
+            await asyncio.sleep(5)
+            assert len(tokens) == term
+            stop(cluster)
+    await running
+    assert tokens == sorted(set(tokens))
+    assert ("ZeroDivisionError" in caplog.text) == (reaction == "has a bug")
+
+
+@fast_in_virtual_time
+async def test_run_forever_raises_permanent_errors(cluster):
+    """Retrying would hide them."""
+    async with background_client(cluster, auth=[("digest", "alice:wrong")]) as client:
+        with pytest.raises(errors.AuthFailedError):
+            await LeaderElection(client, "/e", "me").run_forever(None)
+    async with client_of(cluster) as client:
+        await Group(client, "/g").join("a")
+        with pytest.raises(ForeignPathError):
+            await LeaderElection(client, "/g", "me").run_forever(None)
+
+
+@fast_in_virtual_time
+async def test_group_starts_without_a_cluster(cluster):
+    """The member joins with its latest data."""
+    stop(cluster)
+    async with background_client(cluster) as client:
+        group = Group(client, "/g")
+        member = await group.join("a", b"old", background=True)
+        async with member, group.view(background=True) as view:
+            await member.update(b"new")
+            await asyncio.sleep(60)
+            assert (member.is_member, view.members) == (False, {})
+            cluster.down.clear()
+            assert await view.wait_changed() == {"a": b"new"}
+        assert await group.members() == {}
+
+
+@pytest.mark.parametrize(("outage_s", "wait_s"), [(0, 2), (5, 0)])
+@fast_in_virtual_time
+async def test_shutdown_during_an_outage(cluster, outage_s, wait_s):
+    """Nothing raises, and the waits of nested blocks do not add up."""
+    async with client_of(cluster) as client:
+        group = Group(client, "/g")
+        async with await group.join("a"), await group.join("b"), group.view():
+            stop(cluster)
+            await asyncio.sleep(outage_s)
+            began_ms = now_ms()
+    assert round((now_ms() - began_ms) / 1_000) == wait_s
+
+
+@fast_in_virtual_time
+async def test_member_that_left_during_an_outage_is_removed_afterwards(cluster):
+    """The session survives, so the client has to delete the znode."""
+    async with client_of(cluster) as client:
+        group = Group(client, "/g")
+        async with await group.join("a"):
+            stop(cluster)
+            await asyncio.sleep(3)
+        cluster.down.clear()
+        await asyncio.sleep(2)
+        assert await group.members() == {}
+
+
+@pytest.mark.parametrize("method", ["run", "run_forever"])
+def test_blocking_election_campaigns_again(cluster, method):
+    """The work runs on the caller's thread, where it can use the client."""
+    leaders = []
+
+    def lead(leadership):
+        leaders.append(election.leader())
+        if len(leaders) == 1:
+            client.read(lambda inner: cluster.expire(inner.session_id))
+            leadership.wait_lost()
+            raise errors.SessionExpiredError("as a write would")
+        if method == "run_forever":
+            client.close()
+            leaders.append((leadership.is_held, leadership.wait_lost()))
+
+    with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
+        election = client.election("/e", "me")
+        getattr(election, method)(lead)
+    assert leaders == (["me", "me"] if method == "run" else ["me", "me", (False, True)])

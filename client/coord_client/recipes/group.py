@@ -16,6 +16,7 @@ from coord.model.errors import (
     MisuseError,
     NodeExistsError,
     NoNodeError,
+    OperationTimeoutError,
     SessionExpiredError,
     TransactionError,
 )
@@ -45,18 +46,24 @@ class Group:
         self._client = client
         self._path = path
 
-    async def join(self, name: str, data: bytes = b"", *, wait: bool = False) -> Membership:
+    async def join(
+        self, name: str, data: bytes = b"", *, wait: bool = False, background: bool = False
+    ) -> Membership:
         """Join the group. The member rejoins automatically after a session expiry.
 
         Raises NodeExistsError if the name is taken. With ``wait``, waits for the name instead, for
         example until the previous session of a restarted process expires.
+
+        With ``background``, returns immediately and joins as soon as the cluster and the name are
+        available. Refusals are logged and retried; see :attr:`Membership.is_member`.
         """
-        checked_path(join(self._path, checked_member_name(name)))
-        await claim(self._client, self._path, self.KIND, self._acl)
-        names = await self._client.children(self._path, timeout_s=math.inf)
-        refuse_beside_members(self._path, names)
-        membership = Membership(self._client, join(self._path, name), data, self._acl)
-        await membership.enter(wait=wait)
+        path = checked_path(join(self._path, checked_member_name(name)))
+        membership = Membership(self._client, path, checked_data(data), self._acl)
+        if background:
+            membership.keep_joined()
+        else:
+            await _prepare(self._client, self._path, self._acl)
+            await membership.enter(wait=wait)
         return membership
 
     async def members(self) -> dict[str, bytes]:
@@ -77,9 +84,18 @@ class Group:
         refuse_beside_members(self._path, found)
         return found
 
-    def view(self) -> GroupView:
-        """A live view, to be used with ``async with``."""
-        return GroupView(self._client, self._path, self._acl)
+    def view(self, *, background: bool = False) -> GroupView:
+        """A live view, to be used with ``async with``.
+
+        With ``background``, entering does not wait: the view is empty until the cluster answers.
+        """
+        return GroupView(self._client, self._path, self._acl, background=background)
+
+
+async def _prepare(client: Client, path: str, acl: tuple[Acl, ...] | None) -> None:
+    """Create the group's znode if it is missing. Raises ForeignPathError."""
+    await claim(client, path, Group.KIND, acl)
+    refuse_beside_members(path, await client.children(path, timeout_s=math.inf))
 
 
 class Membership:
@@ -95,6 +111,7 @@ class Membership:
         self._told = data
         """What our node holds, as far as we know."""
         self._stat: Stat | None = None
+        self._creating: asyncio.Task[Stat] | None = None
         self._keeper: asyncio.Task[None] | None = None
 
     @property
@@ -105,14 +122,19 @@ class Membership:
     async def enter(self, *, wait: bool) -> None:
         """Create the member's znode, and recreate it whenever it is lost."""
         await self._create(wait=wait)
-        self._keeper = self._client.spawn(self._keep(), "coord-group-keeper")
+        self.keep_joined()
+
+    def keep_joined(self) -> None:
+        """Join in the background, and again after each session expiry."""
+        if self._keeper is None:
+            self._keeper = self._client.spawn(self._keep(), "coord-group-keeper")
 
     async def _create(self, *, wait: bool) -> None:
         steps = steps_of(self._client, parent_of(self._path), Group.KIND, self._acl)
         while True:
             self._told = self._data
             create = steps.add_member(name_of(self._path), checked_data(self._told))
-            creating = self._client.spawn(create, "coord-group-enter")
+            creating = self._creating = self._client.spawn(create, "coord-group-enter")
             try:
                 self._stat = await outcome_of(creating)
             except SessionExpiredError:
@@ -126,6 +148,8 @@ class Membership:
                 raise
             else:
                 return
+            finally:
+                self._creating = None
 
     async def _undo(self, creating: asyncio.Task[Stat]) -> None:
         with contextlib.suppress(CoordError):
@@ -142,8 +166,9 @@ class Membership:
                 refusals += 1
                 if refusals == 1:
                     log.warning(
-                        "member %s: rejoin refused, retrying: %s",
+                        "member %s: %s refused, retrying: %s",
                         self._path,
+                        "join" if self._stat is None else "rejoin",
                         error,
                     )
                 await self._client.back_off(refusals)
@@ -153,7 +178,9 @@ class Membership:
             if self._told is not self._data:  # Updated while it joined.
                 await self._tell(self._stat)
             await wait_session_end(self._client, self._stat.ephemeral_owner)
-        if is_refused:  # Perhaps because the group's own node is gone.
+        if self._stat is None:
+            await _prepare(self._client, parent_of(self._path), self._acl)
+        elif is_refused:  # Perhaps because the group's own node is gone.
             await claim(self._client, parent_of(self._path), Group.KIND, self._acl)
         await self._create(wait=True)
 
@@ -189,8 +216,13 @@ class Membership:
         was_member = self.is_member
         stat, self._stat = self._stat, None
         if stat is not None and was_member and self._client.state is not ConnectionState.CLOSED:
-            work = self._client.spawn(self._remove(stat), "coord-group-leave")
-            await give_back(self._client, work, f"leaving {self._path}", timeout_s)
+            removal = self._remove(stat)
+        elif self._creating is not None and self._client.state is ConnectionState.CONNECTED:
+            removal = self._undo(self._creating)  # Others may already see the member.
+        else:
+            return
+        work = self._client.spawn(removal, "coord-group-leave")
+        await give_back(self._client, work, f"leaving {self._path}", timeout_s)
 
     async def _remove(self, stat: Stat) -> None:
         """Delete our node, and only ours: not one that another has created since."""
@@ -208,13 +240,25 @@ class Membership:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self.leave()
+        # An outage must not fail a shutdown: the znode goes on reconnect, or with the session.
+        with contextlib.suppress(TimeoutError, OperationTimeoutError):
+            async with asyncio.timeout(self._client.cleanup_wait_s):
+                await self.leave()
 
 
 class GroupView:
     """The members, kept up to date in the background; see ``members`` and ``wait_changed``."""
 
-    def __init__(self, client: Client, path: str, acl: tuple[Acl, ...] | None = None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        path: str,
+        acl: tuple[Acl, ...] | None = None,
+        *,
+        background: bool = False,
+    ) -> None:
+        self._opens_in_background = background
+        self._failure: CoordError | None = None
         self._acl = acl
         self._client = client
         self._path = path
@@ -236,6 +280,8 @@ class GroupView:
         Raises ForeignPathError if the path contains another recipe's znodes. If the view has
         failed, for example because the client was closed, raises that error.
         """
+        if self._failure is not None:
+            raise self._failure.with_traceback(None)
         while self._stream is not None and (batch := self._stream.next_nowait()) is not None:
             self._apply(batch)
         refuse_beside_members(self._path, self._foreign)
@@ -248,32 +294,42 @@ class GroupView:
 
         Raises MisuseError if the view is closed.
         """
-        assert self._stream is not None, "use `async with group.view() as view`"
+        assert self._follower is not None, "use `async with group.view() as view`"
         before = self._told
         while self.members == before:
-            if self._follower is None or self._follower.done():
+            if self._follower.done():
                 raise MisuseError(f"the view of {self._path} is closed")
             self._changed.clear()
             await self._changed.wait()
         return self.members
 
-    async def _follow(self, stream: WatchStream) -> None:
+    async def _follow(self) -> None:
         try:
-            async for batch in stream:
-                self._apply(batch)
-        finally:
-            self._changed.set()  # Whoever waits asks the stream what has ended it.
+            stream = self._stream or await self._open(math.inf)
+        except CoordError as error:
+            self._failure = error
+            return
+        async for batch in stream:
+            self._apply(batch)
+
+    async def _open(self, timeout_s: float | None) -> WatchStream:
+        await claim(self._client, self._path, Group.KIND, self._acl)
+        listing, self._stream = await self._client.list_and_watch(self._path, timeout_s=timeout_s)
+        self._apply(WatchBatch(listing.revision, (), listing.nodes))
+        return self._stream
 
     async def __aenter__(self) -> Self:
-        await claim(self._client, self._path, Group.KIND, self._acl)
-        listing, self._stream = await self._client.list_and_watch(self._path)
-        self._apply(WatchBatch(listing.revision, (), listing.nodes))
-        try:
-            _ = self.members
-        except ForeignPathError:
-            self._stream.close()
-            raise
-        self._follower = self._client.spawn(self._follow(self._stream), "coord-group-view")
+        checked_path(self._path)
+        self._stream = self._failure = None
+        if not self._opens_in_background:
+            stream = await self._open(None)
+            try:
+                _ = self.members
+            except ForeignPathError:
+                stream.close()
+                raise
+        self._follower = self._client.spawn(self._follow(), "coord-group-view")
+        self._follower.add_done_callback(lambda _: self._changed.set())
         return self
 
     async def __aexit__(

@@ -33,6 +33,8 @@ class Target:
     as_json: bool
     auth: tuple[tuple[str, str], ...] = field(default=(), repr=False)
     """(scheme, credential) to prove."""
+    background: bool = False
+    """Whether to keep connecting instead of failing after ``timeout_s``."""
 
 
 Opener = Callable[[Target], AbstractAsyncContextManager["Client"]]
@@ -47,6 +49,7 @@ def _open(target: Target) -> AbstractAsyncContextManager[Client]:
         request_timeout_s=target.timeout_s,
         client_name="coord",
         auth=target.auth,
+        background=target.background,
     )
 
 

@@ -6,7 +6,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -84,7 +84,8 @@ def hold_options(function: F) -> F:
         click.option(
             "--again",
             is_flag=True,
-            help="If the lock or leadership is lost, wait for it and run COMMAND again.",
+            help="If the lock or leadership is lost, wait for it and run COMMAND again."
+            " Also wait for a cluster that is down at startup.",
         ),
     ):
         function = decorate(function)
@@ -178,6 +179,7 @@ def lock_command(
 
 
 def _finish(target: Target, job: Job) -> None:
+    target = replace(target, background=job.again and job.wait_s != 0)
     code = context.call(target, lambda client: work(client, target, job))
     click.get_current_context().exit(code)
 
@@ -225,6 +227,8 @@ async def _obtain(client: Client, job: Job, arrived: asyncio.Queue[int]) -> Hold
         return exits.of_signal(asked.result())
     if not asked.cancelled():
         arrived.put_nowait(asked.result())  # It came with the hold: the command hears of it.
+    if client.failure is not None:
+        raise client.failure
     try:
         hold = acquiring.result()
     except OperationTimeoutError:
