@@ -12,6 +12,17 @@ from coord.model.acl import OPEN, READ_ONLY, Acl
 from coord.model.events import ChangeKind
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
+from coord_client.caches import (
+    CacheChange,
+    CachedNode,
+    CacheUpdate,
+    ChildrenCache,
+    DecodeError,
+    LiveConfig,
+    NodeCache,
+    Snapshot,
+    TreeCache,
+)
 from coord_client.client import Client
 from coord_client.credentials import digest_id
 from coord_client.opening import connect
@@ -32,22 +43,31 @@ __all__ = [
     "OPEN",
     "READ_ONLY",
     "Acl",
+    "CacheChange",
+    "CacheUpdate",
+    "CachedNode",
     "ChangeKind",
+    "ChildrenCache",
     "Client",
     "ConnectionState",
     "CreateMode",
     "Created",
+    "DecodeError",
     "ForeignPathError",
     "Group",
     "Hold",
     "LeaderElection",
     "ListedNode",
     "Listing",
+    "LiveConfig",
     "Lock",
     "Node",
+    "NodeCache",
     "ReadLevel",
+    "Snapshot",
     "Stat",
     "Transaction",
+    "TreeCache",
     "WatchBatch",
     "WatchChange",
     "WatchStream",

@@ -43,10 +43,12 @@ from coord_client.subtree import (
     set_or_create,
 )
 from coord_client.transaction import Transaction
+from coord_client.updating import Modify, compare_and_set
 from coord_client.values import Created, Listing, Node
 from coord_client.watches import (
     PERSISTENT,
     RECURSIVE,
+    ChangeFeed,
     Subscription,
     WatchStream,
     WatchTable,
@@ -443,6 +445,17 @@ class Client:
         """Set a znode's data, creating the znode if it does not exist."""
         return await set_or_create(self, path, data, make_parents, timeout_s)
 
+    async def update(
+        self, path: str, fn: Modify, *, default: bytes | None = None, timeout_s: float | None = None
+    ) -> Node:
+        """Replace a znode's data with ``fn(data)`` atomically; return the znode as written.
+
+        ``fn`` may be async. It is called again after each conflicting write, until ``timeout_s``
+        has passed. A missing znode raises NoNodeError, unless ``default`` is given: then it is
+        created, with its ancestors, and holds ``fn(default)``.
+        """
+        return await compare_and_set(self, path, fn, default, self.limit_s(timeout_s))
+
     async def set_acl(
         self,
         path: str,
@@ -553,6 +566,14 @@ class Client:
         return await self.admin.why_session(session_id)
 
     # --- for recipes ---------------------------------------------------------------------------
+
+    def change_feed(self, path: str, *, recursive: bool) -> ChangeFeed:
+        """Open the watch of a cache, which reads the znodes itself."""
+        self._check_usable()
+        mode = RECURSIVE if recursive else PERSISTENT
+        feed = ChangeFeed(self._watches, self.server_path(path), mode)
+        self._watches.add(feed)
+        return feed
 
     def server_path(self, path: str) -> str:
         """``path`` with the chroot in front. Raises BadArgumentsError."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import os
 import ssl
 import threading
 import weakref
@@ -28,9 +29,12 @@ from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord_client import opening
 from coord_client.background import Background
+from coord_client.caches import ChildrenCache, LiveConfig, NodeCache, TreeCache
+from coord_client.caches.config import NO_DEFAULT, Format
 from coord_client.client import REQUEST_TIMEOUT_S, Client
 from coord_client.recipes import Group, LeaderElection, Lock
 from coord_client.session import ConnectionState
+from coord_client.sync_caches import SyncChildrenCache, SyncLiveConfig, SyncNodeCache, SyncTreeCache
 from coord_client.sync_recipes import SyncElection, SyncGroup, SyncLock
 from coord_client.transaction import Operations, Result
 from coord_client.values import Created, Listing, Node, WatchBatch
@@ -286,6 +290,21 @@ class SyncClient:
             lambda inner: inner.put(path, data, make_parents=make_parents, timeout_s=timeout_s)
         )
 
+    def update(
+        self,
+        path: str,
+        fn: Callable[[bytes], bytes],
+        *,
+        default: bytes | None = None,
+        timeout_s: float | None = None,
+    ) -> Node:
+        """See Client.update. ``fn`` runs on a worker thread, so it may block and use the client."""
+        return self.call(
+            lambda inner: inner.update(
+                path, lambda data: asyncio.to_thread(fn, data), default=default, timeout_s=timeout_s
+            )
+        )
+
     def set_acl(
         self,
         path: str,
@@ -351,6 +370,37 @@ class SyncClient:
     def why_session(self, session_id: int) -> dict[str, Any]:
         """See Client.why_session."""
         return self.call(lambda inner: inner.why_session(session_id))
+
+    # --- data sync -------------------------------------------------------------------------------
+
+    def node_cache(self, path: str) -> SyncNodeCache:
+        """See coord_client.NodeCache."""
+        background, inner = self._started()
+        return SyncNodeCache(background, NodeCache(inner, path))
+
+    def children_cache(self, path: str) -> SyncChildrenCache:
+        """See coord_client.ChildrenCache."""
+        background, inner = self._started()
+        return SyncChildrenCache(background, ChildrenCache(inner, path))
+
+    def tree_cache(self, path: str) -> SyncTreeCache:
+        """See coord_client.TreeCache."""
+        background, inner = self._started()
+        return SyncTreeCache(background, TreeCache(inner, path))
+
+    def live_config(
+        self,
+        path: str,
+        decode: Format | Callable[[bytes], T] = "json",
+        *,
+        convert: Callable[[Any], T] | None = None,
+        default: T = NO_DEFAULT,
+        file: str | os.PathLike[str] | None = None,
+    ) -> SyncLiveConfig[T]:
+        """See coord_client.LiveConfig."""
+        background, inner = self._started()
+        config = LiveConfig(inner, path, decode, convert=convert, default=default, file=file)
+        return SyncLiveConfig(background, config)
 
     # --- recipes -------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -118,7 +118,7 @@ class WatchTable:
         """
         if epoch != self._epoch:
             self._epoch = epoch
-            for subscription in self._all:
+            for subscription in tuple(self._all):
                 subscription.start_over()
         self._by_id.clear()
         for subscription in reversed(self._all):
@@ -399,6 +399,55 @@ class Subscription:
             self.is_closed = True
             self._table.discard(self)
             self._notify()
+
+
+class ChangeFeed(Subscription):
+    """A stream with values that fails with CompactedError where others would list again."""
+
+    def __init__(self, table: WatchTable, path: str, mode: int) -> None:
+        super().__init__(table, path, mode, values=True, listing=False)
+        self._synced_id = 0
+
+    @property
+    def revision(self) -> int:
+        """Every change up to this revision has been buffered."""
+        return 0 if self._resume is None else self._resume[1]
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether :meth:`sync` has succeeded since the watch was last registered."""
+        return self.watch_id == self._synced_id != 0
+
+    async def sync(self, send_sync: Callable[[], Awaitable[int]]) -> bool:
+        """Advance ``revision`` to the cluster's; return False if the watch was interrupted.
+
+        A server sends a watch's events before any reply that reflects them. That proves nothing
+        unless the same watch was registered from the request to the reply.
+        """
+        watch_id = self.watch_id
+        revision = await send_sync()
+        if not watch_id or watch_id != self.watch_id:
+            return False
+        assert self._resume is not None
+        self._resume = (self._resume[0], max(revision, self.revision))
+        self._synced_id = watch_id
+        return True
+
+    async def wait(self) -> None:
+        """Wait for a batch, a failure or the next registration of the watch."""
+        if not self._buffer and self._error is None:
+            await self._wait()
+
+    def start_over(self) -> None:
+        """The cluster was replaced, so the stream cannot continue."""
+        self.watch_id = 0
+        self.set_exception(CompactedError("the cluster was replaced"))
+
+    def set_exception(self, error: BaseException, /) -> None:
+        """End the stream with ``error``."""
+        self.is_asked = False
+        self.fail(error)
+        self.close()
 
 
 def _weight(batch: WatchBatch) -> tuple[int, int]:

@@ -1,0 +1,339 @@
+"""Caches that equal the tree at one revision.
+
+A load opens a watch, reads the znodes in pages, and then syncs. Each event carries the whole new
+state of a znode, so the pages with all events up to the sync applied over them equal the tree at
+that revision. Readers see the previous contents until then. Afterwards each revision is applied as
+a unit. If the watch cannot resume after a reconnect, the cache loads again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import threading
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from typing import ClassVar, Final, Self
+
+from coord.model.errors import CompactedError, CoordError, MisuseError
+from coord.model.events import ChangeKind
+from coord.model.paths import join
+from coord_client.arguments import checked_path
+from coord_client.caches.contents import (
+    CacheChange,
+    CachedNode,
+    CacheUpdate,
+    Contents,
+    Snapshot,
+    merge,
+)
+from coord_client.caches.listeners import Callbacks, Progress
+from coord_client.caches.loading import Scope, pages
+from coord_client.client import Client
+from coord_client.forks import fork_count
+from coord_client.log import log
+from coord_client.retry import TRANSIENT
+from coord_client.session import ConnectionState
+from coord_client.values import WatchBatch
+from coord_client.watches import ChangeFeed
+
+
+class Cache:
+    """The base of NodeCache, ChildrenCache and TreeCache. Use ``async with``.
+
+    Reads are local and thread-safe. They keep working while the cache is stale or closed.
+    """
+
+    _SCOPE: ClassVar[Scope]
+
+    def __init__(self, client: Client, path: str) -> None:
+        self._client = client
+        self.path: Final = checked_path(path)
+        self._forks = fork_count()
+        self._lock = threading.RLock()
+        """Hides a partly applied revision from other threads."""
+        self._contents = Contents(path)
+        self._frozen: Contents | None = None
+        """A copy that snapshots share until the next change."""
+        self._revision = 0
+        self._feed: ChangeFeed | None = None
+        """The watch that continues ``_contents``; None during a load."""
+        self._task: asyncio.Task[None] | None = None
+        self._error: CoordError | None = None
+        self._progress = Progress()
+        self._callbacks: Callbacks[CacheUpdate] = Callbacks(path)
+        self._iterators: weakref.WeakSet[Updates] = weakref.WeakSet()
+
+    async def start(self, timeout_s: float | None = None, *, wait: bool = True) -> Self:
+        """Load the cache and keep it current. The path need not exist.
+
+        Raises NoAuthError or OperationTimeoutError, after which it can be called again. With
+        ``wait=False`` it returns at once, and the cache is empty and stale until it has loaded.
+        """
+        if not self._is_closed:
+            raise MisuseError(f"the cache of {self.path} is already started")
+        self._error = None
+        self._task = self._client.spawn(self._run(), "coord-cache")
+        self._task.add_done_callback(lambda _: self._progress.set())
+        if wait:
+            try:
+                await self.wait_for(0, timeout_s)
+            except BaseException:
+                await self.close()
+                raise
+        return self
+
+    async def close(self) -> None:
+        """Stop following changes and end the iterators. Does not wait for the cluster."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def __aenter__(self) -> Self:
+        return await self.start() if self._is_closed else self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    @property
+    def _is_closed(self) -> bool:
+        return self._task is None or self._task.done()
+
+    @property
+    def revision(self) -> int:
+        """The revision at which the contents equal the tree; 0 before the first load."""
+        with self._lock:
+            return self._revision
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the cache is disconnected, loading, catching up or closed."""
+        feed = self._feed
+        is_connected = self._client.state is ConnectionState.CONNECTED
+        is_forked = self._forks != fork_count()
+        return is_forked or not is_connected or feed is None or not feed.is_synced
+
+    def snapshot(self) -> Snapshot:
+        """Return the contents with their revision, unaffected by later changes.
+
+        The first call after a change copies the index of paths, but not the data.
+        """
+        with self._lock:
+            if self._frozen is None:
+                self._frozen = self._contents.copy()
+            return Snapshot(self._frozen, self._revision)
+
+    def on_change(self, callback: Callable[[CacheUpdate], object]) -> Callable[[], None]:
+        """Call ``callback`` on the client's event loop after each update. It must not block.
+
+        Returns a function that unregisters it.
+        """
+        return self._callbacks.add(callback)
+
+    def changes(self) -> Updates:
+        """Iterate over updates. The first reports the current contents, even if they are empty.
+
+        Updates that arrive before the previous one was read are merged into one.
+        """
+        updates = Updates(self._progress, lambda: self._is_closed)
+        if self._revision:
+            updates.add(self._update(self._contents.changes_since(Contents(self.path))))
+        self._iterators.add(updates)
+        return updates
+
+    async def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> int:
+        """Wait until the cache has reached ``revision``; return the cache's revision.
+
+        Without ``revision``, wait for every write that was acknowledged before the call. Raises
+        OperationTimeoutError, NoAuthError, or MisuseError if the cache is closed.
+        """
+        limit_s = self._client.limit_s(timeout_s)
+        try:
+            async with asyncio.timeout(limit_s):
+                await self._reach(revision)
+        except TimeoutError:
+            raise self._client.timed_out(f"waiting for the cache of {self.path}", limit_s) from None
+        return self._revision
+
+    async def _reach(self, revision: int | None) -> None:
+        for attempt in itertools.count(1):
+            await self._progress.until(lambda: self._feed or self._error or self._is_closed)
+            if self._is_closed:
+                raise MisuseError(f"the cache of {self.path} is not open")
+            if self._error is not None:
+                raise self._error
+            if revision is not None and self._revision >= revision:
+                return
+            feed = self._feed
+            assert feed is not None
+            # The revision may have changed nothing here, in which case no event announces it.
+            with contextlib.suppress(CoordError):  # _run handles a failed watch.
+                if await self._sync(feed) and feed is self._feed:
+                    self._apply(feed)
+                    if self._revision >= (revision or 0):
+                        return
+            await self._client.back_off(attempt)
+
+    async def _sync(self, feed: ChangeFeed) -> bool:
+        return await feed.sync(lambda: self._client.sync(timeout_s=math.inf))
+
+    async def _run(self) -> None:
+        failures = 0
+        while self._client.state is not ConnectionState.CLOSED:
+            try:
+                feed = self._client.change_feed(self.path, recursive=self._SCOPE is not Scope.NODE)
+                with contextlib.closing(feed):
+                    await self._load(feed)
+                    failures = 0
+                    while True:
+                        await self._advance(feed)
+                        self._apply(feed)
+            except CoordError as error:
+                if not isinstance(error, CompactedError) and error.code not in TRANSIENT:
+                    if self._error is None:
+                        log.warning("cannot load the cache of %s: %s", self.path, error)
+                    self._error = error
+            finally:
+                self._feed = None
+                self._progress.set()
+            failures += 1
+            await self._client.back_off(failures)
+
+    async def _advance(self, feed: ChangeFeed) -> None:
+        if feed.watch_id and not feed.is_synced:
+            await self._sync(feed)
+        else:
+            await feed.wait()
+
+    async def _load(self, feed: ChangeFeed) -> None:
+        contents = Contents(self.path)
+        newer: dict[str, bytes | None] = {}
+
+        def collect() -> None:
+            for batch in iter(feed.next_batch_nowait, None):
+                newer.update(self._records(batch))
+
+        await feed.wait_established()
+        async for page in pages(self._client, self.path, self._SCOPE):
+            for path, record in page:
+                contents.put(path, record)
+            collect()
+        while not feed.is_synced:
+            await self._advance(feed)
+            collect()
+        for path in sorted(newer):  # Parents first.
+            contents.put(path, newer[path])
+        before, is_first = self._contents, not self._revision
+        with self._lock:
+            self._contents, self._frozen, self._revision = contents, None, feed.revision
+        self._feed, self._error = feed, None
+        self._publish(contents.changes_since(before), even_if_empty=is_first)
+
+    def _records(self, batch: WatchBatch) -> Iterator[tuple[str, bytes | None]]:
+        for kind, path, stat, data, *_ in batch.changes:
+            if kind is not ChangeKind.CHILDREN and self._SCOPE.includes(self.path, path):
+                yield path, None if stat is None else stat.pack() + (data or b"")
+
+    def _apply(self, feed: ChangeFeed) -> None:
+        contents = self._contents
+        for batch in iter(feed.next_batch_nowait, None):
+            changes: dict[str, CacheChange] = {}
+            with self._lock:
+                for path, record in self._records(batch):
+                    old = contents.get(path)
+                    contents.put(path, record)
+                    merge(changes, CacheChange(path, old, contents.get(path)))
+                    self._frozen = None
+                self._revision = batch.revision
+            self._publish(changes.values())
+        self._revision = feed.revision
+
+    def _update(self, changes: Iterable[CacheChange]) -> CacheUpdate:
+        if self._SCOPE is Scope.CHILDREN:
+            changes = (change for change in changes if change.path != self.path)
+        return CacheUpdate(self._revision, tuple(sorted(changes)))
+
+    def _publish(self, changes: Iterable[CacheChange], *, even_if_empty: bool = False) -> None:
+        self._progress.set()
+        if self._callbacks or self._iterators:
+            update = self._update(changes)
+            if update.changes or even_if_empty:
+                for iterator in self._iterators:
+                    iterator.add(update)
+                self._callbacks.call(update)
+
+
+class Updates:
+    """An async iterator of CacheUpdate. It ends when the cache or its client is closed."""
+
+    def __init__(self, progress: Progress, is_closed: Callable[[], bool]) -> None:
+        self._progress = progress
+        self._is_closed = is_closed
+        self._pending: dict[str, CacheChange] = {}
+        self._revision = 0
+        self._is_first = True
+
+    def add(self, update: CacheUpdate) -> None:
+        """Merge an update into the unread one."""
+        self._revision = update.revision
+        for change in update.changes:
+            merge(self._pending, change)
+
+    def _is_ready(self) -> bool:
+        return bool(self._pending or (self._is_first and self._revision))
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> CacheUpdate:
+        await self._progress.until(lambda: self._is_ready() or self._is_closed())
+        if not self._is_ready():
+            raise StopAsyncIteration
+        pending, self._pending, self._is_first = self._pending, {}, False
+        return CacheUpdate(self._revision, tuple(sorted(pending.values())))
+
+
+class NodeCache(Cache):
+    """A local copy of one znode."""
+
+    _SCOPE = Scope.NODE
+
+    @property
+    def node(self) -> CachedNode | None:
+        """The znode, or None if it does not exist."""
+        with self._lock:
+            return self._contents.get(self.path)
+
+
+class ChildrenCache(Cache):
+    """A local copy of a znode's children. Snapshots also include the parent; updates do not."""
+
+    _SCOPE = Scope.CHILDREN
+
+    def get(self, name: str) -> CachedNode | None:
+        """Return the child called ``name``, or None."""
+        with self._lock:
+            return self._contents.get(join(self.path, name))
+
+    def children(self) -> dict[str, CachedNode]:
+        """Return all children at one revision, by name in sorted order."""
+        snapshot = self.snapshot()
+        return {name: snapshot[join(self.path, name)] for name in snapshot.children(self.path)}
+
+
+class TreeCache(Cache):
+    """A local copy of a znode and all its descendants."""
+
+    _SCOPE = Scope.TREE
+
+    def get(self, path: str) -> CachedNode | None:
+        """Return the znode with this absolute path, or None."""
+        with self._lock:
+            return self._contents.get(path)
+
+    def children(self, path: str) -> list[str]:
+        """Return the sorted names of a znode's children; empty if it does not exist."""
+        with self._lock:
+            return self._contents.children(path)

@@ -1,0 +1,256 @@
+"""LiveConfig: the decoded value of a znode, with fallbacks for bad values and outages."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import contextlib
+import json
+import math
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, Generic, Literal, Self, TypeVar
+
+from coord.model.errors import (
+    BadArgumentsError,
+    MisuseError,
+    NoNodeError,
+)
+from coord_client.caches.cache import NodeCache, Updates
+from coord_client.caches.contents import CacheUpdate
+from coord_client.caches.listeners import Callbacks
+from coord_client.client import Client
+from coord_client.files import replace_file
+from coord_client.log import log
+
+T = TypeVar("T")
+Source = Literal["cluster", "file", "default"]
+Format = Literal["json", "toml"]
+
+NO_DEFAULT: Final[Any] = object()
+FALLBACK_AFTER_S: Final = 1.0
+"""How long start() waits for the cluster if it has a file or a default to start from."""
+
+
+class DecodeError(ValueError):
+    """A configuration value was rejected. ``__cause__`` is the decoder's exception."""
+
+
+def _text(data: bytes) -> str:
+    """Windows editors and PowerShell write a byte order mark, and sometimes UTF-16."""
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return data.decode("utf-16" if is_utf16 else "utf-8-sig")
+
+
+def _toml(data: bytes) -> Any:
+    import tomllib  # noqa: PLC0415  # Slow to import, and most programs do not need it.
+
+    return tomllib.loads(_text(data))
+
+
+_DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {"json": json.loads, "toml": _toml}
+
+
+class LiveConfig(Generic[T]):
+    """A znode's decoded value, kept current. Use ``async with`` and read ``value``.
+
+    ``decode`` is "json", "toml" or a function of the znode's bytes. ``convert`` turns its result
+    into the application's type. If either raises, or the znode is deleted, the error is reported
+    and the last good value is kept.
+
+    Each good value is saved to ``file``. Until the cluster provides one, the value comes from that
+    file, or else from ``default``, which is used as given.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        path: str,
+        decode: Format | Callable[[bytes], T] = "json",
+        *,
+        convert: Callable[[Any], T] | None = None,
+        default: T = NO_DEFAULT,
+        file: str | os.PathLike[str] | None = None,
+    ) -> None:
+        decoder = _DECODERS.get(decode) if isinstance(decode, str) else decode
+        if not callable(decoder):
+            raise BadArgumentsError(f'decode must be "json", "toml" or a function, not {decode!r}')
+        self._client = client
+        self.path: Final = path
+        self._decoder = decoder
+        self._convert = convert
+        self._file = None if file is None else Path(file).absolute()
+        self._value = default
+        self._data: bytes | None = None
+        """What ``_value`` was decoded from."""
+        self._source: Source = "default"
+        self._revision = 0
+        self._error: Exception | None = None
+        self._saved: bytes | None = None
+        self._saving: asyncio.Task[None] | None = None
+        self._on_change: Callbacks[T] = Callbacks(path)
+        self._on_error: Callbacks[Exception] = Callbacks(path)
+        self._is_open = False
+        self._cache = NodeCache(client, path)
+        self._cache.on_change(self._changed)
+
+    async def start(self, timeout_s: float | None = None) -> Self:
+        """Get the first value and follow changes.
+
+        With a usable file or a default, waits for the cluster for ``timeout_s`` (default: 1 s) and
+        then continues in the background. Otherwise raises DecodeError for a bad value, and after
+        the timeout NoNodeError or OperationTimeoutError. NoAuthError is raised in both cases.
+        """
+        if self._file is not None and self._data is None:
+            await self._read_file(self._file)
+        if timeout_s is None and self._has_value():
+            timeout_s = FALLBACK_AFTER_S
+        limit_s = self._client.limit_s(timeout_s)
+        await self._cache.start(wait=False)
+        self._is_open = True
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(limit_s):
+                    await self._cache.wait_for(0, math.inf)
+                    async for _ in self._cache.changes():
+                        if self._has_value() or isinstance(self._error, DecodeError):
+                            break
+            if not self._has_value():
+                raise self._error or self._client.timed_out(f"reading {self.path}", limit_s)
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def close(self) -> None:
+        """Stop following changes and finish saving the file. ``value`` remains readable."""
+        self._is_open = False
+        await self._cache.close()
+        if self._saving is not None:
+            await asyncio.wait([self._saving])
+
+    async def __aenter__(self) -> Self:
+        return self if self._is_open else await self.start()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def _has_value(self) -> bool:
+        return self._value is not NO_DEFAULT
+
+    @property
+    def value(self) -> T:
+        """The last good value. All readers share the object, so do not modify it."""
+        if not self._has_value():
+            raise MisuseError(f"the configuration at {self.path} has no value yet; start it first")
+        return self._value
+
+    @property
+    def source(self) -> Source:
+        """Where ``value`` came from: "cluster", "file" or "default"."""
+        return self._source
+
+    @property
+    def revision(self) -> int:
+        """The revision that wrote ``value``; 0 if it came from the file or the default."""
+        return self._revision
+
+    @property
+    def error(self) -> Exception | None:
+        """Why the znode is not in use, a DecodeError or NoNodeError; otherwise None."""
+        return self._error
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether changes are not being received; see Cache.is_stale."""
+        return self._cache.is_stale
+
+    def on_change(self, callback: Callable[[T], object]) -> Callable[[], None]:
+        """Call ``callback`` with each new value from the cluster; see Cache.on_change."""
+        return self._on_change.add(callback)
+
+    def on_error(self, callback: Callable[[Exception], object]) -> Callable[[], None]:
+        """Call ``callback`` with each DecodeError, NoNodeError, or OSError of the file."""
+        return self._on_error.add(callback)
+
+    def changes(self) -> ConfigValues[T]:
+        """Iterate over the current value and later ones. A slow reader gets only the latest."""
+        return ConfigValues(self._cache.changes(), lambda: self._value)
+
+    async def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
+        """Wait as Cache.wait_for does; return ``value``."""
+        await self._cache.wait_for(revision, timeout_s)
+        return self.value
+
+    def _decode(self, data: bytes, origin: str) -> T:
+        try:
+            value: T = self._decoder(data)
+            return value if self._convert is None else self._convert(value)
+        except Exception as error:
+            raise DecodeError(f"cannot decode {origin}: {type(error).__name__}: {error}") from error
+
+    def _changed(self, update: CacheUpdate) -> None:
+        node = self._cache.node
+        if node is None:
+            self._error = NoNodeError(f"znode {self.path} does not exist")
+            if update.changes or self._source == "file":
+                self._report(self._error)
+            return
+        is_new = node.data != self._data
+        if is_new:
+            try:
+                self._value = self._decode(node.data, f"{self.path} at revision {node.mzxid}")
+            except DecodeError as error:
+                self._error = error
+                self._report(error)
+                return
+        self._data, self._revision = node.data, node.mzxid
+        self._source, self._error = "cluster", None
+        if self._file is not None and (self._saving is None or self._saving.done()):
+            self._saving = self._client.spawn(self._save(self._file), "coord-config-save")
+        if is_new:
+            self._on_change.call(self._value)
+
+    def _report(self, error: Exception) -> None:
+        log.warning("configuration %s: %s", self.path, error)
+        self._on_error.call(error)
+
+    async def _read_file(self, file: Path) -> None:
+        try:
+            data = await asyncio.to_thread(file.read_bytes)
+            self._value = self._decode(data, str(file))
+        except FileNotFoundError:
+            return
+        except (OSError, DecodeError) as error:
+            self._report(error)
+        else:
+            self._data, self._saved, self._source = data, data, "file"
+
+    async def _save(self, file: Path) -> None:
+        while (data := self._data) is not None and data != self._saved:
+            try:
+                await asyncio.to_thread(file.parent.mkdir, parents=True, exist_ok=True)
+                await asyncio.to_thread(replace_file, file, data, mode=0o600)
+            except OSError as error:
+                self._report(error)
+                return
+            self._saved = data
+
+
+class ConfigValues(Generic[T]):
+    """An async iterator of a LiveConfig's values. It ends when the LiveConfig is closed."""
+
+    def __init__(self, updates: Updates, current: Callable[[], T]) -> None:
+        self._updates = updates
+        self._current = current
+        self._last: T = NO_DEFAULT
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while self._current() is self._last:
+            await anext(self._updates)
+        self._last = self._current()
+        return self._last

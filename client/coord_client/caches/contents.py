@@ -1,0 +1,153 @@
+"""The znodes that a cache holds, and the differences between two states. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from coord.model.events import ChangeKind
+from coord.model.paths import ROOT, join, name_of, parent_of
+from coord.model.znode import STAT_BYTES, Stat
+
+
+class CachedNode(NamedTuple):
+    """A cached znode. It omits the Stat fields that can change without a watch event."""
+
+    path: str
+    data: bytes
+    version: int
+    czxid: int
+    mzxid: int
+    ctime_ms: int
+    mtime_ms: int
+    ephemeral_owner: int
+
+
+class CacheChange(NamedTuple):
+    """A znode before and after an update. None means that it does not exist."""
+
+    path: str
+    old: CachedNode | None
+    new: CachedNode | None
+
+    @property
+    def kind(self) -> ChangeKind:
+        """CREATED, DELETED or DATA."""
+        if self.old is None:
+            return ChangeKind.CREATED
+        return ChangeKind.DELETED if self.new is None else ChangeKind.DATA
+
+
+class CacheUpdate(NamedTuple):
+    """The changes that bring a cache to ``revision``: one for each znode, sorted by path."""
+
+    revision: int
+    changes: tuple[CacheChange, ...]
+
+
+def merge(pending: dict[str, CacheChange], change: CacheChange) -> None:
+    """Add a later change to ``pending``, keeping only the net effect on each znode."""
+    old = pending.pop(change.path, change).old
+    if old != change.new:
+        pending[change.path] = CacheChange(change.path, old, change.new)
+
+
+class Contents:
+    """A subtree. Each znode is one record, its packed Stat followed by its data, to save memory."""
+
+    def __init__(self, root: str) -> None:
+        self.root = root
+        self._by_parent: dict[str, dict[str, bytes]] = {}
+        """Records by parent path and name. "/" is stored as its own child with an empty name."""
+
+    def _record(self, path: str) -> bytes | None:
+        siblings = self._by_parent.get(parent_of(path))
+        return siblings.get(name_of(path)) if siblings and path.startswith(ROOT) else None
+
+    def get(self, path: str) -> CachedNode | None:
+        """The znode at ``path``, or None."""
+        record = self._record(path)
+        if record is None:
+            return None
+        stat = Stat.unpack(record)
+        return CachedNode(
+            path,
+            record[STAT_BYTES:],
+            stat.version,
+            stat.czxid,
+            stat.mzxid,
+            stat.ctime_ms,
+            stat.mtime_ms,
+            stat.ephemeral_owner,
+        )
+
+    def children(self, path: str) -> list[str]:
+        """The sorted names below ``path``."""
+        if self._record(path) is None:
+            return []
+        return sorted(filter(None, self._by_parent.get(path, ())))
+
+    def put(self, path: str, record: bytes | None) -> None:
+        """Store a record, or delete the znode if it is None."""
+        parent, _, name = path.rpartition("/")
+        parent = parent or ROOT
+        siblings = self._by_parent.get(parent)
+        if siblings is None:
+            # Watches report znodes below an unreadable parent, but listings cannot find them.
+            if record is not None and (path == self.root or self._record(parent) is not None):
+                self._by_parent[parent] = {name: record}
+        elif record is not None:
+            siblings[name] = record
+        else:
+            siblings.pop(name, None)
+            if not siblings:
+                del self._by_parent[parent]
+
+    def copy(self) -> Contents:
+        """An independent copy that shares the records."""
+        copy = Contents(self.root)
+        copy._by_parent = {parent: dict(names) for parent, names in self._by_parent.items()}
+        return copy
+
+    def changes_since(self, before: Contents) -> Iterator[CacheChange]:
+        """The differences from ``before``, in no particular order."""
+        for parent in self._by_parent.keys() | before._by_parent.keys():
+            old, new = before._by_parent.get(parent, {}), self._by_parent.get(parent, {})
+            for name in {name for name, _ in old.items() ^ new.items()}:
+                path = join(parent, name)
+                change = CacheChange(path, before.get(path), self.get(path))
+                if change.old != change.new:
+                    yield change
+
+    def __iter__(self) -> Iterator[str]:
+        return (join(parent, name) for parent, names in self._by_parent.items() for name in names)
+
+    def __len__(self) -> int:
+        return sum(map(len, self._by_parent.values()))
+
+
+class Snapshot(Mapping[str, CachedNode]):
+    """An immutable mapping from path to znode: a cache's contents at ``revision``."""
+
+    def __init__(self, contents: Contents, revision: int) -> None:
+        self._contents = contents
+        self.revision = revision
+
+    def children(self, path: str) -> list[str]:
+        """Return the sorted names of a znode's cached children."""
+        return self._contents.children(path)
+
+    def __getitem__(self, path: str) -> CachedNode:
+        node = self._contents.get(path)
+        if node is None:
+            raise KeyError(path)
+        return node
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._contents)
+
+    def __len__(self) -> int:
+        return len(self._contents)
+
+    def __repr__(self) -> str:
+        return f"<Snapshot of {self._contents.root}: {len(self)} znodes, revision {self.revision}>"

@@ -1,0 +1,54 @@
+"""Notifies callbacks and waiting tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from coord.model.errors import MisuseError
+from coord_client.log import log
+
+T = TypeVar("T")
+
+
+class Callbacks(Generic[T]):
+    """Callbacks that any thread may add and remove. One that raises does not affect the others."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._all: dict[object, Callable[[T], object]] = {}
+
+    def add(self, callback: Callable[[T], object]) -> Callable[[], None]:
+        """Register ``callback``; return a function that unregisters it."""
+        if inspect.iscoroutinefunction(callback):
+            raise MisuseError("a callback cannot be async; iterate over changes() instead")
+        key = object()
+        self._all[key] = callback
+
+        def remove() -> None:
+            self._all.pop(key, None)
+
+        return remove
+
+    def call(self, value: T) -> None:
+        """Call each callback with ``value``."""
+        for callback in self._all.copy().values():
+            try:
+                callback(value)
+            except Exception:  # noqa: BLE001
+                log.exception("a callback for %s failed", self._path)
+
+    def __bool__(self) -> bool:
+        return bool(self._all)
+
+
+class Progress(asyncio.Event):
+    """Set whenever a condition that tasks wait for may have changed."""
+
+    async def until(self, condition: Callable[[], object]) -> None:
+        """Wait until ``condition`` returns a true value."""
+        while not condition():
+            self.clear()
+            await self.wait()

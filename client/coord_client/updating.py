@@ -1,0 +1,90 @@
+"""Read-modify-write of one znode, retried after conflicts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import math
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+from coord.model.errors import (
+    OK,
+    CompareError,
+    NodeExistsError,
+    NoNodeError,
+    OperationTimeoutError,
+    TransactionError,
+    from_code,
+)
+from coord.model.types import ReadLevel
+from coord.model.znode import Stat
+from coord_client.arguments import checked_data
+from coord_client.subtree import Tree
+from coord_client.transaction import Transaction
+from coord_client.values import Node
+
+Modify = Callable[[bytes], bytes | Awaitable[bytes]]
+
+
+class Writer(Tree, Protocol):
+    """The operations of Client that this module builds on."""
+
+    def transaction(self) -> Transaction:
+        """See Client.transaction."""
+
+    async def back_off(self, attempt: int) -> None:
+        """See Client.back_off."""
+
+
+async def compare_and_set(
+    client: Writer, path: str, fn: Modify, default: bytes | None, limit_s: float | None
+) -> Node:
+    """See Client.update."""
+    now_s = asyncio.get_running_loop().time
+    deadline_s = now_s() + (math.inf if limit_s is None else limit_s)
+    conflicts = 0
+
+    def remaining_s() -> float:
+        # Each request times out by itself, so that its error says whether a write is in doubt.
+        if (left_s := deadline_s - now_s()) <= 0:
+            text = f"update {path}: timed out after {limit_s:g} s and {conflicts} conflicts"
+            raise OperationTimeoutError(text, definite=True)
+        return left_s
+
+    while True:
+        try:
+            node = await client.get(path, level=ReadLevel.LINEARIZABLE, timeout_s=remaining_s())
+            old, mzxid = node.data, node.stat.mzxid
+        except NoNodeError:
+            if default is None:
+                raise
+            old, mzxid = default, None
+        result = fn(old)
+        data = checked_data(await result if inspect.isawaitable(result) else result)
+        if (stat := await _write(client, path, data, mzxid, remaining_s())) is not None:
+            return Node(path, data, stat, stat.mzxid)
+        conflicts += 1
+        await client.back_off(min(conflicts, 3))  # Longer pauses would starve this caller.
+
+
+async def _write(
+    client: Writer, path: str, data: bytes, mzxid: int | None, timeout_s: float
+) -> Stat | None:
+    """Return None after a conflict."""
+    if mzxid is None:
+        with contextlib.suppress(NodeExistsError):
+            return (await client.create(path, data, make_parents=True, timeout_s=timeout_s)).stat
+        return None
+    # A version would also match a znode that was deleted and created again.
+    txn = client.transaction().compare(path, "mzxid", "=", mzxid).set(path, data)
+    try:
+        _, stat = await txn.commit(timeout_s)
+    except TransactionError as error:
+        code = next(code for code in error.results if code != OK)
+        if code == CompareError.code:
+            return None
+        raise from_code(code, f"update {path}: {error}") from None
+    assert isinstance(stat, Stat)
+    return stat

@@ -1,0 +1,124 @@
+"""LiveConfig and Client.update, against in-process servers."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from coord_client import READ_ONLY, DecodeError, LiveConfig, connect, errors, sync
+
+
+@dataclass(frozen=True)
+class Limits:
+    rate: int
+
+
+@pytest.fixture
+async def client(coord_cluster):
+    """A connected client."""
+    async with connect(coord_cluster.hosts) as client:
+        yield client
+
+
+async def test_last_good_value_is_kept(client, tmp_path):
+    """Bad syntax, a wrong field and a deletion are reported, and none reaches the file."""
+    file = tmp_path / "new" / "limits"
+    config = LiveConfig(client, "/c", convert=lambda d: Limits(**d), default=Limits(0), file=file)
+    seen, failures = [], []
+    config.on_change(seen.append)
+    config.on_error(failures.append)
+    async with config:
+        values = config.changes()
+        assert (await anext(values), config.source) == (Limits(0), "default")
+        stat = await client.put("/c", b'{"rate": 1}')
+        assert await anext(values) == Limits(1)
+        await client.put("/c", b"{")
+        await client.put("/c", b'{"rat": 2}')
+        await client.delete("/c")
+        assert await config.wait_for() == Limits(1)
+        assert (config.revision, config.error) == (stat.mzxid, failures[-1])
+    assert [type(each) for each in failures] == [DecodeError, DecodeError, errors.NoNodeError]
+    assert seen == [Limits(1)]
+    assert [each async for each in values] == []
+    assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b'{"rate": 1}', 0o600)
+
+
+async def test_formats_and_encodings(client):
+    """Values may come from files that were saved on Windows."""
+    for decode, text in (("json", '{"a": "é"}\r\n'), ("toml", 'a = "é"\r\n')):
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            await client.put("/c", text.encode(encoding))
+            async with LiveConfig(client, "/c", decode) as config:
+                assert config.value == {"a": "é"}
+
+
+async def test_start_without_a_value_fails_and_can_be_retried(client):
+    """The error names the cause."""
+    config = LiveConfig(client, "/c", int)
+    with pytest.raises(errors.NoNodeError):
+        await config.start(1)
+    await client.put("/c", b"x")
+    with pytest.raises(DecodeError, match="/c at revision"):
+        await config.start()
+    await client.put("/c", b"3")
+    async with config:
+        assert (config.value, config.error) == (3, None)
+
+
+@pytest.mark.parametrize(("saved", "first"), [(b"1", (1, "file")), (b"{", (0, "default"))])
+def test_start_while_the_cluster_is_down(coord_cluster, tmp_path, saved, first):
+    """The cluster's value replaces the fallback once the client connects."""
+    file = tmp_path / "saved"
+    file.write_bytes(saved)
+    with sync.connect(coord_cluster.hosts) as client:
+        client.put("/c", b"2")
+    coord_cluster.kill_all()
+    with sync.connect(coord_cluster.hosts, background=True) as client:
+        with pytest.raises(errors.OperationTimeoutError):
+            client.live_config("/c").start(0.01)
+        with client.live_config("/c", default=0, file=file).start(0.01) as config:
+            values = config.changes()
+            assert (next(values), config.source, config.is_stale) == (*first, True)
+            coord_cluster.heal()
+            assert (next(values), config.source, config.is_stale) == (2, "cluster", False)
+    assert file.read_bytes() == b"2"
+
+
+async def test_concurrent_updates_are_not_lost(client):
+    """They also race to create the znode."""
+    updates = (client.update("/a/n", lambda d: d + b"x", default=b"") for _ in range(12))
+    assert sorted(len(node.data) for node in await asyncio.gather(*updates)) == [*range(1, 13)]
+
+
+def test_update_detects_a_recreated_znode(coord_cluster):
+    """The new znode has the same version as the one that was read."""
+
+    def recreate(data):
+        if data == b"old":
+            client.delete("/n")
+            client.create("/n", b"new")
+        return data + b"!"
+
+    with sync.connect(coord_cluster.hosts) as client:
+        client.create("/n", b"old")
+        assert client.update("/n", recreate).data == b"new!"
+
+
+async def test_update_errors(client):
+    """Only conflicts are retried, and only until the timeout."""
+
+    async def conflict(data):
+        await client.set("/n", data)
+        return b"lost"
+
+    with pytest.raises(errors.NoNodeError):
+        await client.update("/n", bytes)
+    await client.create("/n", b"kept")
+    with pytest.raises(errors.OperationTimeoutError):
+        await client.update("/n", conflict, timeout_s=0.1)
+    with pytest.raises(errors.BadArgumentsError, match="must be bytes"):
+        await client.update("/n", bytes.decode)
+    await client.set_acl("/n", READ_ONLY)
+    with pytest.raises(errors.NoAuthError):
+        await client.update("/n", bytes.upper)
+    assert (await client.get("/n")).data == b"kept"
