@@ -31,6 +31,7 @@ class Identity(NamedTuple):
     """Empty if the server reported none."""
     has_quorum: bool
     """The server has a leader, or reaches enough voters to elect one."""
+    server: int = 0
 
     @classmethod
     def of(cls, reply: Reply) -> Identity:
@@ -40,7 +41,8 @@ class Identity(NamedTuple):
             return cls("", False)
         voters = [each for each in status.get("members", ()) if each["role"] == "voter"]
         reached = sum(each["reachable"] for each in voters)
-        return cls(status["cluster"], bool(status.get("leader")) or 2 * reached > len(voters))
+        has_quorum = bool(status.get("leader")) or 2 * reached > len(voters)
+        return cls(status["cluster"], has_quorum, status.get("node", 0))
 
 
 class Survey(NamedTuple):
@@ -49,6 +51,8 @@ class Survey(NamedTuple):
     answers: Sequence[tuple[Host, Identity]]
     silent: dict[Host, str]
     """Hosts without any answer, and the reason."""
+    routes: dict[Identity, tuple[Host, str]]
+    """One host and IP address for each server, however many lead to it."""
 
     def clusters(self, *, with_quorum: bool) -> list[str]:
         """The reported cluster ids; ``with_quorum``: only those that can grant a lock."""

@@ -7,19 +7,26 @@ one event loop iteration are sent in one socket write.
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
 from coord.model.errors import ProtocolError
-from coord_client.clusters import Action, ClusterChoice
-from coord_client.hosts import Host, Rotation
+from coord_client.clusters import Action, ClusterChoice, Survey
+from coord_client.hosts import Host, Rotation, shuffled
 from coord_client.log import log
 from coord_client.operations import NEVER_MS
 from coord_client.session import ConnectionState, Session
 from coord_client.survey import survey_hosts
-from coord_client.transport import DIAL_ERRORS, DIAL_S, Dial, Link, TcpDialer, reason_of
+from coord_client.transport import (
+    DIAL_ERRORS,
+    DIAL_S,
+    Dial,
+    Link,
+    TcpDialer,
+    random_spread,
+    reason_of,
+)
 
 __all__ = [
     "DIAL_S",
@@ -137,7 +144,8 @@ class Connector:
                 await asyncio.sleep(pause_ms / 1_000)
                 skipped = None
             if skipped is None and session.wants_survey:
-                skipped = await self._survey(is_retry=bool(pause_ms))
+                survey, skipped = await self._survey(is_retry=bool(pause_ms))
+                host = self._balance(survey) or host
             if skipped and host in skipped:
                 self._failed(host, skipped[host])
                 continue
@@ -167,8 +175,27 @@ class Connector:
         else:
             self._failed(host, why)
 
-    async def _survey(self, *, is_retry: bool) -> dict[Host, str]:
-        """Choose the session's cluster. Returns the hosts to skip, each with the reason."""
+    def _balance(self, survey: Survey) -> Host | None:
+        """Put the working servers in random order, and return the host of the first.
+
+        Shuffling the hosts is not enough: a name can cover several servers, and a server can have
+        several names.
+        """
+        routes = [
+            route
+            for server, route in sorted(survey.routes.items())
+            if server.has_quorum and server.cluster == self._session.cluster
+        ]
+        if not routes or not isinstance(self._dial, TcpDialer):
+            return None
+        routes = shuffled(routes, self._spread())
+        for host, _ in routes:
+            self._dial.prefer(host, [address for each, address in routes if each == host])
+        self._rotation.prefer([host for host, _ in routes])
+        return self._rotation.next_host(0.0)[0]
+
+    async def _survey(self, *, is_retry: bool) -> tuple[Survey, dict[Host, str]]:
+        """Choose the session's cluster. Also returns the hosts to skip, each with the reason."""
         session, hosts = self._session, self._rotation.hosts
         own = session.cluster if session.last_revision else ""
         survey = await survey_hosts(hosts, self._dial, own, session.attach_ms / 1_000)
@@ -191,7 +218,7 @@ class Connector:
                 " stop the wrong servers or remove them from the connect string"
             )
             self._warn(f"not opening a session: {self._conflict}")
-            return dict.fromkeys(hosts, "the hosts belong to different clusters")
+            return survey, dict.fromkeys(hosts, "the hosts belong to different clusters")
         if action is Action.SUSPECT:
             session.drop_holds()
             self._warn(f"giving up locks: cluster {own} is unavailable; the hosts report {found}")
@@ -204,7 +231,7 @@ class Connector:
             if host not in usable
         }
         # After a failed round, a host that was too slow for the survey may be the one that works.
-        return foreign if is_retry and usable else foreign | survey.silent
+        return survey, foreign if is_retry and usable else foreign | survey.silent
 
     def _warn(self, text: str) -> None:
         """Log a finding once, not at every retry."""
@@ -308,8 +335,3 @@ class Connector:
         self._timer = None
         self._session.tick(self._clock_ms())
         self._after_input()
-
-
-def random_spread() -> float:
-    """Randomness in [0, 1) for pauses and for the choice of the first host."""
-    return int.from_bytes(os.urandom(4)) / 2**32

@@ -114,6 +114,11 @@ class Rotation:
         self._next = (self._next + 1) % len(self._hosts)
         return host, pause_ms
 
+    def prefer(self, hosts: Sequence[Host]) -> None:
+        """Start again with ``hosts``; the others follow."""
+        self._hosts = tuple(dict.fromkeys((*hosts, *self._hosts)))
+        self._next = 0
+
     def failed(self) -> None:
         """Record a failed connection attempt."""
         self._failures += 1

@@ -25,32 +25,36 @@ async def survey_hosts(hosts: Sequence[Host], dial: Dial, own: str, answer_s: fl
     fast stray server cannot make the client's slower cluster look dead.
     """
     answers: list[tuple[Host, Identity]] = []
+    found: dict[Identity, tuple[Host, str]] = {}
     reasons = dict.fromkeys(hosts, "the server did not answer in time")
     grace = asyncio.timeout(None)
 
-    async def ask_address(host: Host, route: Dial) -> None:
+    async def ask_address(host: Host, address: str, route: Dial) -> None:
         try:
             identity = await _Probe().ask(host, route, answer_s)
         except DIAL_ERRORS as error:
             reasons[host] = reason_of(error)
             return
         answers.append((host, identity))
+        if address:
+            found.setdefault(identity, (host, address))
         if identity.has_quorum and own in ("", identity.cluster) and grace.when() is None:
             grace.reschedule(asyncio.get_running_loop().time() + GRACE_S)
 
     async def ask_host(host: Host) -> None:
         try:
-            routes = await dial.routes(host) if isinstance(dial, TcpDialer) else [dial]
+            routes = await dial.routes(host) if isinstance(dial, TcpDialer) else {"": dial}
         except DIAL_ERRORS as error:
             reasons[host] = reason_of(error)
             return
-        await asyncio.gather(*(ask_address(host, route) for route in routes))
+        await asyncio.gather(*(ask_address(host, *route) for route in routes.items()))
 
     with contextlib.suppress(TimeoutError):
         async with grace:
             await asyncio.gather(*map(ask_host, reasons))
     answered = {host for host, _ in answers}
-    return Survey(answers, {host: why for host, why in reasons.items() if host not in answered})
+    silent = {host: why for host, why in reasons.items() if host not in answered}
+    return Survey(answers, silent, found)
 
 
 class _Probe:

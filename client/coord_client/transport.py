@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Protocol, cast
 
-from coord_client.hosts import Host
+from coord_client.hosts import Host, shuffled
 from coord_client.resolver import Resolver
 
 DIAL_S: Final = 1.5
@@ -19,6 +20,11 @@ DIAL_ERRORS: Final = (OSError, UnicodeError)
 
 Dial = Callable[[Host, "Link"], Awaitable[None]]
 """Connects a Link to a host; raises OSError. Tests and simulations put their network here."""
+
+
+def random_spread() -> float:
+    """Randomness in [0, 1) for pauses and the order of hosts. Forked workers share no state."""
+    return int.from_bytes(os.urandom(4)) / 2**32
 
 
 def reason_of(error: Exception) -> str:
@@ -94,20 +100,22 @@ class Link(asyncio.Protocol):
 class TcpDialer:
     """Dials over TCP (or TLS), resolving the name every time.
 
-    A name with several addresses is tried from another one at each dial.
+    The addresses of a name take turns, in random order.
     """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self._tls = tls
         self._resolver = Resolver()
-        self._dials = 0
+        self._order: dict[Host, list[str]] = {}
 
     async def __call__(self, host: Host, link: Link) -> None:
         """Connect ``link`` to ``host``. Raises OSError if no address accepts."""
         addresses = await self._resolver.addresses(host, DIAL_S)
-        offset = self.turn(len(addresses))
+        known = [each for each in self._order.get(host, ()) if each in addresses]
+        order = list(dict.fromkeys(known + shuffled(addresses, random_spread())))
         error: OSError | None = None
-        for address in addresses[offset:] + addresses[:offset]:
+        for tried, address in enumerate(order, 1):
+            self._order[host] = order[tried:] + order[:tried]
             try:
                 await self._connect(address, host, link)
             except OSError as failure:  # TimeoutError is one
@@ -117,17 +125,16 @@ class TcpDialer:
         assert error is not None
         raise error
 
-    async def routes(self, host: Host) -> list[Dial]:
+    async def routes(self, host: Host) -> dict[str, Dial]:
         """One Dial for each address of ``host``. Raises OSError."""
         if type(self).__call__ is not TcpDialer.__call__:
-            return [self]  # A subclass may reach the host in another way.
+            return {"": self}  # A subclass may reach the host in another way.
         addresses = await self._resolver.addresses(host, DIAL_S)
-        return [partial(self._connect, address) for address in addresses]
+        return {address: partial(self._connect, address) for address in addresses}
 
-    def turn(self, count: int) -> int:
-        """Which of ``count`` addresses to begin with this time."""
-        self._dials += 1
-        return (self._dials - 1) % count
+    def prefer(self, host: Host, addresses: list[str]) -> None:
+        """Try these addresses of ``host`` first, as long as the name resolves to them."""
+        self._order[host] = addresses
 
     async def _connect(self, address: str, host: Host, link: Link) -> None:
         loop = asyncio.get_running_loop()

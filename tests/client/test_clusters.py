@@ -209,7 +209,7 @@ def test_a_cluster_in_an_election_counts_as_working(reached, has_quorum):
     members = [{"role": "voter", "reachable": number < reached} for number in range(3)]
     reply = Reply(1, 0, 0, ({"cluster": "c", "leader": 0, "members": members},))
 
-    assert Identity.of(reply) == ("c", has_quorum)
+    assert Identity.of(reply) == Identity("c", has_quorum)
 
 
 @fast_in_virtual_time

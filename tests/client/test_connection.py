@@ -18,7 +18,7 @@ import pytest
 
 from coord.model.errors import OperationTimeoutError
 from coord_client import Client, connect, transport
-from coord_client.connection import TcpDialer, boot_clock_ms, random_spread
+from coord_client.connection import boot_clock_ms, random_spread
 from coord_client.hosts import Host
 from coord_client.resolver import Resolver
 from tests.client.fake_server import FakeCluster, FakeConnection
@@ -268,13 +268,6 @@ def test_clock_and_randomness() -> None:
 
     assert 0 < first <= second
     assert all(0 <= random_spread() < 1 for _ in range(100))
-
-
-def test_dialer_starts_at_another_address_each_time() -> None:
-    """Two dialers in a row do not pile up on the first address of a name."""
-    dialer = TcpDialer()
-
-    assert [dialer.turn(3) for _ in range(4)] == [0, 1, 2, 0]
 
 
 def test_import_is_light() -> None:
