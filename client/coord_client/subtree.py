@@ -57,9 +57,7 @@ class Tree(Protocol):
     async def set(self, path: str, data: bytes, *, timeout_s: float | None) -> Stat:
         """See Client.set."""
 
-    async def delete(
-        self, path: str, *, version: int = ..., recursive: bool = ..., timeout_s: float | None
-    ) -> None:
+    async def delete(self, path: str, *, version: int = ..., timeout_s: float | None) -> None:
         """See Client.delete."""
 
 
@@ -118,32 +116,47 @@ async def delete_with_all_below(
     client: Tree, path: str, version: int, timeout_s: float | None
 ) -> None:
     """Delete the subtree at ``path``, retrying if children are added concurrently."""
-    for _ in range(RACES_MAX):
-        await delete_below(client, path, timeout_s)
-        with contextlib.suppress(NotEmptyError):
-            return await client.delete(path, version=version, timeout_s=timeout_s)
-    return await client.delete(path, version=version, timeout_s=timeout_s)
+    # A path can have more levels than Python's stack. Entries are (znode, times it was listed).
+    stack = [(path, 0)]
+    while stack:
+        current, listings = stack.pop()
+        if listings:
+            try:
+                expected = version if current == path else -1
+                await client.delete(current, version=expected, timeout_s=timeout_s)
+                continue
+            except NoNodeError:
+                if current == path:
+                    raise
+                continue
+            except NotEmptyError:
+                if listings == RACES_MAX:
+                    raise
+        stack.append((current, listings + 1))
+        remaining = await _delete_leaves(client, current, timeout_s)
+        stack += [(child, 0) for child in reversed(remaining)]
 
 
-async def delete_below(client: Tree, path: str, timeout_s: float | None) -> None:
-    """Delete the descendants of ``path``, descending only into children that are not empty.
+async def _delete_leaves(client: Tree, path: str, timeout_s: float | None) -> list[str]:
+    """Delete the empty children of ``path`` and return the paths of the others.
 
     Other errors, such as NoAuthError, are raised when the current batch has finished.
     """
     try:
         names = await client.children(path, timeout_s=timeout_s)
     except NoNodeError:
-        return
+        return []
+    remaining: list[str] = []
     for start in range(0, len(names), DELETES_IN_FLIGHT):
         below = [join(path, name) for name in names[start : start + DELETES_IN_FLIGHT]]
         deletes = (client.delete(child, timeout_s=timeout_s) for child in below)
         results = await asyncio.gather(*deletes, return_exceptions=True)
         for child, result in zip(below, results, strict=True):
             if isinstance(result, NotEmptyError):
-                with contextlib.suppress(NoNodeError):
-                    await client.delete(child, recursive=True, timeout_s=timeout_s)
+                remaining.append(child)
             elif isinstance(result, BaseException) and not isinstance(result, NoNodeError):
                 raise result
+    return remaining
 
 
 async def list_in_pages(client: Tree, subscription: Subscription, path: str) -> None:

@@ -158,13 +158,16 @@ async def _grow(client: Client, root: Node, depth: int, level: ReadLevel) -> Bra
     return trunk
 
 
-def drawing(branch: Branch, *, values: bool, indent: str = "") -> Iterator[str]:
+def drawing(branch: Branch, *, values: bool) -> Iterator[str]:
     """The lines below ``branch``, with the usual box characters."""
-    for position, child in enumerate(branch.children):
-        last = position == len(branch.children) - 1
-        stem, below = ("└── ", "    ") if last else ("├── ", "│   ")
-        yield f"{indent}{stem}{_label(child, values=values)}"
-        yield from drawing(child, values=values, indent=indent + below)
+    stack = [(branch, "", "")]  # A path can have more levels than Python's stack.
+    while stack:
+        current, prefix, indent = stack.pop()
+        if current is not branch:
+            yield prefix + _label(current, values=values)
+        for child in reversed(current.children):
+            stem, below = ("└── ", "    ") if child is current.children[-1] else ("├── ", "│   ")
+            stack.append((child, indent + stem, indent + below))
 
 
 def _label(branch: Branch, *, values: bool) -> str:
@@ -180,9 +183,11 @@ def _label(branch: Branch, *, values: bool) -> str:
 
 
 def _walk(branch: Branch) -> Iterator[Branch]:
-    yield branch
-    for child in branch.children:
-        yield from _walk(child)
+    stack = [branch]
+    while stack:
+        current = stack.pop()
+        yield current
+        stack += reversed(current.children)
 
 
 @click.command("tree")
