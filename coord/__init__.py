@@ -19,11 +19,14 @@ coord.server    client listeners, the HTTP API and the web UI
 coord.config    settings from a file, the environment and flags
 coord.app       assembles and runs a server process
 coord.sim       virtual time, network and disk for deterministic simulation
+coord.testing   an in-process cluster and a pytest plugin for testing applications
 coord.cli       the ``coord`` command
 =============== =====================================================================
 
 The client library, ``coord_client``, imports only ``coord.model`` and ``coord.protocol``. See
 ``docs/internals/architecture.md``.
+
+PYTEST_DONT_REWRITE: otherwise pytest warns if a program imports this package before starting it.
 """
 
 from __future__ import annotations

@@ -3,15 +3,17 @@
 ``client.py`` has the operations, ``session.py`` the protocol state machine, ``connection.py`` its
 asyncio driver, and ``recipes/`` locks, elections and groups. ``coord_client.sync`` is the blocking
 client. From the server package it imports only ``coord.model`` and ``coord.protocol``.
+
+PYTEST_DONT_REWRITE: otherwise pytest warns if a program imports this package before starting it.
 """
 
 from __future__ import annotations
 
-from coord.model import errors
 from coord.model.acl import OPEN, READ_ONLY, Acl
 from coord.model.events import ChangeKind
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
+from coord_client import errors
 from coord_client.caches import (
     CacheChange,
     CachedNode,

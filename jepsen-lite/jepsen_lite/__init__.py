@@ -2,4 +2,6 @@
 
 Drives ``coord_client`` against real clusters while it kills, pauses and partitions their nodes,
 records every operation, and checks what came back. Nothing imports this package.
+
+PYTEST_DONT_REWRITE: otherwise pytest warns if a program imports this package before starting it.
 """

@@ -1,0 +1,6 @@
+"""The client's exceptions: ``from coord_client.errors import NoNodeError``."""
+
+from __future__ import annotations
+
+from coord.model.errors import *  # noqa: F403 - a list here could fall behind
+from coord_client.recipes import ForeignPathError as ForeignPathError  # noqa: PLC0414

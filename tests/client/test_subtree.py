@@ -1,0 +1,55 @@
+"""Walks of subtrees that are deep, wide or changing."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+from click.testing import CliRunner
+
+from coord.cli.root import root
+from coord.testing import Cluster
+from coord_client import connect, sync
+from coord_client.errors import NotEmptyError
+from coord_client.subtree import DELETES_IN_FLIGHT, RACES_MAX
+
+
+def test_tree_deeper_than_the_stack():
+    """``coord tree`` prints it and a recursive delete removes it."""
+    depth, limit = 400, sys.getrecursionlimit()
+    with Cluster(1) as cluster, sync.connect(cluster.hosts) as client:
+        client.create("/top" + "/d" * depth, make_parents=True)
+        for number in range(DELETES_IN_FLIGHT + 1):
+            client.create(f"/top/{number}/leaf", make_parents=True)
+        sys.setrecursionlimit(depth)
+        try:
+            arguments = ["tree", "/top/d", "--depth", "999", "--hosts", cluster.hosts]
+            printed = CliRunner().invoke(root, arguments)
+            client.delete("/top", recursive=True)
+        finally:
+            sys.setrecursionlimit(limit)
+        assert printed.stdout.endswith(f"└── d\n{depth - 1} znodes\n")
+        assert client.exists("/top") is None
+
+
+@pytest.mark.parametrize("races", [2, 2 * RACES_MAX])
+async def test_delete_races_with_creates(coord_cluster, monkeypatch, races):
+    """Children created after a listing are deleted too, up to a limit."""
+    async with connect(coord_cluster.hosts) as client:
+        await client.create("/top/a/b", make_parents=True)
+        children, late = client.children, list(range(races))
+
+        async def list_then_create(path, **options):
+            names = await children(path, **options)
+            if path == "/top/a" and late:
+                await client.create(f"/top/a/{late.pop()}")
+            return names
+
+        monkeypatch.setattr(client, "children", list_then_create)
+        if races > RACES_MAX:
+            with pytest.raises(NotEmptyError):
+                await client.delete("/top", recursive=True)
+        else:
+            await client.delete("/top", recursive=True)
+            assert not late
+            assert await client.exists("/top") is None
