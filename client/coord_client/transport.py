@@ -15,6 +15,10 @@ from coord_client.resolver import Resolver
 DIAL_S: Final = 1.5
 """How long a name may take to resolve, and one address to accept a connection."""
 
+READ_BYTES: Final = 96 * 1024
+"""asyncio allocates 256 KiB for each read. That is above glibc's mmap threshold, so even a small
+reply would cost three more system calls and two page faults."""
+
 DIAL_ERRORS: Final = (OSError, UnicodeError)
 """UnicodeError: the host name is malformed."""
 
@@ -60,6 +64,8 @@ class Link(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Part of asyncio.Protocol."""
         self._transport = cast(asyncio.Transport, transport)
+        if hasattr(transport, "max_size"):  # Only asyncio's own socket transport has it.
+            transport.max_size = READ_BYTES
 
     def data_received(self, data: bytes) -> None:
         """Part of asyncio.Protocol."""
