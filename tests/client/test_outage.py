@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
+from pathlib import Path
+from runpy import run_path
+from textwrap import indent
 
 import pytest
 
@@ -173,3 +177,29 @@ def test_blocking_election_campaigns_again(cluster, method):
         election = client.election("/e", "me")
         getattr(election, method)(lead)
     assert leaders == (["me", "me"] if method == "run" else ["me", "me", (False, True)])
+
+
+@fast_in_virtual_time
+async def test_three_lines_of_the_guide(cluster, tmp_path):
+    """They start without a cluster, then join and lead."""
+    page = (Path(__file__).parents[2] / "docs/guide/client.md").read_text(encoding="utf-8")
+    snippet = page.split("## Surviving an outage")[1].split("```")[1].removeprefix("python")
+    program = tmp_path / "guide.py"
+    program.write_text("async def main():" + indent(snippet, "    "), encoding="utf-8")
+    names = {
+        "connect": partial(Client, dial=cluster.dial, clock_ms=now_ms),
+        "hosts": cluster.connect_string,
+        "Group": Group,
+        "LeaderElection": LeaderElection,
+        "lead": lambda leadership: leadership.wait_lost(),
+    }
+    stop(cluster)
+    service = asyncio.create_task(run_path(str(program), names)["main"]())
+    await asyncio.sleep(60)
+    cluster.down.clear()
+    await asyncio.sleep(2)
+    async with client_of(cluster) as client:
+        assert await Group(client, "/app/members").members() == {"web-1": b""}
+        assert await LeaderElection(client, "/app/leader", "observer").leader() == "web-1"
+    service.cancel()
+    await asyncio.wait([service])
