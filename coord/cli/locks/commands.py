@@ -196,7 +196,7 @@ async def work(client: Client, target: Target, job: Job) -> int:
             try:
                 code = await _run(hold, target, job, arrived, inherited)
             finally:
-                await _release(hold, target, job)
+                await _release(hold, job, min(target.timeout_s, client.cleanup_wait_s))
             if code is not None:
                 return code
             if arrived.has_stop or not job.again:
@@ -282,9 +282,9 @@ def _not_started(argv: Sequence[str], reason: str, code: int) -> int:
     return code
 
 
-async def _release(hold: Hold, target: Target, job: Job) -> None:
+async def _release(hold: Hold, job: Job, wait_s: float) -> None:
     """Release now, so that the next client need not wait for the session to end."""
     try:
-        await hold.release(target.timeout_s)
+        await hold.release(max(wait_s, 0.001))  # A timeout must be positive.
     except CoordError as error:
         output.note(f"coord: {job.subject} will be released when the session ends: {error}")
