@@ -1,8 +1,6 @@
-"""Why a process ends, as exit codes after sysexits.h. Scripts and supervisors may rely on them.
+"""Server exit codes, based on sysexits.h. Scripts and supervisors may rely on them.
 
-0 stopped on request · 65 the data belongs to another cluster or a newer version, is a copy, or
-holds what the other members have forgotten · 69 a port is taken · 70 a fault in coord · 74 the disk
-failed · 75 the data directory is in use · 78 the configuration is not valid
+docs/reference/cli.md describes each code.
 """
 
 from __future__ import annotations

@@ -12,15 +12,14 @@ class InvariantViolation(AssertionError):  # noqa: N818 (names the finding, not 
 
 
 class ForgottenEntryError(InvariantViolation):
-    """The leader lacks an entry that is committed here. It follows from no fault of this node: too
-    many others have lost what they had acknowledged."""
+    """The leader lacks an entry that is committed here, because other servers lost data."""
 
     def __init__(self, index: int, term: int, leader: int, other_term: int) -> None:
         super().__init__(
             "committed-for-ever",
             f"entry {index} was committed on this server in term {term}, but the leader, server"
             f" {leader}, has an entry from term {other_term} at that index."
-            " Other members have forgotten what they had acknowledged,"
+            " Other servers have lost log entries that they acknowledged,"
             " for example because a data directory was replaced with an older copy. This server"
             " keeps its data and does not follow the leader: see docs/operations/recovery.md",
         )

@@ -70,4 +70,4 @@ async def test_who_knows_better_than_the_leader_does_not_follow(
     for _ in range(2):
         cluster[1].start(cluster.initial)
         assert cluster[1].wait_exit() == DATA
-    assert cluster[1].log().count("Other members have forgotten what they had acknowledged") >= 2
+    assert cluster[1].log().count("Other servers have lost log entries") >= 2
