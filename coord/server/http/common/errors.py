@@ -10,6 +10,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from coord.model import errors
+from coord.model.error_text import describe
 from coord.model.errors import BY_CODE, CoordError, NoAuthError, TransactionError
 
 
@@ -100,7 +101,7 @@ def refusal(error: CoordError) -> web.Response:
     more: dict[str, Any] = {"code": word_of(type(error)), "definite": error.definite}
     if isinstance(error, TransactionError):
         more["results"] = [{"code": word_of_code(code)} for code in error.results]
-    answer = problem(status, str(error) or word_of(type(error)), **more)
+    answer = problem(status, describe(error) or word_of(type(error)), **more)
     if status is HTTPStatus.UNAUTHORIZED:
         # What RFC 9110 asks for. Of "Basic" browsers would make a dialog of their own.
         answer.headers["WWW-Authenticate"] = 'Coord realm="coord"'

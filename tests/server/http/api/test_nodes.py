@@ -36,6 +36,9 @@ async def test_a_node_is_created_read_replaced_and_deleted(api: Api) -> None:
     assert (gone.status, gone.json["deleted"]) == (200, 1)
     missing = await api.refused("GET", "/v1/nodes/app")
     assert (missing.status, missing.json["code"]) == (404, "no-node")
+    assert (await api.refused("DELETE", "/v1/nodes/no")).json[
+        "detail"
+    ] == "znode /no does not exist"
 
 
 async def test_values_are_bytes(api: Api) -> None:

@@ -1,0 +1,26 @@
+"""Word errors for display.
+
+Apply reports a missing or existing znode by its path alone. Its messages are replicated and cannot
+change, so the sentence is completed where the error is shown.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from coord.model.errors import CoordError, NodeExistsError, NoNodeError, TransactionError
+
+_PREDICATES: Final = {NoNodeError.code: "does not exist", NodeExistsError.code: "already exists"}
+_BARE_PATH: Final = re.compile(r"(operation \d+ of \d+ failed: )?(/.*)", re.DOTALL)
+
+
+def describe(error: CoordError) -> str:
+    """Return the error's message, adding the cause if the message is only a path."""
+    codes = error.results if isinstance(error, TransactionError) else (error.code,)
+    predicate = next((_PREDICATES[code] for code in codes if code in _PREDICATES), None)
+    match = _BARE_PATH.fullmatch(str(error))
+    # Some errors of reads also start with the path, but are complete.
+    if predicate is None or match is None or f" {predicate}" in match[2]:
+        return str(error)
+    return f"{match[1] or ''}znode {match[2]} {predicate}"
