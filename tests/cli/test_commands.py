@@ -6,17 +6,19 @@ import base64
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner, Result
 
-from coord.cli.common import exits
+from coord.cli.common import ask, exits, report
 from coord.cli.root import root
 from coord.model import requests
 from coord.model.errors import (
     BadVersionError,
     ConnectionLostError,
     NoAuthError,
+    NodeExistsError,
     NoNodeError,
     TransactionError,
 )
@@ -57,13 +59,45 @@ def test_get_as_json_has_value_and_stat() -> None:
 
 
 @pytest.mark.parametrize("level", list(ReadLevel))
-def test_read_level_is_passed_on(level: ReadLevel) -> None:
+def test_read_level_is_passed_on(level: ReadLevel, monkeypatch) -> None:
     """--level names what the read may miss; the default misses nothing."""
+    monkeypatch.setattr(ask, "answers_of", AsyncMock(return_value=[]))
     client = FakeClient({"/a": b""})
     _run(client, "get", "/a", "--level", level.name.lower())
     _run(client, "get", "/a")
 
     assert client.levels == [level, ReadLevel.LINEARIZABLE]
+
+
+def test_stale_read_refuses_hosts_of_two_clusters(monkeypatch) -> None:
+    """The command makes the check that a client without a session omits."""
+    answers = [ask.Answer(f"127.0.0.1:{n}", ({"node": n, "cluster": f"c{n}"},)) for n in (1, 2)]
+    monkeypatch.setattr(ask, "answers_of", AsyncMock(return_value=answers))
+    result = _run(FakeClient({"/a": b"v"}), "get", "/a", "--level", "stale")
+
+    assert (result.exit_code, result.stdout) == (78, "")
+    assert "different clusters" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [
+        (NoNodeError("/a b"), "znode /a b does not exist"),
+        (NodeExistsError("/a"), "znode /a already exists"),
+        (NoNodeError("the parent of /a/b does not exist"), "the parent of /a/b does not exist"),
+        (BadVersionError("/a has version 1, not 9"), "/a has version 1, not 9"),
+        (
+            TransactionError("operation 2 of 2 failed: /a", (0, NodeExistsError.code)),
+            "operation 2 of 2 failed: znode /a already exists",
+        ),
+    ],
+)
+def test_error_states_its_cause(error, message, capsys) -> None:
+    """The server's message for a failed write can be just the path."""
+    report.error(error)
+
+    assert capsys.readouterr().err.splitlines()[0] == f"coord: {message}"
+    assert report.as_json(error)["message"] == message
 
 
 def test_missing_node_has_its_own_exit_code() -> None:

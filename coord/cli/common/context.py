@@ -35,6 +35,7 @@ class Target:
     """(scheme, credential) to prove."""
     background: bool = False
     """Whether to keep connecting instead of failing after ``timeout_s``."""
+    session: bool = True
 
 
 Opener = Callable[[Target], AbstractAsyncContextManager["Client"]]
@@ -50,6 +51,7 @@ def _open(target: Target) -> AbstractAsyncContextManager[Client]:
         client_name="coord",
         auth=target.auth,
         background=target.background,
+        session=target.session,
     )
 
 

@@ -7,6 +7,7 @@ from typing import Final
 import click
 
 from coord.model import errors
+from coord.model.error_text import describe
 from coord.model.text import printable, printable_json
 
 HINTS: Final[tuple[tuple[type[errors.CoordError], str], ...]] = (
@@ -32,7 +33,7 @@ def error(failure: errors.CoordError) -> None:
     if context is not None and context.find_root().meta.get("coord.json"):
         click.echo(printable_json({"error": as_json(failure)}), err=True)
         return
-    message = str(failure) or (type(failure).__doc__ or "").partition("\n")[0]
+    message = describe(failure) or (type(failure).__doc__ or "").partition("\n")[0]
     # Only errors about local files and settings have line breaks of their own.
     is_local = isinstance(failure, errors.ConfigError | errors.StorageError)
     message = printable(message, keep="\n" if is_local else "")
@@ -48,7 +49,7 @@ def as_json(failure: errors.CoordError) -> dict[str, object]:
         "name": type(failure).__name__.removesuffix("Error"),
         "code": failure.code,
         "definite": failure.definite,
-        "message": str(failure),
+        "message": describe(failure),
     }
 
 

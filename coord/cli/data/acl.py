@@ -11,7 +11,7 @@ import click
 from coord.cli.common import context, credentials, output
 from coord.cli.common.arguments import level_option, path_argument
 from coord.cli.common.context import Target
-from coord.cli.data import acl_syntax
+from coord.cli.data import acl_syntax, reading
 from coord.model.acl import ADMIN, Acl
 from coord.model.errors import BadArgumentsError
 from coord.model.types import ReadLevel
@@ -46,7 +46,7 @@ def get_command(target: Target, path: str, level: ReadLevel) -> None:
 
     Each line is one entry, in the format that `coord acl set` accepts.
     """
-    entries, stat = context.call(target, lambda client: client.get_acl(path, level=level))
+    entries, stat = reading.call(target, level, lambda client: client.get_acl(path, level=level))
     if target.as_json:
         acl = [
             {"scheme": one.scheme, "id": one.id, "perms": acl_syntax.letters_of(one.perms)}

@@ -12,6 +12,7 @@ import click
 from coord.cli.common import context, output
 from coord.cli.common.arguments import PathType, level_option
 from coord.cli.common.context import Target
+from coord.cli.data import reading
 from coord.model import paths
 from coord.model.errors import NoAuthError, NoNodeError
 from coord.model.types import ReadLevel
@@ -75,7 +76,7 @@ def ls_command(target: Target, path: str, detailed: bool, level: ReadLevel) -> N
             return names, []
         return names, await _read_each(_node, client, path, names, level)
 
-    names, nodes = context.call(target, read)
+    names, nodes = reading.call(target, level, read)
     if not detailed:
         for name in names:
             if target.as_json:
@@ -213,7 +214,7 @@ def tree_command(target: Target, path: str, depth: int, values: bool, level: Rea
     async def read(client: Client) -> Branch:
         return await _grow(client, await client.get(path, level=level), depth, level)
 
-    trunk = context.call(target, read)
+    trunk = reading.call(target, level, read)
     branches = list(_walk(trunk))
     if target.as_json:
         for branch in branches:

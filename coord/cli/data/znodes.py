@@ -17,6 +17,7 @@ from coord.cli.common.arguments import (
     version_option,
 )
 from coord.cli.common.context import Target
+from coord.cli.data import reading
 from coord.model.errors import NoNodeError
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
@@ -35,7 +36,7 @@ def get_command(target: Target, path: str, level: ReadLevel) -> None:
 
     A pipe or file gets it byte for byte. On a terminal, control characters are escaped.
     """
-    node = context.call(target, lambda client: client.get(path, level=level))
+    node = reading.call(target, level, lambda client: client.get(path, level=level))
     if target.as_json:
         output.json_line(
             {
@@ -203,7 +204,7 @@ def _stat_rows(path: str, stat: Stat) -> list[tuple[str, str]]:
 @context.data_options
 def stat_command(target: Target, path: str, level: ReadLevel) -> None:
     """Print the metadata of the znode at PATH."""
-    stat = context.call(target, lambda client: client.exists(path, level=level))
+    stat = reading.call(target, level, lambda client: client.exists(path, level=level))
     if stat is None:
         raise NoNodeError(f"{path} does not exist")
     if target.as_json:

@@ -188,6 +188,7 @@ def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
     """With two of three nodes dead: who is missing, what is needed, exit 69; stale reads work."""
     with _dev(tmp_path, dev_port(3), "--no-restart") as dev:
         dev.run("create", "/a", "old")
+        dev.run("sync", "--hosts", dev.hosts.split(",")[1])
         for node in (1, 3):
             os.kill(dev.pids[node], signal.SIGKILL)
             assert dev.event()["event"] == "exit"
@@ -196,7 +197,9 @@ def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
             status = dev.run("status", "--json")
         told = dev.run("status")
         written = dev.run("set", "/a", "new", "--timeout", "0.5")
+        stale = dev.run("get", "/", "--level", "stale", "--hosts", f"{dev.hosts}/a")
 
+    assert (stale.returncode, stale.stdout) == (0, "old"), stale.stderr
     assert status.returncode == told.returncode == exits.UNAVAILABLE
     assert "no leader: 1 of 3 voters reachable, 2 needed" in told.stdout
     assert "start any 1 of servers 1 and 3" in told.stdout

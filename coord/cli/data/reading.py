@@ -1,0 +1,41 @@
+"""Connect for a read at a given consistency level."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, TypeVar
+
+from coord.cli.cluster import diagnosis
+from coord.cli.cluster.status import PATIENCE_S
+from coord.cli.common import ask, context
+from coord.cli.common.context import Target
+from coord.model import requests
+from coord.model.types import ReadLevel
+
+if TYPE_CHECKING:
+    from coord_client import Client
+
+T = TypeVar("T")
+
+
+def call(target: Target, level: ReadLevel, body: Callable[[Client], Awaitable[T]]) -> T:
+    """Run ``body``. A stale read opens no session, because that would need a majority."""
+    if level is ReadLevel.STALE:
+        target = context.run(_without_session(target))
+    return context.call(target, body)
+
+
+async def _without_session(target: Target) -> Target:
+    """Choose the servers here: a client without a session does not check their cluster."""
+    answers = await ask.answers_of(
+        ask.addresses_of(target.hosts), requests.STATUS, min(target.timeout_s, PATIENCE_S)
+    )
+    views = [diagnosis.NodeView.of(answer) for answer in answers]
+    diagnosis.require_one_cluster(views)
+    # A server that is waiting to join has an empty tree.
+    usable = [view.address for view in views if view.members]
+    if not usable:
+        return target  # The client retries, and reports why it cannot connect.
+    _, slash, chroot = target.hosts.partition("/")
+    return replace(target, hosts=",".join(usable) + slash + chroot, session=False)
