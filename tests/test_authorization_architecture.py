@@ -12,7 +12,7 @@ RESERVED = {
     "permits_packed": set(),
     "redacted": set(),
     # These grant the identity; they do not test for it.
-    "SUPER": {"identity.py", "published_members.py"},
+    "SUPER": {"identity.py", "lock_paths.py", "published_members.py"},
     # These build, parse or print ACLs.
     "perms": {
         "identity.py",

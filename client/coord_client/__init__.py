@@ -28,7 +28,17 @@ from coord_client.caches import (
 from coord_client.client import Client
 from coord_client.credentials import digest_id
 from coord_client.opening import connect
-from coord_client.recipes import ForeignPathError, Group, Hold, LeaderElection, Lock
+from coord_client.recipes import (
+    ForeignPathError,
+    Group,
+    Hold,
+    LeaderElection,
+    Lock,
+    MultiHold,
+    MultiLock,
+    ReadWriteLock,
+    Semaphore,
+)
 from coord_client.session import ConnectionState
 from coord_client.transaction import Transaction
 from coord_client.values import (
@@ -63,9 +73,13 @@ __all__ = [
     "Listing",
     "LiveConfig",
     "Lock",
+    "MultiHold",
+    "MultiLock",
     "Node",
     "NodeCache",
     "ReadLevel",
+    "ReadWriteLock",
+    "Semaphore",
     "Snapshot",
     "Stat",
     "Transaction",

@@ -32,10 +32,11 @@ from coord_client.background import Background
 from coord_client.caches import ChildrenCache, LiveConfig, NodeCache, TreeCache
 from coord_client.caches.config import NO_DEFAULT, Format
 from coord_client.client import REQUEST_TIMEOUT_S, Client
-from coord_client.recipes import Group, LeaderElection, Lock
+from coord_client.recipes import Group, LeaderElection, Lock, MultiLock, ReadWriteLock, Semaphore
 from coord_client.session import ConnectionState
 from coord_client.sync_caches import SyncChildrenCache, SyncLiveConfig, SyncNodeCache, SyncTreeCache
-from coord_client.sync_recipes import SyncElection, SyncGroup, SyncLock
+from coord_client.sync_locks import SyncBaseLock, SyncMultiHold, SyncReadWriteLock
+from coord_client.sync_recipes import SyncElection, SyncGroup, SyncHold, SyncLock
 from coord_client.transaction import Operations, Result
 from coord_client.values import Created, Listing, Node, WatchBatch
 from coord_client.watches import WatchStream
@@ -408,6 +409,29 @@ class SyncClient:
         """See coord_client.Lock."""
         background, inner = self._started()
         return SyncLock(background, inner, Lock(inner, path, data, acl=acl))
+
+    def read_write_lock(
+        self, path: str, data: bytes = b"", *, acl: Iterable[Acl] | None = None
+    ) -> SyncReadWriteLock:
+        """See coord_client.ReadWriteLock."""
+        background, inner = self._started()
+        return SyncReadWriteLock(background, inner, ReadWriteLock(inner, path, data, acl=acl))
+
+    def semaphore(
+        self, path: str, permits: int, data: bytes = b"", *, acl: Iterable[Acl] | None = None
+    ) -> SyncBaseLock[SyncHold]:
+        """See coord_client.Semaphore."""
+        background, inner = self._started()
+        semaphore = Semaphore(inner, path, permits, data, acl=acl)
+        return SyncBaseLock(background, inner, semaphore, SyncHold)
+
+    def multi_lock(
+        self, paths: Iterable[str], data: bytes = b"", *, acl: Iterable[Acl] | None = None
+    ) -> SyncBaseLock[SyncMultiHold]:
+        """See coord_client.MultiLock."""
+        background, inner = self._started()
+        lock = MultiLock(inner, paths, data, acl=acl)
+        return SyncBaseLock(background, inner, lock, SyncMultiHold)
 
     def election(
         self, path: str, identity: str, *, acl: Iterable[Acl] | None = None

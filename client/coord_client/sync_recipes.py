@@ -52,6 +52,10 @@ class SyncHold:
 
         return self._background.run_or(wait(), True)
 
+    def hand_over(self, identity: str, timeout_s: float | None = None) -> None:
+        """See Hold.hand_over."""
+        self._background.run(self._inner.hand_over(identity, timeout_s))
+
     def release(self, timeout_s: float | None = None) -> None:
         """See Hold.release."""
         self._background.run(self._inner.release(timeout_s))

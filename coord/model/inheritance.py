@@ -12,7 +12,7 @@ from typing import Any, Final
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Acl, Identity
 from coord.model.authorization import TreeView, allows
-from coord.model.errors import BadArgumentsError
+from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.limits import ACL_ID_BYTES_MAX
 from coord.model.paths import check_path, parent_of
 
@@ -21,6 +21,8 @@ CREATORS: Final = "creators"
 """The entry's permissions are added for every identity that has CREATE on the parent."""
 CALLER: Final = "caller"
 """The entry's permissions are added for the caller, if it lacks them."""
+RECIPE_PATH: Final = Acl(READ | CREATE | DELETE, SCHEME, CREATORS)
+"""An identity that could have created a recipe must be able to use it, and to release."""
 
 
 def with_inherited_acl(
@@ -28,14 +30,20 @@ def with_inherited_acl(
     tree: TreeView,
     identities: tuple[Identity, ...],
 ) -> Any:
-    """Resolve ``inherit`` in a create that stands alone or ends a transaction.
+    """Resolve ``inherit`` in a single create, or in the last two operations of a transaction.
 
-    That is one lookup per request at most. Any other use is left for ACL validation to refuse.
+    That is two lookups per request at most. Any other use is left for ACL validation to refuse.
     """
-    if type(request) is rq.Multi and request.operations:
-        last = request.operations[-1]
-        resolved = with_inherited_acl(last, tree, identities)
-        return request if resolved is last else rq.Multi((*request.operations[:-1], resolved))
+    if type(request) is not rq.Multi:
+        return _resolved(request, tree, identities, in_multi=False)
+    last = request.operations[-2:]
+    resolved = tuple([_resolved(each, tree, identities, in_multi=True) for each in last])
+    return request if resolved == last else rq.Multi((*request.operations[:-2], *resolved))
+
+
+def _resolved(
+    request: Any, tree: TreeView, identities: tuple[Identity, ...], *, in_multi: bool
+) -> Any:
     if type(request) is not rq.Create or isinstance(request.acl, str) or len(request.acl) != 1:
         return request
     (rule,) = request.acl
@@ -49,9 +57,19 @@ def with_inherited_acl(
     path = parent_of(request.path + "0")  # A sequential path may end with a slash.
     parent = tree.acl(path)
     if parent is None or not allows(path, parent[0], CREATE, identities):
+        # Locks send their transaction without reading first, so this server may lag behind.
+        if in_multi and parent is None:
+            return rq.Refuse(NoNodeError.code, f"znode {path} does not exist")
+        if in_multi:
+            return rq.Refuse(NoAuthError.code, f"the ACL of {path} does not allow this")
         # Apply refuses this, unless the parent changes first. Then only the caller gets access.
         return request._replace(acl=_for_users(ALL, identities) or (Acl(0, "world", "anyone"),))
     return request._replace(acl=_inherited(path, parent[0], rule, identities))
+
+
+def recipe_path_acl(parent_path: str, parent: tuple[Acl, ...]) -> tuple[Acl, ...]:
+    """The ACL that a new recipe path inherits."""
+    return _inherited(parent_path, parent, RECIPE_PATH, ())
 
 
 def _inherited(

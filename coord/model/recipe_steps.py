@@ -2,7 +2,10 @@
 
 Contenders are ephemeral sequential znodes, ``c-0000000007``, and each waits for the one before it.
 The first creates the ephemeral znode ``holder`` in a transaction that checks its own contender.
-That znode alone decides who owns the lock, and its revision is the fencing token.
+That znode alone decides who owns the lock, and its revision is the fencing token. A free lock
+is taken by one transaction that creates both znodes.
+
+Read-write locks and semaphores use the same queue without ``holder``: the contender is the grant.
 
 Requests go through a :class:`Channel`. Waiting and cancellation are left to the caller.
 """
@@ -11,16 +14,17 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from coord.model import inheritance
 from coord.model import requests as rq
-from coord.model.acl import CREATE, DELETE, READ, WRITE, Acl
+from coord.model.acl import READ, WRITE, Acl
 from coord.model.errors import (
     OK,
     BadArgumentsError,
     BadVersionError,
+    CompareError,
     GuardError,
     InvalidAclError,
     LimitError,
@@ -29,27 +33,36 @@ from coord.model.errors import (
     NoNodeError,
     RequestError,
     TransactionError,
+    from_code,
 )
 from coord.model.paths import join, name_of, parent_of
 from coord.model.recipes import (
     CONTENDER,
     HOLDER,
+    LOCK_PATH_TTL_MS,
+    MARK_PREFIX,
     MARKS,
+    ForeignPathError,
+    is_lock_mark,
+    is_reserved,
     kind_of,
+    may_be_foreign_contender,
+    queue_of,
     refuse_beside_line,
-    sequence_of,
     wrong_content,
 )
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 
-_PATH_ACL: Final = Acl(READ | CREATE | DELETE, inheritance.SCHEME, inheritance.CREATORS)
-"""An identity that could have created the recipe must be able to use it, and to release."""
 _LOCK_ACL: Final = Acl(READ, inheritance.SCHEME, inheritance.CALLER)
 _MEMBER_ACL: Final = Acl(WRITE, inheritance.SCHEME, inheritance.CALLER)
 """A member updates its own data, even without WRITE on the group."""
-_SCHEME_UNKNOWN: Final = "the ACL scheme is one of auth, digest, ip, world, x509"
+_SCHEME_UNKNOWN: Final = "one of auth, digest, ip, world, x509"
 """The answer of the first release. No other refusal may lead to a more open ACL."""
+_COMBINED_DATA_BYTES_MAX: Final = 64 << 10
+"""Taking a free lock sends the data twice, which has to fit into one transaction."""
+_NESTED_READS_MAX: Final = 64
+"""How many descendants of an unmarked path are read to find out whether they are recipes."""
 
 
 class Channel(Protocol):
@@ -70,10 +83,18 @@ class PlaceLostError(Exception):
 
 
 class Position(NamedTuple):
-    """The number of contenders ahead, and the name of the znode to wait for, if any."""
+    """The contenders ahead, in order, and the name of the znode to wait for, if any."""
 
-    ahead: int
+    ahead: list[str]
     blocker: str | None
+
+
+class Contender(NamedTuple):
+    """A new contender, and the holder znode if the lock was free."""
+
+    name: str
+    stat: Stat
+    grant: Stat | None
 
 
 class RecipeSteps:
@@ -85,14 +106,17 @@ class RecipeSteps:
         self.channel = channel
         self.path = path
         self._kind = kind
+        self._mark = MARK_PREFIX + kind.encode()
         self._acl = acl
+        self._server_inherits = True
+        self._persistent: set[str] = set()
 
     async def claim(self, parents_max: float = math.inf) -> None:
         """Create or mark the recipe path. Raises ForeignPathError if it has another use.
 
         Reading comes first, so an existing recipe needs no permission on its parent.
         """
-        path, mark, level = self.path, MARKS[self._kind], ReadLevel.LINEARIZABLE
+        path, mark, level = self.path, self._mark, ReadLevel.LINEARIZABLE
         while True:
             with contextlib.suppress(NodeExistsError, BadVersionError):
                 try:
@@ -102,18 +126,52 @@ class RecipeSteps:
                     stat = Stat.unpack(packed)
                     if data or stat.num_children:
                         names = [] if data else await self.channel.children(path, level)
-                        raise wrong_content(path, self._kind, data, names)
+                        if data or not await self._has_only_nested_recipes(names):
+                            raise wrong_content(path, self._kind, data, names)
                     await self.channel.write(rq.Set(path, mark, stat.version))
                 except NoNodeError:
                     await self._create_path(mark, parents_max)
                 return
+
+    async def _has_only_nested_recipes(self, names: list[str]) -> bool:
+        """Whether the unmarked path is merely a parent of recipes, so that a lock may use it."""
+        if not _has_queue(self._mark) or any(is_reserved(n) or kind_of(n) for n in names):
+            return False
+        pending, level = [join(self.path, name) for name in names], ReadLevel.SESSION
+        for _ in range(_NESTED_READS_MAX):
+            if not pending:
+                break
+            path = pending.pop()
+            try:
+                data, _ = await self.channel.read(rq.Get(path, False, int(level)))
+                if data.startswith(MARK_PREFIX):
+                    continue
+                if data or not (below := await self.channel.children(path, level)):
+                    return False
+                pending += [join(path, name) for name in below[:_NESTED_READS_MAX]]
+            except NoNodeError:
+                continue
+            except NoAuthError:
+                return False
+        return True
+
+    async def _refuse_reserved(self, path: str) -> None:
+        """A persistent znode named like a contender or holder would block its parent for ever."""
+        if is_reserved(name_of(path)):
+            parent = parent_of(path)
+            with contextlib.suppress(NoAuthError):
+                data, _ = await self.channel.read(rq.Get(parent, False, int(ReadLevel.SESSION)))
+                if _has_queue(data):
+                    raise ForeignPathError(f"{path} is reserved by the recipe at {parent}")
 
     async def _create_path(self, mark: bytes, parents_max: float) -> None:
         missing = [(self.path, mark)]
         while missing:
             path, data = missing[-1]
             try:
-                await self._create(path, data, CreateMode.PERSISTENT, _PATH_ACL)
+                await self._refuse_reserved(path)
+                mode = CreateMode.PERSISTENT_TTL if is_lock_mark(data) else CreateMode.PERSISTENT
+                await self._create(path, data, mode, inheritance.RECIPE_PATH)
             except NoNodeError:
                 if len(missing) > parents_max:
                     text = f"more than {parents_max} parents of {self.path[:200]} are missing"
@@ -122,45 +180,91 @@ class RecipeSteps:
             else:
                 missing.pop()
 
-    async def enqueue(self, data: bytes) -> tuple[str, Stat]:
-        """Create a contender at the end of the queue; its name and stat."""
-        prefix = join(self.path, CONTENDER)
-        path, stat = await self._create(prefix, data, CreateMode.EPHEMERAL_SEQUENTIAL, _LOCK_ACL)
-        return name_of(path), Stat.unpack(stat)
+    async def enqueue(
+        self,
+        data: bytes,
+        claim: Callable[[], Awaitable[None]],
+        *,
+        take_if_free: bool = True,
+        prefix: str = CONTENDER,
+    ) -> Contender:
+        """Join the end of the queue. ``claim`` is called if the path is not ready for that."""
+        take_if_free = take_if_free and len(data) <= _COMBINED_DATA_BYTES_MAX
+        is_claimed = False
+        while True:
+            conditions = [rq.Compare(self.path, "value", "=", self._mark)]
+            znodes = [(prefix, CreateMode.EPHEMERAL_SEQUENTIAL)]
+            if take_if_free:
+                conditions.append(rq.Compare(self.path, "children", "=", 0))
+                znodes.append((HOLDER, CreateMode.EPHEMERAL))
+            try:
+                created = await self._create_if(conditions, znodes, data)
+            except TransactionError as error:
+                index, code = _failure(error)
+                if take_if_free and index == 1:
+                    take_if_free = False
+                elif is_claimed and code not in (CompareError.code, NoNodeError.code):
+                    raise from_code(code, str(error)) from None
+                else:
+                    await claim()
+                    is_claimed = True
+            else:
+                return Contender(*created[0], created[1][1] if take_if_free else None)
 
-    async def position(self, contender: str) -> Position:
-        """Where the contender is in the queue. Raises PlaceLostError, ForeignPathError."""
-        names = await self._names(ReadLevel.LINEARIZABLE)
-        queue = sorted((name for name in names if name.startswith(CONTENDER)), key=sequence_of)
+    async def position(self, contender: str, level: ReadLevel = ReadLevel.LINEARIZABLE) -> Position:
+        """Where the contender is in the queue. Raises PlaceLostError, ForeignPathError.
+
+        A stale listing is safe, because the set of contenders ahead only shrinks.
+        """
+        names = await self._names(level)
+        queue = queue_of(names)
         if contender not in queue:
             raise PlaceLostError
-        if ahead := queue.index(contender):
-            return Position(ahead, queue[ahead - 1])
-        return Position(0, HOLDER if HOLDER in names else None)
+        if ahead := queue[: queue.index(contender)]:
+            return Position(ahead, ahead[-1])
+        return Position([], HOLDER if HOLDER in names else None)
 
-    async def grant(self, contender: str, data: bytes) -> Stat | None:
-        """Create the holder znode; None if it exists. Raises PlaceLostError.
+    async def grant(self, contender: str, data: bytes, ahead: Sequence[str] = ()) -> Stat | None:
+        """Create the holder znode; None if it or one of ``ahead`` exists. Raises PlaceLostError.
 
         Call :meth:`confirm` before using the grant.
         """
-        record, own = join(self.path, HOLDER), rq.Check(join(self.path, contender), -1)
+        conditions: list[rq.Operation] = [rq.Check(join(self.path, contender), -1)]
+        conditions += [rq.Compare(join(self.path, name), "exists", "=", False) for name in ahead]
         try:
-            _, created = await self._create(record, data, CreateMode.EPHEMERAL, _LOCK_ACL, own)
+            created = await self._create_if(conditions, [(HOLDER, CreateMode.EPHEMERAL)], data)
         except TransactionError as error:
-            if error.results[0] == NoNodeError.code:
+            index, code = _failure(error)
+            if code == NoNodeError.code:
                 raise PlaceLostError from error
-            if error.results == (OK, NodeExistsError.code):
+            if 0 < index < len(conditions) or code == NodeExistsError.code:
                 return None  # Only its owner may delete it.
             raise
-        return Stat.unpack(created[2])
+        return created[0][1]
 
     async def confirm(self) -> None:
         """Raise ForeignPathError if another library's contender arrived before the grant."""
         await self._names(ReadLevel.SESSION)  # A session's reads include its own writes.
 
     async def _names(self, level: ReadLevel) -> list[str]:
-        names = await self.channel.children(self.path, level)
+        try:
+            names = await self.channel.children(self.path, level)
+        except NoNodeError:
+            raise PlaceLostError from None
         refuse_beside_line(self.path, self._kind, names)
+        # Nested locks may have such names too, but only a contender is ephemeral.
+        for name in filter(may_be_foreign_contender, names):
+            if name not in self._persistent:
+                request = rq.GetAcl(join(self.path, name), int(ReadLevel.SESSION))
+                try:
+                    _, stat = await self.channel.read(request)
+                except NoNodeError:
+                    continue
+                except NoAuthError:
+                    stat = None
+                if stat is None or Stat.unpack(stat).ephemeral_owner:
+                    raise wrong_content(self.path, self._kind, b"", [name])
+                self._persistent.add(name)
         return names
 
     async def add_member(self, name: str, data: bytes) -> Stat:
@@ -168,17 +272,49 @@ class RecipeSteps:
         _, stat = await self._create(join(self.path, name), data, CreateMode.EPHEMERAL, _MEMBER_ACL)
         return Stat.unpack(stat)
 
-    async def _create(
-        self, path: str, data: bytes, mode: CreateMode, rule: Acl, check: rq.Check | None = None
-    ) -> tuple[Any, ...]:
-        def send(acl: tuple[Acl, ...]) -> Awaitable[tuple[Any, ...]]:
-            create = rq.Create(path, data, acl, int(mode), 0)
-            return self.channel.write(create if check is None else rq.Multi((check, create)))
+    async def _create_if(
+        self, conditions: Sequence[rq.Operation], znodes: list[tuple[str, CreateMode]], data: bytes
+    ) -> list[tuple[str, Stat]]:
+        """Create children of the path in one transaction; their names and stats."""
 
+        async def send(acl: tuple[Acl, ...]) -> tuple[Any, ...]:
+            operations = [*conditions]
+            operations += [rq.Create(join(self.path, n), data, acl, int(m), 0) for n, m in znodes]
+            if self._acl is not None and znodes[-1][0] == HOLDER:
+                # A holder that cannot read its znode would not notice the loss of the lock.
+                operations.append(rq.Check(join(self.path, HOLDER), -1))
+            return await self.channel.write(rq.Multi(tuple(operations)))
+
+        results = None
+        if self._acl is None and self._server_inherits:
+            try:
+                results = await send((_LOCK_ACL,))
+            except (InvalidAclError, TransactionError) as error:
+                if _SCHEME_UNKNOWN not in str(error):
+                    raise
+                self._server_inherits = False
+        if results is None:
+            try:
+                results = await self._with_acl(send, self.path, _LOCK_ACL)
+            except NoNodeError as error:  # From reading the ACL; the first condition needs it too.
+                raise TransactionError(str(error), (error.code,)) from None
+        created = results[len(conditions) :][: len(znodes)]
+        return [(name_of(path), Stat.unpack(stat)) for _, path, stat in created]
+
+    async def _create(self, path: str, data: bytes, mode: CreateMode, rule: Acl) -> tuple[Any, ...]:
+        def send(acl: tuple[Acl, ...]) -> Awaitable[tuple[Any, ...]]:
+            ttl_ms = LOCK_PATH_TTL_MS if mode.has_ttl else 0
+            return self.channel.write(rq.Create(path, data, acl, int(mode), ttl_ms))
+
+        return await self._with_acl(send, parent_of(path), rule)
+
+    async def _with_acl(
+        self, send: Callable[[tuple[Acl, ...]], Awaitable[tuple[Any, ...]]], parent: str, rule: Acl
+    ) -> tuple[Any, ...]:
         if self._acl is not None:
             return await send(self._acl)
         try:
-            return await send(await self._inherited(parent_of(path), rule))
+            return await send(await self._inherited(parent, rule))
         except (InvalidAclError, TransactionError) as error:
             if _SCHEME_UNKNOWN not in str(error):
                 raise
@@ -196,6 +332,18 @@ class RecipeSteps:
         return visible if inheritance.is_exact_copy(visible, rule) else (rule,)
 
 
+def _has_queue(mark: bytes) -> bool:
+    return is_lock_mark(mark) or mark == MARKS["election"]
+
+
+def _failure(error: TransactionError) -> tuple[int, int]:
+    """The index and code of the operation that failed."""
+    for index, code in enumerate(error.results):
+        if code != OK:
+            return index, code
+    raise error
+
+
 async def release(
     commit: Callable[[tuple[rq.Operation, ...]], Awaitable[object]],
     grant: rq.Guard | None,
@@ -206,7 +354,9 @@ async def release(
     Znodes that are already gone are skipped. Raises CoordError for any other failure.
     """
     parts: list[tuple[rq.Operation, ...]] = [(rq.Delete(path, -1),) for path in contenders]
-    if grant is not None:
+    if grant is not None and contenders == [grant.path]:
+        parts = [(rq.Compare(grant.path, "czxid", "=", grant.token), *parts[0])]
+    elif grant is not None:
         parts.insert(0, (grant, rq.Delete(grant.path, -1)))
     if len(parts) > 1:
         with contextlib.suppress(RequestError):
@@ -216,7 +366,7 @@ async def release(
         try:
             await commit(part)
         except TransactionError as error:
-            if error.results[0] not in (NoNodeError.code, GuardError.code):
+            if error.results[0] not in (NoNodeError.code, GuardError.code, CompareError.code):
                 raise
 
 

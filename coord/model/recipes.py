@@ -11,15 +11,26 @@ from collections.abc import Iterable
 from typing import Final
 
 from coord.model.errors import MisuseError
+from coord.model.limits import TTL_MS_MAX
 from coord.model.paths import SEQUENCE_WIDTH
 
 CONTENDER: Final = "c-"
+READER: Final = "r-"
 HOLDER: Final = "holder"
-MARKS: Final = {kind: f"coord recipe {kind}".encode() for kind in ("lock", "election", "group")}
+MARK_PREFIX: Final = b"coord recipe "
+MARKS: Final = {kind: MARK_PREFIX + kind.encode() for kind in ("lock", "election", "group")}
 """The data that marks a znode as a recipe of each kind."""
+READ_WRITE_LOCK: Final = "read-write lock"
+SEMAPHORE: Final = "semaphore"
+LOCK_PATH_TTL_MS: Final = TTL_MS_MAX
+"""Tags a lock path that a recipe created. The leader finds unused ones in the TTL index.
+
+A container or a short TTL would also be deleted after a user has stored data or an ACL in it.
+"""
 
 _NUMBER: Final = rf"-?\d{{{SEQUENCE_WIDTH - 1},}}"
-_OURS: Final = re.compile(rf"{CONTENDER}{_NUMBER}|{HOLDER}")
+_CONTENDER: Final = re.compile(rf"({CONTENDER}|{READER}){_NUMBER}")
+_SEQUENTIAL: Final = re.compile(rf"\d{{{SEQUENCE_WIDTH - 1}}}$")
 _KNOWN: Final = tuple(
     (re.compile(pattern), kind)
     for pattern, kind in (
@@ -41,6 +52,27 @@ def sequence_of(name: str) -> int:
     return int(name[-SEQUENCE_WIDTH:])
 
 
+def is_lock_mark(data: bytes) -> bool:
+    """Whether ``data`` marks a lock, a read-write lock or a semaphore."""
+    kinds = rf"lock|{READ_WRITE_LOCK}|{SEMAPHORE} of \d+".encode()
+    return re.fullmatch(b"%b(%b)" % (MARK_PREFIX, kinds), data) is not None
+
+
+def queue_of(names: Iterable[str]) -> list[str]:
+    """The contenders among ``names``, in order of arrival."""
+    return sorted(filter(_CONTENDER.fullmatch, names), key=sequence_of)
+
+
+def is_reserved(name: str) -> bool:
+    """Whether locks use this name for a child of their path."""
+    return name == HOLDER or _CONTENDER.fullmatch(name) is not None
+
+
+def may_be_foreign_contender(name: str) -> bool:
+    """Whether the name ends in a sequence number without being one of coord's."""
+    return not is_reserved(name) and _SEQUENTIAL.search(name) is not None
+
+
 class ForeignPathError(MisuseError):
     """The recipe's path contains unrelated data or another recipe's znodes."""
 
@@ -51,9 +83,9 @@ def kind_of(name: str) -> str | None:
 
 
 def refuse_beside_line(path: str, recipe: str, names: Iterable[str]) -> None:
-    """Raise ForeignPathError if a lock's or election's children are not all its own."""
+    """Raise ForeignPathError if a lock or election has a child that a known library created."""
     for name in names:
-        if not _OURS.fullmatch(name):
+        if not is_reserved(name) and kind_of(name):
             raise _refusal(path, recipe, name)
 
 

@@ -110,13 +110,15 @@ HOLDS: Final = (
         (51,),
         "a holder's record is removed by its owner alone, and the line is kept",
         (
-            Edit(_STEPS, "Position(ahead, queue[ahead - 1])", "Position(ahead, None)"),
+            Edit(_STEPS, "Position(ahead, ahead[-1])", "Position([], None)"),
             Edit(_STEPS, "HOLDER if HOLDER in names else None", "None"),
             Edit(
                 _SEQUENCE,
-                "            await self._wait_gone(record)\n",
-                "            with contextlib.suppress(CoordError):\n"
-                "                await self._client.delete(record, timeout_s=math.inf)\n",
+                "                stat = await self._try_grant(ahead)\n",
+                "                if (stat := await self._try_grant(ahead)) is None:\n"
+                "                    with contextlib.suppress(CoordError):\n"
+                "                        record = join(self._parent, HOLDER)\n"
+                "                        await self._client.delete(record, timeout_s=math.inf)\n",
             ),
         ),
         "holds",

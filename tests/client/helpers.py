@@ -36,3 +36,8 @@ async def settle() -> None:
     """Let everything that is ready happen."""
     for _ in range(50):
         await asyncio.sleep(0)
+
+
+def before_grant(cluster: FakeCluster, action: Callable[[], None]) -> None:
+    """Run ``action`` between the next two transactions: a release and the waiter's grant."""
+    cluster.before_multi = lambda: setattr(cluster, "before_multi", action)

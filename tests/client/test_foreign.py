@@ -10,7 +10,7 @@ from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.recipes import kind_of
 from coord_client import ForeignPathError, Group, LeaderElection, Lock
 from tests.client.fake_server import FakeCluster
-from tests.client.helpers import client_of, settle
+from tests.client.helpers import before_grant, client_of, settle
 from tests.client.virtual import in_virtual_time
 
 HEX = "0123456789abcdef" * 2
@@ -99,9 +99,12 @@ async def test_grant_beside_a_foreign_node_is_given_back(cluster: FakeCluster) -
             cluster.tree.nodes["/x/" + KAZOO] = cluster.tree.nodes["/y/" + KAZOO]
             cluster.tree.nodes["/x"].children.add(KAZOO)
 
-        cluster.before_multi = meddle
+        async with Lock(client, "/x"):
+            waiting = asyncio.ensure_future(Lock(client, "/x").acquire())
+            await asyncio.sleep(1)
+            before_grant(cluster, meddle)
         with pytest.raises(ForeignPathError, match="kazoo"):
-            await Lock(client, "/x").acquire()
+            await waiting
         await settle()
         assert await client.children("/x") == [KAZOO]
 

@@ -19,9 +19,9 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.requests import Create
-from coord_client import Client, Group, Hold, LeaderElection, Lock
+from coord_client import Client, Group, Hold, LeaderElection, Lock, MultiLock
 from tests.client.fake_server import FakeCluster
-from tests.client.helpers import client_of, settle, until
+from tests.client.helpers import before_grant, client_of, settle, until
 from tests.client.virtual import in_virtual_time, now_ms
 
 HOSTS = {"n1", "n2", "n3"}
@@ -214,10 +214,13 @@ async def test_contender_deleted_right_before_the_grant_is_not_granted(
 ) -> None:
     """The grant checks the contender in the same transaction; the program stands in line again."""
     async with client_of(cluster) as client:
-        cluster.before_multi = lambda: cluster.remove("/x/c-0000000000")
-        hold = await Lock(client, "/x").acquire()
+        async with Lock(client, "/x"):
+            waiting = asyncio.ensure_future(Lock(client, "/x").acquire())
+            await asyncio.sleep(1)
+            before_grant(cluster, lambda: cluster.remove("/x/c-0000000002"))
+        hold = await waiting
 
-        assert line_of(cluster, "/x") == ["c-0000000001", "holder"]
+        assert line_of(cluster, "/x") == ["c-0000000003", "holder"]
         await hold.release()
         assert line_of(cluster, "/x") == []
 
@@ -231,6 +234,7 @@ async def test_each_contender_watches_only_the_one_before_it(cluster: FakeCluste
         for _ in range(4):
             waiting.append(asyncio.ensure_future(Lock(client, "/x").acquire()))
             await settle()
+        await asyncio.sleep(1)
         (connection,) = cluster.connections
         watched = sorted(stream.path for stream in connection.streams.values())
         line = line_of(cluster, "/x")
@@ -304,6 +308,27 @@ async def test_release_during_an_outage_goes_on_in_the_background(cluster: FakeC
         await hold.release()
         cluster.down.clear()
         await until(lambda: line_of(cluster, "/x") == [])
+
+
+@in_virtual_time
+async def test_leaving_blocks_during_an_outage_neither_waits_nor_raises(
+    cluster: FakeCluster,
+) -> None:
+    """The releases complete after the reconnect."""
+    async with client_of(cluster, timeout_ms=30_000) as client:
+        async with (
+            Lock(client, "/a"),
+            LeaderElection(client, "/b", "me"),
+            MultiLock(client, ["/c", "/d"]) as hold,
+        ):
+            cluster.down = set(HOSTS)
+            cluster.cut()
+            await asyncio.sleep(3)
+            assert hold.is_held
+            before_ms = now_ms()
+        assert now_ms() == before_ms
+        cluster.down.clear()
+        await until(lambda: not any(line_of(cluster, f"/{name}") for name in "abcd"))
 
 
 @in_virtual_time

@@ -10,9 +10,12 @@ from coord.model.recipes import ForeignPathError
 from coord_client.recipes.election import LeaderElection
 from coord_client.recipes.group import Group, GroupView, Membership
 from coord_client.recipes.hold import Hold
-from coord_client.recipes.lock import Holder, Lock
+from coord_client.recipes.lock import BaseLock, Holder, Lock
+from coord_client.recipes.multi_lock import MultiHold, MultiLock
+from coord_client.recipes.shared_locks import ReadWriteLock, Semaphore
 
 __all__ = [
+    "BaseLock",
     "ForeignPathError",
     "Group",
     "GroupView",
@@ -21,4 +24,8 @@ __all__ = [
     "LeaderElection",
     "Lock",
     "Membership",
+    "MultiHold",
+    "MultiLock",
+    "ReadWriteLock",
+    "Semaphore",
 ]

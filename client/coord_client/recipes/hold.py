@@ -5,20 +5,33 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from typing import TypeVar
+from collections.abc import Awaitable
+from typing import Final, TypeVar
 
-from coord.model.errors import ConnectionLostError, CoordError, OperationTimeoutError
+from coord.model.errors import (
+    ConnectionLostError,
+    CoordError,
+    GuardError,
+    MisuseError,
+    NoNodeError,
+    OperationTimeoutError,
+    TransactionError,
+)
 from coord.model.events import ChangeKind
 from coord.model.recipe_steps import release
 from coord.model.requests import Guard, Operation
 from coord.model.znode import Stat
 from coord_client.client import Client
 from coord_client.connection import TIMER_MAX_S
+from coord_client.recipes.handover import plan
 from coord_client.session import ConnectionState
 from coord_client.values import Created, WatchBatch
 from coord_client.watches import closed_error
 
 T = TypeVar("T")
+
+WATCH_AFTER_S: Final = 0.01
+"""A hold that is released sooner saves the three requests of watching its znode."""
 
 
 async def outcome_of(work: asyncio.Task[T]) -> T:
@@ -54,6 +67,13 @@ async def give_back(
         raise OperationTimeoutError(text) from None
 
 
+async def release_on_exit(client: Client, release: Awaitable[None]) -> None:
+    """Await ``release`` at the end of a block, which an outage must not delay or fail."""
+    with contextlib.suppress(TimeoutError, OperationTimeoutError):
+        async with asyncio.timeout(client.cleanup_wait_s):
+            await release
+
+
 class Hold:
     """Ownership of a lock or leadership, until it is released or lost. A loss is permanent.
 
@@ -76,7 +96,9 @@ class Hold:
         self.token = record.stat.mzxid
         """The fencing token: the revision of the grant. It increases with every grant."""
         self._stop_listening = client.on_state(self._state_changed)
-        self._watchdog = client.spawn(self._watch(), "coord-hold-watchdog")
+        self._watchdog: asyncio.TimerHandle | asyncio.Task[None] = (
+            asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watchdog)
+        )
 
     @property
     def is_held(self) -> bool:
@@ -96,13 +118,21 @@ class Hold:
         """Return a condition for ``Transaction.add`` that fails unless this grant is current."""
         return Guard(self.path, self.token)
 
-    async def wait_lost(self, margin_s: float = 0.0) -> None:
-        """Wait until the hold is released or lost, or could be lost within ``margin_s`` seconds."""
+    async def wait_lost(self, margin_s: float = 0.0, *, timeout_s: float | None = None) -> bool:
+        """Wait until the hold is released or lost, or could be lost within ``margin_s`` seconds.
+
+        Returns True then, or False after ``timeout_s`` (None: no limit).
+        """
+        now = asyncio.get_running_loop().time
+        deadline = math.inf if timeout_s is None else now() + timeout_s
         while (remaining_s := self.remaining_s) > margin_s:
+            if (left_s := deadline - now()) <= 0:
+                return False
             self._changed.clear()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(remaining_s - margin_s, TIMER_MAX_S)):
+                async with asyncio.timeout(min(remaining_s - margin_s, left_s, TIMER_MAX_S)):
                     await self._changed.wait()
+        return True
 
     def defer_release(self) -> None:
         """After a loss, keep the next client waiting until :meth:`release` or the session's end.
@@ -125,6 +155,50 @@ class Hold:
         work = self._client.spawn(self._release(), "coord-hold-release")
         if was_held:
             await give_back(self._client, work, f"release of {self.path}", timeout_s)
+
+    async def hand_over(self, identity: str, timeout_s: float | None = None) -> None:
+        """Release to the waiting candidate named ``identity`` (for a lock: with that ``data``).
+
+        Candidates ahead of it move to the end of the queue. Raises GuardError if the hold is
+        lost, and NoNodeError, keeping the hold, if there is no such candidate. If the candidate
+        leaves during the call, the hold may be released as usual: check ``is_held`` after an error.
+        """
+        if self.path == self._contender:
+            raise MisuseError("only a Lock or LeaderElection can be handed over")
+        what, limit_s = f"handover of {self.path}", self._client.limit_s(timeout_s)
+        self._require_held()
+        try:
+            async with asyncio.timeout(limit_s):
+                operations = await plan(self._client, self.guard(), self._contender, identity)
+        except TimeoutError:
+            raise self._client.timed_out(what, limit_s) from None
+        self._require_held()
+        self._end()  # Before the commit, because the successor may start before its reply arrives.
+        self._is_released = True
+        self._watchdog.cancel()
+        work = self._client.spawn(self._hand_over(identity, operations), "coord-hand-over")
+        await give_back(self._client, work, what, timeout_s)
+
+    def _require_held(self) -> None:
+        if not self.is_held:
+            raise GuardError(f"{self.path} is no longer held with token {self.token}")
+
+    async def _hand_over(self, identity: str, operations: tuple[Operation, ...]) -> None:
+        try:
+            while self._client.session_id == self._session_id:
+                try:
+                    return await self._commit(operations)
+                except TransactionError as error:
+                    if error.results[0] == GuardError.code:
+                        break
+                    if not {NoNodeError.code, GuardError.code} & set(error.results):
+                        raise
+                # A candidate left the queue.
+                operations = await plan(self._client, self.guard(), self._contender, identity)
+            self._require_held()
+        except CoordError:
+            await self._release()
+            raise
 
     async def _release(self) -> None:
         with contextlib.suppress(CoordError):
@@ -150,6 +224,10 @@ class Hold:
         self._changed.set()
         if state is ConnectionState.CLOSED or self._client.session_id != self._session_id:
             self._end()
+
+    def _start_watchdog(self) -> None:
+        if self._client.state is not ConnectionState.CLOSED:
+            self._watchdog = self._client.spawn(self._watch(), "coord-hold-watchdog")
 
     async def _watch(self) -> None:
         """End the hold if the record changes or time runs out; then clear away what is left."""

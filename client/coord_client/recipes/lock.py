@@ -6,7 +6,7 @@ import asyncio
 import math
 from collections.abc import Iterable
 from types import TracebackType
-from typing import NamedTuple
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from coord.model.acl import Acl
 from coord.model.errors import MisuseError, NoNodeError
@@ -14,8 +14,8 @@ from coord.model.paths import join
 from coord.model.recipes import HOLDER
 from coord_client.arguments import checked_acl
 from coord_client.client import Client
-from coord_client.recipes.hold import Hold
-from coord_client.recipes.sequence import acquire, acquire_nowait
+from coord_client.recipes.hold import Hold, release_on_exit
+from coord_client.recipes.sequence import Place, acquire
 
 
 class Holder(NamedTuple):
@@ -26,7 +26,93 @@ class Holder(NamedTuple):
     session_id: int
 
 
-class Lock:
+class Releasable(Protocol):
+    """What acquiring a lock returns."""
+
+    async def release(self, timeout_s: float | None = None) -> None:
+        """See Hold.release."""
+
+
+H = TypeVar("H", bound=Releasable)
+
+
+class BaseLock(Generic[H]):
+    """The methods that all kinds of lock have. ``async with`` acquires and releases."""
+
+    def __init__(self, client: Client, path: str) -> None:
+        self._client = client
+        self._path = path
+        self._blocks: dict[object, list[H]] = {}
+
+    async def _take(self, *, wait: bool) -> H | None:
+        raise NotImplementedError
+
+    async def acquire(self, timeout_s: float | None = None) -> H:
+        """Wait for the lock for up to ``timeout_s`` seconds (None: no limit).
+
+        Raises OperationTimeoutError, or ForeignPathError if another library's contenders use the
+        path. In both cases the client leaves the queue without the lock.
+        """
+        try:
+            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+                hold = await self._take(wait=True)
+        except TimeoutError:
+            raise self._client.timed_out(f"acquire {self._path}", timeout_s) from None
+        assert hold is not None
+        return hold
+
+    async def acquire_nowait(self, timeout_s: float | None = None) -> H | None:
+        """Acquire the lock if that needs no waiting; otherwise return None.
+
+        Raises OperationTimeoutError, without the lock, if there is no reply within ``timeout_s``
+        (None: the client's default).
+        """
+        limit_s = self._client.limit_s(timeout_s)
+        try:
+            async with asyncio.timeout(limit_s):
+                return await self._take(wait=False)
+        except TimeoutError:
+            raise self._client.timed_out(f"acquire {self._path}", limit_s) from None
+
+    async def enter_block(self, owner: object) -> H:
+        """Begin a ``with`` block of ``owner``, a task or thread.
+
+        :meta private:
+        """
+        hold = await self.acquire()
+        self._blocks.setdefault(owner, []).append(hold)
+        return hold
+
+    async def exit_block(self, owner: object) -> None:
+        """End the innermost block of ``owner``.
+
+        :meta private:
+        """
+        if len(self._blocks) == 1:
+            (owner,) = self._blocks  # Frameworks may run setup and teardown in different tasks.
+        if owner not in self._blocks:
+            raise MisuseError(f"this task or thread did not enter {self!r}: use acquire()")
+        hold = self._blocks[owner].pop()
+        if not self._blocks[owner]:
+            del self._blocks[owner]
+        await release_on_exit(self._client, hold.release())
+
+    async def __aenter__(self) -> H:
+        return await self.enter_block(asyncio.current_task())
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        await self.exit_block(asyncio.current_task())
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._path}>"
+
+
+class Lock(BaseLock[Hold]):
     """A fair, exclusive lock: ``async with Lock(client, "/locks/report") as hold``.
 
     Use the path for nothing else. The lock is not reentrant. Tasks that share a Lock object must
@@ -43,39 +129,16 @@ class Lock:
         By default its ephemeral znodes inherit the ACL of ``path``. A missing ``path`` gets the
         client's ``default_acl``, or inherits from its nearest existing ancestor.
         """
-        self._client = client
-        self._path = path
+        super().__init__(client, path)
         self._data = data
         self._acl = checked_acl(acl)
         self._is_entered = False
-        self._hold: Hold | None = None
 
-    async def acquire(self, timeout_s: float | None = None) -> Hold:
-        """Wait for the lock for up to ``timeout_s`` seconds (None: no limit).
+    async def _take(self, *, wait: bool) -> Hold | None:
+        return await acquire(self._place, wait=wait)
 
-        Raises OperationTimeoutError, or ForeignPathError if another library's contenders use the
-        path. In both cases the client leaves the queue without the lock.
-        """
-        try:
-            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
-                return await acquire(self._client, self._path, self.KIND, self._data, self._acl)
-        except TimeoutError:
-            raise self._client.timed_out(f"acquire {self._path}", timeout_s) from None
-
-    async def acquire_nowait(self, timeout_s: float | None = None) -> Hold | None:
-        """Acquire the lock if it has no holder or waiter; otherwise return None.
-
-        Raises OperationTimeoutError, without the lock, if there is no reply within ``timeout_s``
-        (None: the client's default).
-        """
-        limit_s = self._client.limit_s(timeout_s)
-        try:
-            async with asyncio.timeout(limit_s):
-                return await acquire_nowait(
-                    self._client, self._path, self.KIND, self._data, self._acl
-                )
-        except TimeoutError:
-            raise self._client.timed_out(f"acquire {self._path}", limit_s) from None
+    def _place(self) -> Place:
+        return Place(self._client, self._path, self.KIND, self._data, self._acl)
 
     async def holder(self) -> Holder | None:
         """Return the current holder, or None."""
@@ -90,11 +153,10 @@ class Lock:
             raise MisuseError(f"this Lock object already holds or is waiting for {self._path}")
         self._is_entered = True
         try:
-            self._hold = await self.acquire()
+            return await super().__aenter__()
         except BaseException:
             self._is_entered = False
             raise
-        return self._hold
 
     async def __aexit__(
         self,
@@ -102,10 +164,6 @@ class Lock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        hold, self._hold = self._hold, None
         self._is_entered = False
-        if hold is not None:
-            await hold.release()
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._path}>"
+        if self._blocks:
+            await super().__aexit__(kind, error, trace)

@@ -5,30 +5,34 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import (
     CoordError,
     NoAuthError,
-    NoNodeError,
     SessionExpiredError,
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
-from coord.model.recipe_steps import PlaceLostError, RecipeSteps
-from coord.model.recipes import (
-    HOLDER,
-)
+from coord.model.recipe_steps import Contender, PlaceLostError, Position, RecipeSteps
+from coord.model.recipes import CONTENDER, HOLDER
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord_client.arguments import checked_data
 from coord_client.client import Client
 from coord_client.operations import Kind
 from coord_client.recipes.hold import Hold, outcome_of
+from coord_client.session import ConnectionState
 from coord_client.values import Created
+
+_AHEAD_CHECKED_MAX: Final = 16
+"""With more contenders ahead, listing the queue is cheaper than naming them in the grant."""
+_last_contended: Final[WeakKeyDictionary[Client, str]] = WeakKeyDictionary()
+"""The lock that each client last had to wait for. Trying it as a free lock would waste a write."""
 
 
 class _ClientChannel:
@@ -60,10 +64,10 @@ async def claim(client: Client, path: str, kind: str, acl: tuple[Acl, ...] | Non
             return await steps_of(client, path, kind, acl or client.default_acl).claim()
 
 
-async def wait_gone(client: Client, path: str) -> None:
+async def wait_gone(client: Client, path: str, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
     """Until the node at ``path`` does not exist, or for a moment did not."""
     with contextlib.suppress(NoAuthError), contextlib.closing(client.watch(path)) as stream:
-        if await client.exists(path, timeout_s=math.inf) is None:
+        if await client.exists(path, level=level, timeout_s=math.inf) is None:
             return
         async for batch in stream:
             if batch.listing is not None:
@@ -125,56 +129,63 @@ class Place:
         self._parent = parent
         self._steps = steps_of(client, parent, kind, acl)
         self._data = checked_data(data)
-        self._creating: asyncio.Task[tuple[str, Stat]] | None = None
+        self._claim = lambda: claim(client, parent, kind, acl)
+        self._creating: asyncio.Task[Contender] | None = None
         self._granting: asyncio.Task[Stat | None] | None = None
         self._name = ""
         self._session_id = 0
 
-    async def join(self) -> None:
-        """Join the end of the queue. Raises PlaceLostError if the session ended meanwhile."""
-        self._creating = self._client.spawn(self._steps.enqueue(self._data), "coord-join-line")
-        try:
-            self._name, stat = await outcome_of(self._creating)
-        except SessionExpiredError as error:
-            raise PlaceLostError from error
-        self._session_id = stat.ephemeral_owner
+    async def take(self, *, wait: bool) -> Hold | None:
+        """Join the queue and become the holder; None if that takes waiting and ``wait`` is False.
 
-    async def is_first(self) -> bool:
-        """Whether no contender or holder is ahead. Raises PlaceLostError."""
-        return (await self._steps.position(self._name)).blocker is None
+        Raises PlaceLostError, ForeignPathError.
+        """
+        is_contended = _last_contended.get(self._client) == self._parent
+        stat = (await self._join(take_if_free=not is_contended)).grant
+        if stat is not None:
+            return self._hold(stat)
+        _last_contended.pop(self._client, None)
+        while stat is None:
+            ahead, blocker = await self._position()
+            if blocker is not None:
+                _last_contended[self._client] = self._parent
+                if not wait:
+                    return None
+                await self._wait(self._gone(blocker))
+            if len(ahead) <= _AHEAD_CHECKED_MAX:
+                # The predecessor has either released the lock or given up. The grant tells which.
+                stat = await self._try_grant(ahead)
+        await self._steps.confirm()
+        return self._hold(stat)
 
-    async def wait_first(self) -> None:
-        """Wait until no contender or holder is ahead. Raises PlaceLostError."""
-        while (blocker := (await self._steps.position(self._name)).blocker) is not None:
-            await self._wait_gone(join(self._parent, blocker))
-
-    async def _wait_gone(self, path: str) -> None:
-        await first_of(
-            wait_gone(self._client, path), wait_session_end(self._client, self._session_id)
+    async def _join(self, *, take_if_free: bool, prefix: str = CONTENDER) -> Contender:
+        if self._client.state is not ConnectionState.CONNECTED:
+            await self._claim()  # Wait in a step that a timeout can withdraw.
+        work = self._steps.enqueue(
+            self._data, self._claim, take_if_free=take_if_free, prefix=prefix
         )
+        self._creating = self._client.spawn(work, "coord-join-line")
+        contender = await outcome_of(self._creating)
+        self._name, self._session_id = contender.name, contender.stat.ephemeral_owner
+        return contender
+
+    async def _position(self) -> Position:
+        return await self._steps.position(self._name, ReadLevel.SESSION)
+
+    async def _gone(self, name: str) -> None:
+        await wait_gone(self._client, join(self._parent, name), ReadLevel.SESSION)
+
+    async def _wait(self, *events: Awaitable[None]) -> None:
+        await first_of(*events, wait_session_end(self._client, self._session_id))
         if self._client.session_id != self._session_id:
             raise PlaceLostError
 
-    async def grant(self) -> Hold:
-        """Become the holder. Raises PlaceLostError, ForeignPathError."""
-        record = join(self._parent, HOLDER)
-        while (stat := await self._try_grant()) is None:
-            await self._wait_gone(record)
-        await self._steps.confirm()
-        hold = self._hold(stat)
-        if not hold.is_held:  # Granted to a session that has ended meanwhile.
-            raise PlaceLostError
-        return hold
-
-    async def _try_grant(self) -> Stat | None:
+    async def _try_grant(self, ahead: list[str]) -> Stat | None:
         if self._client.session_id != self._session_id:
             raise PlaceLostError  # After a restore, our contender's name may be another client's.
-        grant = self._steps.grant(self._name, self._data)
+        grant = self._steps.grant(self._name, self._data, ahead)
         self._granting = self._client.spawn(grant, "coord-take-grant")
-        try:
-            return await outcome_of(self._granting)
-        except SessionExpiredError as error:
-            raise PlaceLostError from error
+        return await outcome_of(self._granting)
 
     def _hold(self, stat: Stat) -> Hold:
         record = Created(join(self._parent, HOLDER), stat)
@@ -188,56 +199,32 @@ class Place:
         if self._creating is None:
             return
         with contextlib.suppress(CoordError):
-            name, stat = await self._creating
-            if stat.ephemeral_owner != self._client.session_id:
-                return
+            self._name, stat, granted = await self._creating
             if self._granting is not None:
                 with contextlib.suppress(CoordError, PlaceLostError):
-                    if (granted := await self._granting) is not None:
-                        await self._hold(granted).release(math.inf)
-            await self._client.returning().delete(join(self._parent, name)).commit(math.inf)
+                    granted = await self._granting
+            if stat.ephemeral_owner != self._client.session_id:
+                return
+            if granted is not None:
+                await self._hold(granted).release(math.inf)
+            else:
+                contender = join(self._parent, self._name)
+                await self._client.returning().delete(contender).commit(math.inf)
 
 
-async def acquire(
-    client: Client, parent: str, kind: str, data: bytes, acl: tuple[Acl, ...] | None = None
-) -> Hold:
-    """Stand in line until granted. Cancelled, it leaves nothing behind."""
-    await claim(client, parent, kind, acl)
-    claimed_in = client.session_id
+async def acquire(new_place: Callable[[], Place], *, wait: bool) -> Hold | None:
+    """Run :meth:`Place.take`, again if the place is lost. Cancelled, it leaves nothing behind."""
     while True:
-        place = Place(client, parent, kind, data, acl)
+        place = new_place()
         try:
-            await place.join()
-            await place.wait_first()
-            return await place.grant()
-        except PlaceLostError:
-            place.leave_soon()
-        except NoNodeError:
-            place.leave_soon()
-            if client.session_id == claimed_in:
-                raise
-            # A restored or recreated cluster may lack the recipe path.
-            await claim(client, parent, kind, acl)
-            claimed_in = client.session_id
+            with contextlib.suppress(PlaceLostError, SessionExpiredError):
+                hold = await place.take(wait=wait)
+                if hold is not None and hold.is_held:  # Its session may have ended meanwhile.
+                    return hold
+                if not wait:
+                    place.leave_soon()
+                    return None
         except BaseException:
             place.leave_soon()
             raise
-
-
-async def acquire_nowait(
-    client: Client, parent: str, kind: str, data: bytes, acl: tuple[Acl, ...] | None = None
-) -> Hold | None:
-    """Be granted at once, or None if others stand in line."""
-    await claim(client, parent, kind, acl)
-    place = Place(client, parent, kind, data, acl)
-    try:
-        await place.join()
-        if await place.is_first():
-            return await place.grant()
-    except PlaceLostError:
-        pass
-    except BaseException:
         place.leave_soon()
-        raise
-    place.leave_soon()
-    return None

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model import commands
 from coord.model.errors import CorruptionError
+from coord.node.core.lock_paths import LockPathSweeper
 from coord.store.log.raft_log import LogWrite
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class Housekeeping:
         self._reaped: set[tuple[str, int, int]] = set()
         """Proposed in the term ``_reaped_in``; another leader may have dropped it since."""
         self._reaped_in = 0
+        self._lock_paths = LockPathSweeper()
         self._is_settling = False
         self.has_more_to_reap = False
         """The last look found as many as it takes on: look again soon."""
@@ -110,6 +112,9 @@ class Housekeeping:
         self._reaped &= set(due)
         if fresh and self._driver.propose([commands.reap_node(*entry) for entry in fresh]):
             self._reaped.update(fresh)
+        if deletions := self._lock_paths.deletions(reader, self._driver.log_now_ms):
+            self._driver.propose(deletions)  # If they are dropped, the next scan finds them again.
+        self.has_more_to_reap |= self._lock_paths.is_scanning
 
     @property
     def first_index(self) -> Index:

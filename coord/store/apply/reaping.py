@@ -7,7 +7,7 @@ from coord.model.errors import OK, BadVersionError, NoNodeError
 from coord.store.apply.batch import Run
 from coord.store.engine.kv import ReadTxn
 from coord.store.tables.schema import U64, Tables, missing, unseal, verify
-from coord.store.tables.znode_record import Node
+from coord.store.tables.znode_record import TTL_FIELDS, Node
 
 
 def reapable(txn: ReadTxn, tables: Tables, log_ms: int, limit: int) -> list[tuple[str, int, int]]:
@@ -21,14 +21,33 @@ def reapable(txn: ReadTxn, tables: Tables, log_ms: int, limit: int) -> list[tupl
         if len(found) >= limit:
             break
         path = unseal("reap", key, record).decode()
-        node_key = key[U64.size :]
-        node_record = txn.get(node_key, None, tables.nodes)
-        if node_record is None:
-            raise missing("nodes", node_key, f"{path}, which waits to be reaped")
-        verify("nodes", node_key, node_record)
-        node = Node.of(node_record)
+        node = Node.of(_indexed(txn, tables, key[U64.size :], path))
         found.append((path, node.mzxid, node.pzxid))
     return found
+
+
+def childless_with_ttl(
+    txn: ReadTxn, tables: Tables, ttl_ms: int, cursor: bytes | None, limit: int
+) -> tuple[list[str], bytes | None]:
+    """A page of the childless znodes with exactly this TTL, and the cursor of the next page."""
+    paths: list[str] = []
+    rows = txn.scan(tables.reap, cursor or U64.pack(ttl_ms), b"\xff" * U64.size)
+    for count, (key, record) in enumerate(rows):
+        if count == limit:
+            return paths, key
+        path, node_key = unseal("reap", key, record).decode(), key[U64.size :]
+        node_record = _indexed(txn, tables, node_key, path)
+        if TTL_FIELDS.unpack_from(node_record, Node.of(node_record).ttl_at)[0] == ttl_ms:
+            paths.append(path)
+    return paths, None
+
+
+def _indexed(txn: ReadTxn, tables: Tables, node_key: bytes, path: str) -> bytes:
+    record = txn.get(node_key, None, tables.nodes)
+    if record is None:
+        raise missing("nodes", node_key, f"{path}, which waits to be reaped")
+    verify("nodes", node_key, record)
+    return record
 
 
 def apply_reap(run: Run, path: str, mzxid: int, pzxid: int) -> None:

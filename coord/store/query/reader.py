@@ -13,7 +13,7 @@ from coord.model.acl import Acl
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
 from coord.model.paths import ROOT, join
-from coord.store.apply.reaping import reapable
+from coord.store.apply.reaping import childless_with_ttl, reapable
 from coord.store.apply.retention import floor_of
 from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.layers import Layer
@@ -217,6 +217,12 @@ class TreeReader:
             unseal("ephemerals", key, record).decode()
             for key, record in self._txn.scan(table, prefix, successor(prefix))
         )
+
+    def childless_with_ttl(
+        self, ttl_ms: int, cursor: bytes | None, limit: int
+    ) -> tuple[list[str], bytes | None]:
+        """A page of the childless znodes with exactly this TTL, and the cursor of the next page."""
+        return childless_with_ttl(self._txn, self._tables, ttl_ms, cursor, limit)
 
     def reapable(self, log_ms: int, limit: int) -> list[tuple[str, int, int]]:
         """(path, mzxid, pzxid) of TTL and container nodes that may be reaped at ``log_ms``."""

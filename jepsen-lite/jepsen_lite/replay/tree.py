@@ -34,6 +34,7 @@ from jepsen_lite.replay.codes import (
     NOTHING,
     OK,
     QUOTA_EXCEEDED,
+    REFUSE,
     SEQUENTIAL_MODES,
     SET,
     SET_ACL,
@@ -139,6 +140,8 @@ class Tree:
             return refusal.code, ()
 
     def _operation(self, kind: int, session: int, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        if kind == REFUSE:
+            raise _RefusedError(args[0])
         handlers: dict[int, Callable[..., tuple[Any, ...]]] = {
             CREATE: self._create,
             DELETE: self._delete,
@@ -156,7 +159,8 @@ class Tree:
         undo = self._undo = _Undo(self)
         results: list[tuple[Any, ...]] = []
         for at, (kind, *args) in enumerate(operations):
-            undo.remember(args[0])
+            if kind != REFUSE:
+                undo.remember(args[0])
             try:
                 body = self._operation(kind, session, tuple(args))
             except _RefusedError as refusal:

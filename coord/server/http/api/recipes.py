@@ -14,11 +14,10 @@ from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import (
-    CONTENDER,
     HOLDER,
     MARKS,
+    queue_of,
     refuse_beside_members,
-    sequence_of,
 )
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
@@ -104,7 +103,7 @@ class _Look:
             members = [it for name in names[:FOUND_MAX] if (it := self._one(path, name))]
             count = Stat.unpack(stat).num_children
             return {"path": path, "members": members, "count": count}
-        line = sorted((name for name in names if name.startswith(CONTENDER)), key=sequence_of)
+        line = queue_of(names)
         holder = self._holder(path)
         told = [it for name in line[: WAITERS_TOLD_MAX + 1] if (it := self._one(path, name))]
         waiters = [it for it in told if holder is None or it["session"] != holder["session"]]

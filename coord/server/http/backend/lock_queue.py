@@ -96,7 +96,7 @@ class Line:
         """The grant, or after ``wait_s`` the place, which is kept. ``is_gone``: whoever waits has
         hung up, and keeps its session alive by itself or not at all. Raises CoordError."""
         deadline = asyncio.get_running_loop().time() + wait_s
-        await self._steps.claim(PARENTS_MAX)
+        await self._claim()
         while True:
             found = await self._try()
             left_s = deadline - asyncio.get_running_loop().time()
@@ -108,6 +108,9 @@ class Line:
             except NoAuthError:  # A znode that the caller may not read cannot be watched.
                 await asyncio.sleep(pause_s)
 
+    async def _claim(self) -> None:
+        await self._steps.claim(PARENTS_MAX)
+
     async def _try(self) -> Grant | Place:
         async with self._caller.standing:
             own = await self._own()
@@ -116,7 +119,9 @@ class Line:
             contender = next((name for name in own if name.startswith(CONTENDER)), None)
             while True:
                 if contender is None:
-                    contender, _ = await self._steps.enqueue(self._data)
+                    contender, _, grant = await self._steps.enqueue(self._data, self._claim)
+                    if grant is not None:
+                        return Grant(self._record, grant.mzxid)
                 try:
                     return await self._advance(contender)
                 except PlaceLostError:
@@ -130,7 +135,7 @@ class Line:
         if blocker is None and (stat := await self._steps.grant(contender, self._data)):
             await self._steps.confirm()
             return Grant(self._record, stat.mzxid)
-        return Place(contender, ahead, blocker or HOLDER)
+        return Place(contender, len(ahead), blocker or HOLDER)
 
     async def _own(self) -> list[str]:
         """Names of what this session owns here."""

@@ -227,15 +227,18 @@ async def test_a_holder_whose_contender_was_deleted_keeps_the_lock(root, user):
     await hand_over(root, "/a", first, await user())
 
 
-@pytest.mark.parametrize("step", ["position", "grant"])
+@pytest.mark.parametrize("step", ["enqueue", "position", "grant"])
 async def test_a_foreign_contender_is_refused_and_nothing_remains(root, user, monkeypatch, step):
     """Also when it arrives between the last listing and the grant."""
     foreign, original = f"{'0' * 32}__lock__0000000000", getattr(RecipeSteps, step)
 
-    async def after_kazoo(*arguments):
+    async def after_kazoo(*arguments, **options):
         await root.create(f"/a/{foreign}")
-        return await original(*arguments)
+        return await original(*arguments, **options)
 
+    await (await Lock(root, "/a").acquire()).release()
+    if step != "enqueue":  # A free lock skips the later steps.
+        monkeypatch.setattr("coord.model.recipe_steps._COMBINED_DATA_BYTES_MAX", -1)
     monkeypatch.setattr(RecipeSteps, step, after_kazoo)
     with pytest.raises(CoordError, match="kazoo"):
         await (await user()).acquire("/a")

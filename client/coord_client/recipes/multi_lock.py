@@ -1,0 +1,98 @@
+"""Several exclusive locks, acquired together without deadlock."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable
+
+from coord.model.acl import Acl
+from coord.model.errors import BadArgumentsError
+from coord.model.requests import Guard
+from coord_client.arguments import checked_acl, checked_path
+from coord_client.client import Client
+from coord_client.recipes.hold import Hold
+from coord_client.recipes.lock import BaseLock, Lock
+from coord_client.recipes.sequence import first_of
+
+
+class MultiHold:
+    """Ownership of all locks of a :class:`MultiLock`. Losing one of them counts as a loss."""
+
+    def __init__(self, holds: dict[str, Hold]) -> None:
+        self._holds = list(holds.values())
+        self.tokens = {path: hold.token for path, hold in holds.items()}
+        """The fencing token of each lock path."""
+
+    @property
+    def is_held(self) -> bool:
+        """Whether every lock is still held."""
+        return all(hold.is_held for hold in self._holds)
+
+    @property
+    def remaining_s(self) -> float:
+        """See Hold.remaining_s."""
+        return min(hold.remaining_s for hold in self._holds)
+
+    def guards(self) -> list[Guard]:
+        """Return a condition for ``Transaction.add`` for each lock."""
+        return [hold.guard() for hold in self._holds]
+
+    async def wait_lost(self, *, margin_s: float = 0.0, timeout_s: float | None = None) -> bool:
+        """Wait for the loss of any lock; see Hold.wait_lost."""
+        results: list[bool] = []
+
+        async def wait(hold: Hold) -> None:
+            results.append(await hold.wait_lost(margin_s, timeout_s=timeout_s))
+
+        await first_of(*map(wait, self._holds))
+        return any(results)
+
+    async def release(self, timeout_s: float | None = None) -> None:
+        """Release every lock; see Hold.release."""
+        releases = [hold.release(timeout_s) for hold in self._holds]
+        # Shielded, because a release that is cancelled before it starts would keep its lock.
+        for error in await asyncio.shield(asyncio.gather(*releases, return_exceptions=True)):
+            if error is not None:
+                raise error
+
+
+class MultiLock(BaseLock[MultiHold]):
+    """Holds the :class:`Lock` of every path: ``async with MultiLock(client, paths) as hold``.
+
+    The locks are taken in sorted order, so multi-locks cannot deadlock each other. A call that
+    fails, times out or is cancelled releases those that it had taken.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        paths: Iterable[str],
+        data: bytes = b"",
+        *,
+        acl: Iterable[Acl] | None = None,
+    ) -> None:
+        """``data`` and ``acl``: as for :class:`Lock`."""
+        ordered = [] if isinstance(paths, str) else sorted(set(map(checked_path, paths)))
+        if not ordered:
+            raise BadArgumentsError("paths must be a non-empty list of lock paths")
+        super().__init__(client, ", ".join(ordered))
+        acl = checked_acl(acl)
+        self._locks = {path: Lock(client, path, data, acl=acl) for path in ordered}
+
+    async def _take(self, *, wait: bool) -> MultiHold | None:
+        while True:
+            holds: dict[str, Hold] = {}
+            try:
+                for path, lock in self._locks.items():
+                    hold = await (lock.acquire() if wait else lock.acquire_nowait(math.inf))
+                    if hold is None:
+                        return None
+                    holds[path] = hold
+                # An earlier lock may have been lost during the wait for a later one.
+                if (result := MultiHold(holds)).is_held:
+                    holds = {}
+                    return result
+            finally:
+                for taken in holds.values():
+                    self._client.clean_up(taken.release(math.inf))

@@ -1,0 +1,121 @@
+"""Locks with several holders: the read-write lock and the semaphore.
+
+A contender holds the lock once few enough conflicting contenders are ahead of it. New ones only
+join behind it, so that decision is final, and its own znode serves as the grant.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from coord.model.acl import Acl
+from coord.model.errors import BadArgumentsError
+from coord.model.paths import join
+from coord.model.recipes import CONTENDER, READ_WRITE_LOCK, READER, SEMAPHORE
+from coord_client.arguments import checked_acl
+from coord_client.client import Client
+from coord_client.recipes.hold import Hold
+from coord_client.recipes.lock import BaseLock
+from coord_client.recipes.sequence import Place, acquire
+from coord_client.values import Created
+
+_WATCHES_MAX: Final = 8
+"""Up to this many permits, a waiter watches single contenders; above it, the list of children."""
+
+
+class _Admission(NamedTuple):
+    """A contender named ``prefix`` is admitted with fewer than ``permits`` conflicts ahead."""
+
+    kind: str
+    prefix: str
+    permits: int
+
+    def blockers(self, ahead: list[str]) -> list[str]:
+        """The contenders of which at least one must leave; empty if admitted."""
+        if self.prefix == READER:
+            ahead = [name for name in ahead if not name.startswith(READER)]
+        return ahead[-self.permits :] if len(ahead) >= self.permits else []
+
+
+class _SharedPlace(Place):
+    def __init__(
+        self, client: Client, path: str, rule: _Admission, data: bytes, acl: tuple[Acl, ...] | None
+    ) -> None:
+        super().__init__(client, path, rule.kind, data, acl)
+        self._rule = rule
+
+    async def take(self, *, wait: bool) -> Hold | None:
+        contender = await self._join(take_if_free=False, prefix=self._rule.prefix)
+        while blockers := await self._blockers():
+            if not wait:
+                return None
+            if len(blockers) <= _WATCHES_MAX:
+                await self._wait(*map(self._gone, blockers))
+            else:
+                await self._wait(self._admitted())
+        path = join(self._parent, contender.name)
+        return Hold(self._client, Created(path, contender.stat), path)
+
+    async def _blockers(self) -> list[str]:
+        return self._rule.blockers((await self._position()).ahead)
+
+    async def _admitted(self) -> None:
+        with contextlib.closing(self._client.watch(self._parent)) as stream:
+            while await self._blockers():
+                await anext(stream)
+                while stream.next_nowait() is not None:
+                    pass  # One listing covers all buffered changes.
+
+
+class _SharedLock(BaseLock[Hold]):
+    def __init__(
+        self, client: Client, path: str, rule: _Admission, data: bytes, acl: Iterable[Acl] | None
+    ) -> None:
+        super().__init__(client, path)
+        checked = checked_acl(acl)
+        self._place = lambda: _SharedPlace(client, path, rule, data, checked)
+
+    async def _take(self, *, wait: bool) -> Hold | None:
+        return await acquire(self._place, wait=wait)
+
+
+class Semaphore(_SharedLock):
+    """Admits up to ``permits`` holders, in request order: ``async with semaphore as hold``.
+
+    Each hold has its own token. Tasks can share the object.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        path: str,
+        permits: int,
+        data: bytes = b"",
+        *,
+        acl: Iterable[Acl] | None = None,
+    ) -> None:
+        """Acquiring raises ForeignPathError if ``path`` has a different number of permits."""
+        if type(permits) is not int or permits < 1:
+            raise BadArgumentsError(f"permits must be a positive integer, not {permits!r}")
+        rule = _Admission(f"{SEMAPHORE} of {permits}", CONTENDER, permits)
+        super().__init__(client, path, rule, data, acl)
+
+
+class ReadWriteLock:
+    """Admits many readers or one writer, in request order: ``async with lock.read as hold``.
+
+    Tasks can share the object. It is not reentrant, and a reader cannot upgrade to a writer.
+    """
+
+    def __init__(
+        self, client: Client, path: str, data: bytes = b"", *, acl: Iterable[Acl] | None = None
+    ) -> None:
+        """``data`` and ``acl``: as for :class:`Lock`."""
+        acl = checked_acl(acl)
+        reader, writer = (_Admission(READ_WRITE_LOCK, name, 1) for name in (READER, CONTENDER))
+        self.read: BaseLock[Hold] = _SharedLock(client, path, reader, data, acl)
+        """The shared side."""
+        self.write: BaseLock[Hold] = _SharedLock(client, path, writer, data, acl)
+        """The exclusive side."""

@@ -1,0 +1,285 @@
+"""Every kind of lock, handover, nesting and the cleanup of lock paths, on real servers."""
+
+import asyncio
+import contextlib
+import functools
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from runpy import run_path
+from textwrap import indent
+
+import pytest
+
+import coord_client
+from coord.model import requests as rq
+from coord.model.acl import ADMIN, ALL, READ
+from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS
+from coord.node.settings import NodeSettings
+from coord.testing import Cluster
+from coord_client import (
+    OPEN,
+    Acl,
+    CreateMode,
+    ForeignPathError,
+    LeaderElection,
+    Lock,
+    MultiLock,
+    ReadWriteLock,
+    Semaphore,
+    connect,
+    errors,
+    sync,
+)
+from coord_client.session import Session
+
+
+@pytest.fixture
+async def client(coord_cluster):
+    """A client of a new cluster."""
+    async with connect(coord_cluster.hosts) as opened:
+        yield opened
+
+
+async def until_children(client, path, count):
+    """Wait for that many children."""
+    while len(await client.children(path)) != count:
+        await client.sync()
+
+
+async def queued(client, path, lock):
+    """Start acquiring a lock that is not available."""
+    count = len(await client.children(path))
+    task = asyncio.create_task(lock.acquire())
+    await until_children(client, path, count + 1)
+    await assert_waiting(client, task)
+    return task
+
+
+async def assert_waiting(client, *tasks):
+    """The tasks outlast the round trips in which a wrong grant would arrive."""
+    for _ in range(5):
+        await client.sync()
+    assert not any(task.done() for task in tasks)
+
+
+async def test_a_free_lock_takes_one_request_and_its_release_one(client, monkeypatch):
+    """No read or watch is sent, even through a new Lock object."""
+    await (await Lock(client, "/a").acquire()).release()
+    sent, submit = [], Session.submit
+
+    def record(session, operation, **options):
+        sent.append(type(operation.request))
+        submit(session, operation, **options)
+
+    monkeypatch.setattr(Session, "submit", record)
+    async with Lock(client, "/a"):
+        assert sent == [rq.Multi]
+    assert sent == [rq.Multi, rq.Multi]
+
+
+async def test_a_waiter_that_gives_up_lets_nobody_overtake(client):
+    """The grant checks every earlier contender, not only the predecessor."""
+    hold = await Lock(client, "/a").acquire()
+    hold.defer_release()
+    quitter, last = [await queued(client, "/a", Lock(client, "/a")) for _ in range(2)]
+    await client.delete("/a/holder")
+    quitter.cancel()
+    await until_children(client, "/a", 2)
+    await assert_waiting(client, last)
+    await hold.release()
+    assert (await last).token > hold.token
+
+
+@pytest.mark.parametrize("name", ["row-1", "c-row", "row-0000000001", "rows/1/lock"])
+@pytest.mark.parametrize("order", [1, -1])
+async def test_nested_locks_are_independent(client, name, order):
+    """Whichever is taken first, and whatever the inner name looks like."""
+    paths = ["/a", f"/a/{name}"][::order]
+    for _ in range(2):
+        async with Lock(client, paths[0]), Lock(client, paths[1]):
+            assert [await Lock(client, path).acquire_nowait() for path in paths] == [None, None]
+
+
+async def test_names_that_would_block_the_outer_lock_are_refused(client):
+    """Nothing is created."""
+    await (await Lock(client, "/a").acquire()).release()
+    for name in ("holder", "holder/x", "c-0000000000"):
+        with pytest.raises(ForeignPathError, match="reserved"):
+            await Lock(client, f"/a/{name}").acquire()
+    assert await client.children("/a") == []
+
+
+async def test_a_contender_of_an_unknown_library_is_refused(client):
+    """It is recognised as an ephemeral sequential znode."""
+    await (await Lock(client, "/a").acquire()).release()
+    await client.create("/a/n_", mode=CreateMode.EPHEMERAL_SEQUENTIAL)
+    with pytest.raises(ForeignPathError, match="n_0"):
+        await Lock(client, "/a").acquire()
+
+
+async def test_only_unused_paths_that_nobody_changed_are_deleted(monkeypatch):
+    """A deleted path is created again, and its tokens keep increasing."""
+    settings = functools.partial(NodeSettings, reap_interval_ms=100)
+    monkeypatch.setattr("coord.testing.server.NodeSettings", settings)
+    monkeypatch.setattr("coord.node.core.lock_paths.IDLE_MS", 0)
+    monkeypatch.setattr("coord.node.core.lock_paths.SCAN_BATCH", 3)
+    with Cluster() as cluster:
+        async with connect(cluster.hosts) as client:
+            await client.create("/l/premade", make_parents=True)
+            await client.create("/l/marked", MARKS["lock"])
+            ttl = {"mode": CreateMode.PERSISTENT_TTL, "ttl_s": LOCK_PATH_TTL_MS / 1_000}
+            await client.create("/l/ttl", b"mine", **ttl)
+            names = ["premade", "marked", "data", "acl", "child", "frozen/x"]
+            async with MultiLock(client, [f"/l/{name}" for name in names]):
+                await client.set("/l/data", b"mine")
+                await client.set_acl("/l/acl", OPEN)
+                await client.create("/l/child/mine")
+                await client.set_acl("/l/frozen", (Acl(READ, "world", "anyone"),))
+            held = await Lock(client, "/l/held").acquire()
+            for lock in (
+                Lock(client, "/l/private", acl=[Acl(ALL & ~ADMIN, "world", "anyone")]),
+                Lock(client, "/l/gone"),
+                Lock(client, "/l/gone/nested"),
+                Semaphore(client, "/l/gone-semaphore", 2),
+                ReadWriteLock(client, "/l/gone-rw").read,
+            ):
+                await (await lock.acquire()).release()
+            async with client.watch("/l") as changes:
+                while any("gone" in name for name in await client.children("/l")):
+                    await anext(changes)
+            for name in (*names, "ttl", "held", "private"):
+                assert await client.exists(f"/l/{name}"), name
+            assert (await Lock(client, "/l/gone").acquire()).token > held.token
+
+
+async def test_readers_share_and_do_not_overtake_a_writer(client):
+    """Tokens increase from readers to writer to readers."""
+    lock = ReadWriteLock(client, "/a")
+    first, second = await lock.read.acquire(), await lock.read.acquire()
+    writer = await queued(client, "/a", lock.write)
+    readers = [await queued(client, "/a", lock.read) for _ in range(2)]
+    await second.release()
+    await assert_waiting(client, writer, *readers)
+    await first.release()
+    hold = await writer
+    await assert_waiting(client, *readers)
+    await client.transaction().add(hold.guard()).commit()
+    await hold.release()
+    assert all(r.token > hold.token > second.token for r in await asyncio.gather(*readers))
+    with pytest.raises(errors.TransactionError):
+        await client.transaction().add(hold.guard()).commit()
+
+
+@pytest.mark.parametrize("permits", [2, 10])
+async def test_each_release_of_a_semaphore_admits_one_waiter(client, permits):
+    """With watches on single contenders, and on the list of children."""
+    semaphore = Semaphore(client, "/a", permits)
+    holds = [await semaphore.acquire() for _ in range(permits)]
+    first, second = [await queued(client, "/a", semaphore) for _ in range(2)]
+    assert await semaphore.acquire_nowait() is None
+    await holds[0].release()
+    hold = await first
+    await assert_waiting(client, second)
+    await hold.release()
+    assert (await second).is_held
+    await until_children(client, "/a", permits)
+    with pytest.raises(ForeignPathError, match=f"semaphore of {permits}"):
+        await Semaphore(client, "/a", 3).acquire()
+
+
+async def test_bad_arguments(client):
+    """They are refused before any request."""
+    for permits in (0, -1, 1.5, True, "2"):
+        with pytest.raises(errors.BadArgumentsError):
+            Semaphore(client, "/a", permits)
+    for paths in ([], "/a", ["a"]):
+        with pytest.raises(errors.BadArgumentsError):
+            MultiLock(client, paths)
+
+
+async def test_a_multi_lock_takes_all_or_none(client, coord_cluster):
+    """After a refusal, a cancellation and a session expiry."""
+    both = MultiLock(client, ["/b", "/a", "/b"])
+    async with connect(coord_cluster.hosts) as other, Lock(other, "/b"):
+        assert await both.acquire_nowait() is None
+        await until_children(client, "/b", 2)
+        (await queued(client, "/b", both)).cancel()
+        await until_children(client, "/a", 0)
+        await until_children(client, "/b", 2)
+        waiting = await queued(client, "/b", both)
+        await coord_cluster.expire(client)
+    hold = await waiting
+    assert hold.tokens == {p: (await Lock(client, p).holder()).token for p in ("/a", "/b")}
+    await client.delete("/b/holder")
+    assert await hold.wait_lost()
+    assert not hold.is_held
+
+
+async def test_handover_skips_earlier_candidates_which_stay_in_the_election(client):
+    """An unknown name leaves the leader in place."""
+    a, b, c, d = (LeaderElection(client, "/e", name) for name in "abcd")
+    leadership = await a.campaign()
+    *skipped, chosen = [await queued(client, "/e", each) for each in (b, c, d)]
+    for name in ("nobody", "a"):
+        with pytest.raises(errors.NoNodeError, match="no candidate"):
+            await leadership.hand_over(name)
+    assert leadership.is_held
+    await leadership.hand_over("d")
+    assert not leadership.is_held
+    assert (await chosen).token > leadership.token
+    with pytest.raises(errors.GuardError):
+        await leadership.hand_over("b")
+    await assert_waiting(client, *skipped)
+    await (await chosen).release()
+    for task in asyncio.as_completed(skipped):
+        await (await task).release()
+    assert await client.children("/e") == []
+
+
+def test_blocking_client(coord_cluster):
+    """Each thread releases its own permit of a shared semaphore."""
+    with ThreadPoolExecutor(4) as pool, sync.connect(coord_cluster.hosts) as client:
+        semaphore, pair = client.semaphore("/s", 2), threading.Barrier(2)
+
+        def work(_):
+            with semaphore as hold:
+                pair.wait(30)
+                assert hold.is_held
+            assert not hold.is_held
+            return hold.token
+
+        assert len(set(pool.map(work, range(4)))) == 4
+        lock = client.read_write_lock("/rw")
+        with lock.read, client.multi_lock(["/a", "/b"]) as both:
+            assert lock.write.acquire_nowait() is None
+            assert client.lock("/b").acquire_nowait() is None
+            assert not both.wait_lost(timeout_s=0)
+        assert not both.is_held
+        with client.election("/e", "a") as leadership:
+            successor = pool.submit(client.election("/e", "b").campaign)
+            while leadership.is_held:
+                with contextlib.suppress(errors.NoNodeError):
+                    leadership.hand_over("b")
+        assert successor.result().is_held
+
+
+@pytest.mark.parametrize(
+    "title", ["Lock", "Read-write lock", "Semaphore", "Multi-lock", "Handover"]
+)
+async def test_snippets_of_the_guide(client, title, tmp_path):
+    """Each snippet runs as written and has its effect."""
+    text = (Path(__file__).parents[2] / "docs/guide/recipes.md").read_text(encoding="utf-8")
+    code = re.search(rf"## {title}\n\n```python\n(.*?)```", text, re.DOTALL)[1]
+    (tmp_path / "guide.py").write_text("async def main():\n" + indent(code, "    "))
+    await client.create("/reports/latest", make_parents=True)
+    leadership = await LeaderElection(client, "/e", "web-1").campaign()
+    successor = await queued(client, "/e", LeaderElection(client, "/e", "web-2"))
+    names = vars(coord_client) | {"client": client, "data": b"new", "leadership": leadership}
+    await run_path(str(tmp_path / "guide.py"), names)["main"]()
+    if title == "Handover":
+        assert (await successor).is_held
+    else:
+        assert (await client.get("/reports/latest")).data == b"new"
+        successor.cancel()
