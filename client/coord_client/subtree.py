@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, Protocol
 
 from coord.model.errors import (
@@ -178,21 +178,27 @@ async def walk(client: Tree, path: str, *, recursive: bool, values: bool) -> lis
 
     Entries are read in pages and may reflect different revisions, none older than the call.
     """
-    found: list[ListedNode] = []
+    pages = walk_pages(client, path, recursive=recursive, values=values)
+    return [node async for page in pages for node in page]
+
+
+async def walk_pages(
+    client: Tree, path: str, *, recursive: bool, values: bool
+) -> AsyncIterator[list[ListedNode]]:
+    """Yield the entries of :func:`walk` as they arrive, parents first."""
     paths, depth = [path], 0
     while paths:
         below: list[str] = []
         for start in range(0, len(paths), READS_IN_FLIGHT):
             batch = paths[start : start + READS_IN_FLIGHT]
             nodes = await asyncio.gather(*(_look(client, each, values=values) for each in batch))
-            found += [node for node in nodes if node is not None]
+            yield [node for node in nodes if node is not None]
             parents = [node.path for node in nodes if node is not None and node.stat.num_children]
             if recursive or not depth:
                 lists = await asyncio.gather(*(_names(client, each) for each in parents))
                 for parent, names in zip(parents, lists, strict=True):
                     below += [join(parent, name) for name in names]
         paths, depth = below, depth + 1
-    return found
 
 
 async def _look(client: Tree, path: str, *, values: bool) -> ListedNode | None:

@@ -44,12 +44,14 @@ async def test_last_good_value_is_kept(client, tmp_path):
 
 
 async def test_formats_and_encodings(client):
-    """Values may come from files that were saved on Windows."""
+    """Values may come from files that were saved on Windows. An empty one is rejected."""
     for decode, text in (("json", '{"a": "é"}\r\n'), ("toml", 'a = "é"\r\n')):
         for encoding in ("utf-8", "utf-8-sig", "utf-16"):
             await client.put("/c", text.encode(encoding))
             async with LiveConfig(client, "/c", decode) as config:
                 assert config.value == {"a": "é"}
+                await client.put("/c", b"")
+                assert await config.wait_for() == {"a": "é"}
 
 
 async def test_start_without_a_value_fails_and_can_be_retried(client):

@@ -17,7 +17,13 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from typing import ClassVar, Final, Self
 
-from coord.model.errors import CompactedError, CoordError, MisuseError
+from coord.model.errors import (
+    CompactedError,
+    ConnectionLostError,
+    CoordError,
+    ListingExpiredError,
+    MisuseError,
+)
 from coord.model.events import ChangeKind
 from coord.model.paths import join
 from coord_client.arguments import checked_path
@@ -38,6 +44,9 @@ from coord_client.retry import TRANSIENT
 from coord_client.session import ConnectionState
 from coord_client.values import WatchBatch
 from coord_client.watches import ChangeFeed
+
+_RETRIED: Final = (CompactedError, ConnectionLostError, ListingExpiredError)
+"""Errors after which the cache loads again without reporting them."""
 
 
 class Cache:
@@ -160,6 +169,8 @@ class Cache:
     async def _reach(self, revision: int | None) -> None:
         for attempt in itertools.count(1):
             await self._progress.until(lambda: self._feed or self._error or self._is_closed)
+            if self._client.state is ConnectionState.CLOSED:
+                await self._client.wait_connected()  # Raises the reason, such as AuthFailedError.
             if self._is_closed:
                 raise MisuseError(f"the cache of {self.path} is not open")
             if self._error is not None:
@@ -191,7 +202,7 @@ class Cache:
                         await self._advance(feed)
                         self._apply(feed)
             except CoordError as error:
-                if not isinstance(error, CompactedError) and error.code not in TRANSIENT:
+                if not isinstance(error, _RETRIED) and error.code not in TRANSIENT:
                     if self._error is None:
                         log.warning("cannot load the cache of %s: %s", self.path, error)
                     self._error = error

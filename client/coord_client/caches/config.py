@@ -46,7 +46,10 @@ def _text(data: bytes) -> str:
 def _toml(data: bytes) -> Any:
     import tomllib  # noqa: PLC0415  # Slow to import, and most programs do not need it.
 
-    return tomllib.loads(_text(data))
+    text = _text(data)
+    if not text.strip():  # Valid TOML, but a failed export must not reset every setting.
+        raise ValueError("the value is empty; write a comment for a document without settings")
+    return tomllib.loads(text)
 
 
 _DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {"json": json.loads, "toml": _toml}

@@ -9,7 +9,7 @@ from enum import Enum
 from coord.model.errors import NoNodeError
 from coord.model.paths import parent_of
 from coord_client.client import Client
-from coord_client.subtree import walk
+from coord_client.subtree import walk_pages
 
 
 class Scope(Enum):
@@ -38,5 +38,5 @@ async def pages(client: Client, path: str, scope: Scope) -> AsyncIterator[list[t
     yield [(path, root.stat.pack() + root.data)]
     if scope is Scope.NODE or not root.stat.num_children:
         return
-    nodes = await walk(client, path, recursive=scope is Scope.TREE, values=True)
-    yield [(node.path, node.stat.pack() + (node.data or b"")) for node in nodes]
+    async for nodes in walk_pages(client, path, recursive=scope is Scope.TREE, values=True):
+        yield [(node.path, node.stat.pack() + (node.data or b"")) for node in nodes]
