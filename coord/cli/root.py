@@ -43,6 +43,7 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         "sync": Entry(
             "data.znodes", "sync_command", "Wait until the connected server has caught up."
         ),
+        "mirror": Entry("mirror.command", "mirror_group", "Copy files to or from a subtree."),
         "history": Entry("data.history", "history_command", "Show a znode's past changes."),
     },
     "Coordination": {

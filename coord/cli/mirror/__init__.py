@@ -1,0 +1,1 @@
+"""``coord mirror``: copy a directory to a subtree, or a subtree to a directory."""

@@ -1,0 +1,171 @@
+"""The ``coord mirror`` commands: options, output, retries and the reload command."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import click
+
+from coord.cli.common import context, exits, output
+from coord.cli.common.arguments import path_argument
+from coord.cli.common.context import Target
+from coord.cli.mirror.plan import Step
+from coord.cli.mirror.transfer import Pull, Push, Transfer
+from coord.model.errors import BadArgumentsError, CoordError, OperationTimeoutError, StorageError
+from coord_client import Client, TreeCache
+
+RETRY_S: Final = 5.0
+STDERR: Final = 2
+
+
+@dataclass
+class _Mirror:
+    """Runs the passes of one transfer."""
+
+    transfer: Transfer
+    as_json: bool
+    dry_run: bool
+    reload: str | None
+    _needs_reload: bool = False
+    _warned: set[str] = field(default_factory=set)
+
+    async def run_once(self) -> int:
+        """Make one pass; return the exit code of the reload command, or 0."""
+        try:
+            await self._copy()
+        except OSError as error:
+            raise StorageError(f"{error.filename}: {error.strerror}") from error
+        if not (self.reload and self._needs_reload):
+            return exits.OK
+        process = await asyncio.create_subprocess_shell(
+            self.reload, stdin=subprocess.DEVNULL, stdout=STDERR
+        )
+        code = exits.of_returncode(await process.wait())
+        self._needs_reload = code != exits.OK
+        if self._needs_reload:
+            output.note(f"the reload command exited with {code}")
+        return code
+
+    async def run_forever(self) -> NoReturn:
+        """Make a pass after each change, and retry one that fails."""
+        reported = ""
+        while True:
+            try:
+                has_failed, reported = await self.run_once() != exits.OK, ""
+            except CoordError as error:
+                if str(error) != reported:
+                    output.note(f"{error} (retrying)")
+                has_failed, reported = True, str(error)
+            with contextlib.suppress(TimeoutError, OSError):  # The next pass reports an OSError.
+                async with asyncio.timeout(RETRY_S if has_failed else None):
+                    await self.transfer.wait_changed()
+
+    async def _copy(self) -> None:
+        plan = await self.transfer.prepare()
+        if plan.problems:
+            raise BadArgumentsError("; ".join(plan.problems))
+        for warning in plan.warnings:
+            if warning not in self._warned:
+                output.note(warning)
+        self._warned = set(plan.warnings)
+        if self.dry_run:
+            for step in plan.steps:
+                self._show(step)
+            return
+        async for step in self.transfer.apply(plan.steps):
+            self._needs_reload = True
+            self._show(step)
+
+    def _show(self, step: Step) -> None:
+        path = self.transfer.destination(step)
+        if self.as_json:
+            output.json_line({"action": step.action, "path": path, "dry_run": self.dry_run})
+        else:
+            output.echo(f"would {step.action} {path}" if self.dry_run else f"{step.action}d {path}")
+
+
+async def _load(client: Client, cache: TreeCache) -> None:
+    """Wait for as long as the cluster responds: a large subtree may outlast ``--timeout``."""
+    while not cache.revision:
+        try:
+            await cache.wait_for(0)
+        except OperationTimeoutError:
+            await client.sync()
+            output.note(f"still reading {cache.path}")
+
+
+def _run(
+    direction: type[Transfer],
+    target: Target,
+    *,
+    path: str,
+    directory: Path,
+    once: bool,
+    dry_run: bool,
+    delete: bool,
+    reload: str | None,
+) -> None:
+    if os.name != "posix":
+        raise click.UsageError("coord mirror is not available on Windows")
+
+    async def run(client: Client) -> int:
+        async with await TreeCache(client, path).start(wait=False) as cache:
+            await _load(client, cache)
+            transfer = direction(client, cache, directory, delete=delete)
+            mirror = _Mirror(transfer, target.as_json, dry_run, reload)
+            return await (mirror.run_once() if once or dry_run else mirror.run_forever())
+
+    click.get_current_context().exit(context.call(target, run))
+
+
+def _options(function: Callable[..., None]) -> Callable[..., None]:
+    for option in (
+        context.data_options,
+        click.option("--reload", metavar="CMD", help="Run this shell command after each change."),
+        click.option("--delete", is_flag=True, help="Delete what the source does not have."),
+        click.option("--dry-run", is_flag=True, help="Print the changes and exit without writing."),
+        click.option("--once", is_flag=True, help="Copy once and exit."),
+    ):
+        function = option(function)
+    return function
+
+
+@click.group("mirror")
+def mirror_group() -> None:
+    """Copy files between a directory and a subtree, once or continuously."""
+
+
+@mirror_group.command("push")
+@click.argument(
+    "directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path)
+)
+@path_argument
+@_options
+def push_command(target: Target, /, **options: Any) -> None:
+    """Copy the files in DIR to znodes below PATH.
+
+    Keeps copying changes until interrupted. Up to 1,000 changes and 1 MiB are written as one
+    transaction. If any file is too large for a znode, nothing is written. A symbolic link is
+    followed only to a file inside DIR.
+    """
+    _run(Push, target, **options)
+
+
+@mirror_group.command("pull")
+@path_argument
+@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@_options
+def pull_command(target: Target, /, **options: Any) -> None:
+    """Copy the znodes below PATH to files in DIR.
+
+    Keeps copying changes until interrupted. A znode with children becomes a directory. Each file
+    is replaced atomically, and symbolic links inside DIR are never followed.
+    """
+    _run(Pull, target, **options)

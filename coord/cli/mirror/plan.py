@@ -1,0 +1,134 @@
+"""Works out the steps that make one side of a mirror match the other. No I/O.
+
+Both sides name their entries like znodes, relative to the mirrored root, which is "/".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final, Literal, NamedTuple
+
+from coord.model.errors import BadArgumentsError
+from coord.model.limits import DATA_BYTES_MAX
+from coord.model.paths import ROOT, check_path, name_of, parent_of
+
+FILE_NAME_BYTES_MAX: Final = 255
+
+
+class Special(Enum):
+    """A directory entry without contents that a znode could hold."""
+
+    DIRECTORY = "a directory"
+    OVERSIZED = "a file"
+    LINK = "a symbolic link"
+    OTHER = "a special file"
+
+
+Files = Mapping[str, bytes | Special]
+
+
+class Step(NamedTuple):
+    """One change. ``data`` is None for a directory and for a deletion."""
+
+    action: Literal["create", "update", "delete"]
+    name: str
+    data: bytes | None = None
+
+
+@dataclass
+class Plan:
+    """Steps in order. Nothing may be written if there are ``problems``."""
+
+    steps: list[Step] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+def below(root: str, name: str) -> str:
+    """The path of the entry ``name`` in the subtree at ``root``."""
+    return root if name == ROOT else root.rstrip("/") + name
+
+
+def is_reserved(path: str) -> bool:
+    """Whether a server path is in the subtree that the servers maintain."""
+    return f"{path}/".startswith("/zookeeper/")
+
+
+def _ancestors(names: Iterable[str]) -> set[str]:
+    found = {ROOT}
+    for name in names:
+        parent = name
+        while (parent := parent_of(parent)) not in found:
+            found.add(parent)
+    return found
+
+
+def _deletions(names: Iterable[str]) -> list[Step]:
+    return [Step("delete", name) for name in sorted(names, reverse=True)]
+
+
+def push(
+    files: Files, znodes: Mapping[str, bytes], ephemeral: set[str], root: str, *, delete: bool
+) -> Plan:
+    """Plan the changes to the subtree whose server path is ``root``."""
+    plan = Plan()
+    contents = {name: entry for name, entry in files.items() if isinstance(entry, bytes)}
+    directories = _ancestors(contents)
+    skipped = set()
+    for name, entry in sorted(files.items()):
+        if entry is Special.OVERSIZED:
+            plan.problems.append(f"{name[1:]} exceeds the znode limit of {DATA_BYTES_MAX} bytes")
+        elif entry is Special.LINK or entry is Special.OTHER:
+            skipped.add(name)
+            plan.warnings.append(f"skipping {name[1:]}: it is {entry.value}")
+    wanted = directories | contents.keys()
+    for name in sorted(wanted):
+        try:
+            check_path(below(root, name))
+        except BadArgumentsError as error:
+            plan.problems.append(f"{name[1:]}: {error}")
+        if is_reserved(below(root, name)):
+            plan.problems.append(f"{below(root, name)} is reserved for the servers")
+        elif name not in znodes:
+            plan.steps.append(Step("create", name, contents.get(name)))
+        elif name in contents and contents[name] != znodes[name]:
+            plan.steps.append(Step("update", name, contents[name]))
+    if delete:
+        kept = ephemeral | skipped | {name for name in znodes if _ancestors([name]) & skipped}
+        plan.steps += _deletions(znodes.keys() - wanted - kept - _ancestors(kept))
+    return plan
+
+
+def pull(znodes: Mapping[str, bytes], files: Files, *, delete: bool) -> Plan:
+    """Plan the changes to the directory."""
+    plan = Plan()
+    if len(znodes) == 1 and znodes[ROOT]:
+        plan.problems.append("PATH has a value and no children; pull its parent instead")
+    parents = _ancestors(znodes)
+    replaced = set()
+    for name, data in sorted(znodes.items()):
+        entry = files.get(name)
+        # An empty znode without children can stand for either a file or a directory.
+        is_directory = name in parents or (entry is Special.DIRECTORY and not data)
+        if is_directory and data:
+            plan.warnings.append(f"skipping the value of {name[1:] or 'PATH'}: it is a directory")
+        if len(name_of(name).encode()) > FILE_NAME_BYTES_MAX:
+            plan.problems.append(f"{name[1:]}: the name exceeds {FILE_NAME_BYTES_MAX} bytes")
+        if entry == (Special.DIRECTORY if is_directory else data):
+            continue
+        if not is_directory and (isinstance(entry, bytes) or entry is Special.OVERSIZED):
+            plan.steps.append(Step("update", name, data))
+            continue
+        plan.steps.append(Step("create", name, None if is_directory else data))
+        if entry is not None:
+            replaced.add(name)
+            if entry != b"" and not delete:
+                found = entry.value if isinstance(entry, Special) else "a file"
+                needed = "a directory" if is_directory else "a file"
+                plan.problems.append(f"{name[1:]} is {found}; --delete replaces it with {needed}")
+    extra = files.keys() - znodes.keys() if delete else set()
+    first = replaced | {name for name in extra if _ancestors([name]) & replaced}
+    plan.steps = _deletions(first) + plan.steps + _deletions(extra - first)
+    return plan

@@ -1,0 +1,181 @@
+"""The two directions of a mirror: read both sides, plan, and write."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Final
+
+from coord.cli.mirror import plan
+from coord.cli.mirror.directory import Directory
+from coord.cli.mirror.plan import Files, Plan, Step, below
+from coord.model.errors import NoNodeError, OperationTimeoutError
+from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
+from coord.model.paths import ROOT
+from coord.model.requests import Create
+from coord_client import OPEN, CachedNode, Client, CreateMode, TreeCache
+from coord_client.operations import Kind
+from coord_client.subtree import create_above
+
+POLL_S: Final = 0.5
+SETTLE_POLLS_MAX: Final = 10
+"""A directory that never stops changing is pushed after this many polls."""
+OPERATION_BYTES: Final = 128
+"""An upper bound on the encoding of an operation or its result, apart from path and data."""
+
+
+class Transfer(ABC):
+    """One direction of a mirror."""
+
+    def __init__(self, client: Client, cache: TreeCache, directory: Path, *, delete: bool) -> None:
+        self._client = client
+        self._cache = cache
+        self._directory = Directory(directory)
+        self._delete = delete
+
+    def _znodes(self) -> dict[str, CachedNode]:
+        prefix = self._cache.path.rstrip("/")
+        return {
+            path.removeprefix(prefix) or ROOT: node
+            for path, node in self._cache.snapshot().items()
+            if not plan.is_reserved(self._client.server_path(path))
+        }
+
+    @abstractmethod
+    async def prepare(self) -> Plan:
+        """Compare the two sides."""
+
+    @abstractmethod
+    def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
+        """Carry out the steps, yielding each when it is done."""
+
+    @abstractmethod
+    def destination(self, step: Step) -> str:
+        """The path that ``step`` changes."""
+
+    @abstractmethod
+    async def wait_changed(self) -> None:
+        """Wait until the source may differ from what :meth:`prepare` saw."""
+
+
+class Pull(Transfer):
+    """From the subtree to the directory."""
+
+    def __init__(self, client: Client, cache: TreeCache, directory: Path, *, delete: bool) -> None:
+        super().__init__(client, cache, directory, delete=delete)
+        self._changed = asyncio.Event()
+        cache.on_change(lambda _: self._changed.set())
+
+    async def prepare(self) -> Plan:
+        """Raises NoNodeError for a missing subtree, so that a typo cannot empty the directory."""
+        self._changed.clear()
+        return await asyncio.to_thread(self._compare)
+
+    def _compare(self) -> Plan:
+        znodes = {name: node.data for name, node in self._znodes().items()}
+        if not znodes:
+            raise NoNodeError(f"znode {self._cache.path} does not exist")
+        files: Files = {}
+        if self._directory.root.exists():
+            files = self._directory.scan(znodes, enter_all=self._delete)
+        return plan.pull(znodes, files, delete=self._delete)
+
+    async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
+        """Replace the files one by one."""
+        for step in steps:
+            await asyncio.to_thread(self._directory.apply, step)
+            yield step
+
+    def destination(self, step: Step) -> str:
+        """A local path."""
+        return str(self._directory.root / step.name[1:])
+
+    async def wait_changed(self) -> None:
+        """Wait for an update of the cache."""
+        await self._changed.wait()
+
+
+class Push(Transfer):
+    """From the directory to the subtree."""
+
+    _files: Files | None = None
+
+    async def prepare(self) -> Plan:
+        """Catch up first, so that the cache includes the previous pass."""
+        await self._cache.wait_for()
+        return await asyncio.to_thread(self._compare)
+
+    def _compare(self) -> Plan:
+        self._files = self._directory.scan_source()
+        znodes = self._znodes()
+        return plan.push(
+            self._files,
+            {name: node.data for name, node in znodes.items()},
+            {name for name, node in znodes.items() if node.ephemeral_owner},
+            self._client.server_path(self._cache.path),
+            delete=self._delete,
+        )
+
+    async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
+        """Use as few transactions as their limits allow."""
+        if steps and steps[0].name == ROOT:
+            await create_above(self._create_ancestor, self._client.server_path(self._cache.path))
+        for batch in self._batches(steps):
+            await self._commit(batch)
+            for step in batch:
+                yield step
+
+    async def _create_ancestor(self, server_path: str) -> None:
+        request = Create(server_path, b"", OPEN, CreateMode.PERSISTENT, 0)
+        limit_s = self._client.limit_s(None)
+        try:
+            async with asyncio.timeout(limit_s):
+                await self._client.submit(request, Kind.WRITE)
+        except TimeoutError:
+            raise OperationTimeoutError(f"create {server_path}: no reply") from None
+
+    def _batches(self, steps: list[Step]) -> Iterator[list[Step]]:
+        batch: list[Step] = []
+        total = 0
+        for step in steps:
+            path = self._client.server_path(self.destination(step))
+            size = OPERATION_BYTES + len(path.encode()) + len(step.data or b"")
+            if batch and (total + size > TXN_BYTES_MAX or len(batch) == TXN_OPERATIONS_MAX):
+                yield batch
+                batch, total = [], 0
+            batch.append(step)
+            total += size
+        if batch:
+            yield batch
+
+    async def _commit(self, batch: list[Step]) -> None:
+        first = batch[0]
+        if len(batch) == 1 and first.action != "delete":  # The largest values fit no transaction.
+            await self._client.put(self.destination(first), first.data or b"")
+            return
+        txn = self._client.transaction()
+        for step in batch:
+            if step.action == "create":
+                txn.create(self.destination(step), step.data or b"")
+            elif step.action == "update":
+                txn.set(self.destination(step), step.data or b"")
+            else:
+                txn.delete(self.destination(step))
+        await txn.commit()
+
+    def destination(self, step: Step) -> str:
+        """A znode's path."""
+        return below(self._cache.path, step.name)
+
+    async def wait_changed(self) -> None:
+        """Poll for a change, then briefly for the writer to finish."""
+        previous, unsettled = self._files, 0
+        while unsettled < SETTLE_POLLS_MAX:
+            await asyncio.sleep(POLL_S)
+            files = await asyncio.to_thread(self._directory.scan_source)
+            if files != previous:
+                previous, unsettled = files, unsettled + 1
+            elif unsettled:
+                return

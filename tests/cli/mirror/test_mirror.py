@@ -1,0 +1,149 @@
+"""``coord mirror`` against in-process servers."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from coord.cli.mirror.directory import Directory
+from coord.cli.mirror.plan import Step
+from coord.cli.root import root
+from coord.model.limits import DATA_BYTES_MAX
+from coord_client import CreateMode, errors, sync
+
+
+@pytest.fixture
+def client(coord_cluster, tmp_path, monkeypatch):
+    """Also points the command at the cluster and at an empty working directory."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("COORD_HOSTS", coord_cluster.hosts)
+    with sync.connect(coord_cluster.hosts) as client:
+        yield client
+
+
+def once(line, *more, code=0):
+    """Run one pass and check its exit code."""
+    arguments = ["mirror", *line.split(), "--once", *more]
+    result = CliRunner().invoke(root, arguments, catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result
+
+
+def write(folder, files):
+    """Create files and their directories."""
+    for name, data in files.items():
+        Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
+        Path(folder, name).write_bytes(data)
+
+
+def read(folder):
+    """The inverse of ``write``."""
+    files = filter(Path.is_file, Path(folder).rglob("*"))
+    return {str(file.relative_to(folder)): file.read_bytes() for file in files}
+
+
+def test_round_trip(client):
+    """A dry run and a repeated pass write nothing and do not reload."""
+    files = {"a": b"\xff\r\n", "d/é x": b"2", "d/.empty": b""}
+    write("in", files)
+    for line in ("push in /deep/m", "pull /deep/m out"):
+        planned = once(line, "--dry-run", "--json", "--reload", "exit 9").stdout.splitlines()
+        done = once(line, "--reload", "echo x >> reloads").stdout.splitlines()
+        assert done == [f"created {json.loads(each)['path']}" for each in planned]
+        assert once(line, "--reload", "exit 9").stdout == ""
+    assert (read("out"), Path("reloads").read_bytes()) == (files, b"x\nx\n")
+    assert client.exists("/deep/m").czxid == client.exists("/deep/m/d/é x").czxid
+
+    Path("out/a").chmod(0o750)
+    client.set("/deep/m/a", b"new")
+    with Path("out/a").open("rb") as reader:
+        once("pull /deep/m out", "--reload", "exit 9", code=9)
+        assert reader.read() == files["a"]
+    assert (read("out")["a"], Path("out/a").stat().st_mode & 0o777) == (b"new", 0o750)
+
+
+def test_deletion_needs_the_flag(client):
+    """Ephemeral and reserved znodes stay, and a missing PATH does not empty DIR."""
+    write("in", {"a": b"1", "d/b": b"2"})
+    client.create("/old/x", make_parents=True)
+    client.create("/live/e", mode=CreateMode.EPHEMERAL, make_parents=True)
+    once("push in /")
+    assert client.exists("/old/x")
+    once("push in / --delete")
+    assert client.children("/") == ["a", "d", "live", "zookeeper"]
+
+    local = {"a/x": b"mine", "d": b"mine", "extra/y": b"mine"}
+    write("out", local)
+    assert "a is a directory; --delete" in once("pull / out", code=1).stderr
+    once("pull /typo out --delete", code=4)
+    once("pull /a out --delete", code=1)
+    once("pull /d out")
+    assert read("out") == local | {"b": b"2"}
+    once("pull / out --delete")
+    assert read("out") == {"a": b"1", "d/b": b"2", "live/e": b""}
+
+
+def test_limits_are_checked_first(client):
+    """Every offending file is named. What is within the limits is split into transactions."""
+    write("bad", {"a": b"1", "y\n": b"", "z": bytes(DATA_BYTES_MAX + 1)})
+    message = once("push bad /m", code=1).stderr
+    assert "z exceeds" in message
+    assert "y\\n" in message
+    assert client.exists("/m") is None
+    write("in", {"z": bytes(DATA_BYTES_MAX)} | {str(n): bytes(900) for n in range(1_010)})
+    once("push in /m")
+    assert (len(client.children("/m")), len(client.get("/m/z").data)) == (1_011, DATA_BYTES_MAX)
+    client.create("/long/" + "n" * 256, make_parents=True)
+    assert "exceeds 255" in once("pull /long out", code=1).stderr
+    assert not Path("out").exists()
+
+
+def test_links_do_not_lead_outside(client):
+    """Neither for reading, writing nor deleting."""
+    write(".", {"outside/s": b"private", "dir/a": b"1"})
+    for name, target in {"alias": "a", "file": "../outside/s", "sub": "../outside"}.items():
+        Path("dir", name).symlink_to(target)
+    os.mkfifo("dir/pipe")
+    assert "skipping file" in once("push dir /m").stderr
+    assert client.children("/m") == ["a", "alias"]
+    client.create("/m/file", b"2")
+    client.create("/m/sub/s", b"3", make_parents=True)
+    assert once("push dir /m --delete").stdout == ""
+    once("pull /m dir", code=1)
+    with pytest.raises(OSError):
+        Directory(Path("dir")).apply(Step("update", "/sub/s", b""))
+    with pytest.raises(errors.BadArgumentsError):
+        Directory(Path("dir")).apply(Step("delete", "/../outside/s"))
+    once("pull /m dir --delete")
+    assert read("dir") == {"a": b"1", "alias": b"1", "file": b"2", "sub/s": b"3"}
+    assert read("outside") == {"s": b"private"}
+
+
+@pytest.mark.integration
+def test_continuous_mirror_survives_an_outage(client, coord_cluster):
+    """The reload command sees the files of a complete pass."""
+
+    def wait_reloaded(data):
+        while not Path("loaded").exists() or Path("loaded").read_bytes() != data:
+            time.sleep(0.02)
+
+    write("in", {"a": b"1"})
+    pull = ["pull", "/m", "out", "--reload", "cat out/* > loaded"]
+    with contextlib.ExitStack() as stack:
+        for arguments in (pull, ["push", "in", "/m"]):
+            command = [sys.executable, "-m", "coord", "mirror", *arguments, "--delete"]
+            stack.callback(stack.enter_context(subprocess.Popen(command)).terminate)
+        wait_reloaded(b"1")
+        coord_cluster.kill_all()
+        Path("in/a").unlink()
+        write("in", {"b": b"2", "c": b"3"})
+        coord_cluster.heal()
+        coord_cluster.expire_all()
+        wait_reloaded(b"23")
+    assert read("out") == read("in")
