@@ -597,7 +597,11 @@ class Client:
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run ``work`` in the background; cancelled when the client closes."""
-        self._check_usable()
+        try:
+            self._check_usable()
+        except CoordError:
+            work.close()  # Otherwise Python warns that it was never awaited.
+            raise
         assert self._loop is not None
         task = self._loop.create_task(work, name=name)
         self._tasks.add(task)

@@ -35,8 +35,8 @@ from coord_client.client import REQUEST_TIMEOUT_S, Client
 from coord_client.recipes import Group, LeaderElection, Lock, MultiLock, ReadWriteLock, Semaphore
 from coord_client.session import ConnectionState
 from coord_client.sync_caches import SyncChildrenCache, SyncLiveConfig, SyncNodeCache, SyncTreeCache
-from coord_client.sync_locks import SyncBaseLock, SyncMultiHold, SyncReadWriteLock
-from coord_client.sync_recipes import SyncElection, SyncGroup, SyncHold, SyncLock
+from coord_client.sync_locks import SyncMultiHold, SyncReadWriteLock
+from coord_client.sync_recipes import SyncBaseLock, SyncElection, SyncGroup, SyncHold, SyncLock
 from coord_client.transaction import Operations, Result
 from coord_client.values import Created, Listing, Node, WatchBatch
 from coord_client.watches import WatchStream

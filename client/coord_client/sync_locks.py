@@ -2,59 +2,14 @@
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Final
 
 from coord.model.requests import Guard
 from coord_client.background import Background
 from coord_client.client import Client
-from coord_client.recipes.lock import BaseLock, Releasable
 from coord_client.recipes.multi_lock import MultiHold
 from coord_client.recipes.shared_locks import ReadWriteLock
-from coord_client.sync_recipes import SyncHold
-
-S = TypeVar("S")
-
-
-class SyncBaseLock(Generic[S]):
-    """See coord_client.recipes.BaseLock. Threads can share the object."""
-
-    def __init__(
-        self,
-        background: Background,
-        client: Client,
-        inner: BaseLock[Any],
-        wrap: Callable[[Background, Any], S],
-    ) -> None:
-        self._background = background
-        self._client = client
-        self._inner = inner
-        self._wrap = wrap
-
-    def acquire(self, timeout_s: float | None = None) -> S:
-        """See BaseLock.acquire."""
-        hold = self._background.run(self._inner.acquire(timeout_s), self._give_back)
-        return self._wrap(self._background, hold)
-
-    def acquire_nowait(self, timeout_s: float | None = None) -> S | None:
-        """See BaseLock.acquire_nowait."""
-        hold = self._background.run(self._inner.acquire_nowait(timeout_s), self._give_back)
-        return None if hold is None else self._wrap(self._background, hold)
-
-    def _give_back(self, hold: Releasable | None) -> None:
-        if hold is not None:
-            self._client.clean_up(hold.release())
-
-    def __enter__(self) -> S:
-        owner, inner = threading.current_thread(), self._inner
-        hold = self._background.run(
-            inner.enter_block(owner), lambda _: self._client.clean_up(inner.exit_block(owner))
-        )
-        return self._wrap(self._background, hold)
-
-    def __exit__(self, *_: object) -> None:
-        self._background.finish(self._inner.exit_block(threading.current_thread()))
+from coord_client.sync_recipes import SyncBaseLock, SyncHold
 
 
 class SyncReadWriteLock:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
+import threading
 from collections.abc import Callable, Mapping
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Generic, Self, TypeVar
 
 from coord.model.errors import CoordError
 from coord.model.requests import Guard
@@ -13,7 +13,9 @@ from coord_client.background import Background
 from coord_client.client import Client
 from coord_client.recipes import Group, GroupView, Hold, LeaderElection, Lock, Membership
 from coord_client.recipes.election import Candidacy
-from coord_client.recipes.lock import Holder
+from coord_client.recipes.lock import BaseLock, Holder, Releasable
+
+S = TypeVar("S")
 
 
 class SyncHold:
@@ -40,17 +42,8 @@ class SyncHold:
         return self._inner.guard()
 
     def wait_lost(self, timeout_s: float | None = None, *, margin_s: float = 0.0) -> bool:
-        """Wait up to ``timeout_s`` (None: no limit); return whether the hold was lost."""
-
-        async def wait() -> bool:
-            try:
-                async with asyncio.timeout(timeout_s):
-                    await self._inner.wait_lost(margin_s)
-            except TimeoutError:
-                return False
-            return True
-
-        return self._background.run_or(wait(), True)
+        """See Hold.wait_lost. Use keywords: the positional argument differs between the two."""
+        return self._background.run_or(self._inner.wait_lost(margin_s, timeout_s=timeout_s), True)
 
     def hand_over(self, identity: str, timeout_s: float | None = None) -> None:
         """See Hold.hand_over."""
@@ -61,46 +54,57 @@ class SyncHold:
         self._background.run(self._inner.release(timeout_s))
 
 
-class SyncLock:
-    """See coord_client.Lock."""
+class SyncBaseLock(Generic[S]):
+    """See coord_client.recipes.BaseLock. Threads can share the object."""
 
-    def __init__(self, background: Background, client: Client, inner: Lock) -> None:
+    def __init__(
+        self,
+        background: Background,
+        client: Client,
+        inner: BaseLock[Any],
+        wrap: Callable[[Background, Any], S],
+    ) -> None:
         self._background = background
         self._client = client
         self._inner = inner
+        self._wrap = wrap
 
-    def acquire(self, timeout_s: float | None = None) -> SyncHold:
-        """See Lock.acquire."""
+    def acquire(self, timeout_s: float | None = None) -> S:
+        """See BaseLock.acquire."""
         hold = self._background.run(self._inner.acquire(timeout_s), self._give_back)
-        return SyncHold(self._background, hold)
+        return self._wrap(self._background, hold)
 
-    def acquire_nowait(self, timeout_s: float | None = None) -> SyncHold | None:
-        """See Lock.acquire_nowait."""
+    def acquire_nowait(self, timeout_s: float | None = None) -> S | None:
+        """See BaseLock.acquire_nowait."""
         hold = self._background.run(self._inner.acquire_nowait(timeout_s), self._give_back)
-        return None if hold is None else SyncHold(self._background, hold)
+        return None if hold is None else self._wrap(self._background, hold)
 
-    def _give_back(self, hold: Hold | None) -> None:
+    def _give_back(self, hold: Releasable | None) -> None:
         if hold is not None:
             self._client.clean_up(hold.release())
+
+    def __enter__(self) -> S:
+        owner, inner = threading.current_thread(), self._inner
+        hold = self._background.run(
+            inner.enter_block(owner), lambda _: self._client.clean_up(inner.exit_block(owner))
+        )
+        return self._wrap(self._background, hold)
+
+    def __exit__(self, *_: object) -> None:
+        self._background.finish(self._inner.exit_block(threading.current_thread()))
+
+
+class SyncLock(SyncBaseLock[SyncHold]):
+    """See coord_client.Lock."""
+
+    _inner: Lock
+
+    def __init__(self, background: Background, client: Client, inner: Lock) -> None:
+        super().__init__(background, client, inner, SyncHold)
 
     def holder(self) -> Holder | None:
         """See Lock.holder."""
         return self._background.run(self._inner.holder())
-
-    def __enter__(self) -> SyncHold:
-        hold = self._background.run(self._inner.__aenter__(), self._leave)
-        return SyncHold(self._background, hold)
-
-    def _leave(self, _: Hold) -> None:
-        self._client.clean_up(self._inner.__aexit__(None, None, None))
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._background.finish(self._inner.__aexit__(kind, error, trace))
 
 
 class SyncElection(SyncLock):

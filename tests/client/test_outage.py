@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from runpy import run_path
@@ -10,7 +11,15 @@ from textwrap import indent
 
 import pytest
 
-from coord_client import Client, ConnectionState, ForeignPathError, Group, LeaderElection, errors
+from coord_client import (
+    Client,
+    ConnectionState,
+    ForeignPathError,
+    Group,
+    LeaderElection,
+    Lock,
+    errors,
+)
 from coord_client.sync import SyncClient
 from tests.client.helpers import client_of
 from tests.client.virtual import fast_in_virtual_time, now_ms
@@ -138,7 +147,7 @@ async def test_shutdown_during_an_outage(cluster, outage_s, wait_s):
     """Nothing raises, and the waits of nested blocks do not add up."""
     async with client_of(cluster) as client:
         group = Group(client, "/g")
-        async with await group.join("a"), await group.join("b"), group.view():
+        async with await group.join("a"), await group.join("b"), group.view(), Lock(client, "/l"):
             stop(cluster)
             await asyncio.sleep(outage_s)
             began_ms = now_ms()
@@ -203,3 +212,78 @@ async def test_three_lines_of_the_guide(cluster, tmp_path):
         assert await LeaderElection(client, "/app/leader", "observer").leader() == "web-1"
     service.cancel()
     await asyncio.wait([service])
+
+
+@fast_in_virtual_time
+async def test_blocks_of_a_shared_lock_never_overlap(cluster):
+    """Not after an expiry either, and a cancelled waiter does not block the others."""
+    steps = []
+
+    async def use(number):
+        async with lock:
+            steps.append(number)
+            cluster.expire(client.session_id)
+            await asyncio.sleep(5)
+            steps.append(number)
+
+    async with client_of(cluster) as client:
+        lock = Lock(client, "/l")
+        async with Lock(client, "/l"):
+            tasks = [asyncio.create_task(use(number)) for number in range(4)]
+            await asyncio.sleep(1)
+            tasks[0].cancel()
+            tasks[2].cancel()
+        await asyncio.gather(tasks[1], tasks[3])
+    assert steps == [1, 1, 3, 3]
+
+
+def test_threads_wait_for_a_shared_lock(cluster):
+    """No increment is lost. Only entering twice on one thread is refused."""
+
+    def increment(_):
+        with lock:
+            client.set("/n", b"%d" % (int(client.get("/n").data) + 1))
+
+    with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
+        client.create("/n", b"0")
+        lock = client.lock("/l")
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(increment, range(20)))
+        assert client.get("/n").data == b"20"
+        with lock as hold:
+            with pytest.raises(errors.MisuseError, match="not reentrant"):
+                increment(0)
+            assert hold.is_held
+
+
+async def test_wait_lost_has_the_same_keywords_in_both_clients(cluster):
+    """The positional argument stays a margin in one and a timeout in the other."""
+    cases = [{"timeout_s": 0, "margin_s": 1}, {"timeout_s": 0, "margin_s": 60}]
+    async with Client(cluster.connect_string, dial=cluster.dial) as client:
+        hold = await Lock(client, "/l").acquire()
+        assert [await hold.wait_lost(**case) for case in cases] == [False, True]
+        assert await hold.wait_lost(60)
+    with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
+        hold = client.lock("/l").acquire()
+        assert [hold.wait_lost(**case) for case in cases] == [False, True]
+        assert not hold.wait_lost(0.001)
+
+
+@fast_in_virtual_time
+async def test_work_of_run_forever_can_hand_over(cluster):
+    """The handover completes although it cancels the work that requested it."""
+
+    async def lead(leadership):
+        await asyncio.sleep(5)
+        if await observer.leader() == "a":
+            await leadership.hand_over("c")
+        await leadership.wait_lost()
+
+    async with client_of(cluster) as client:
+        observer, tasks = LeaderElection(client, "/e", "observer"), []
+        for name in "abc":
+            tasks.append(asyncio.create_task(LeaderElection(client, "/e", name).run_forever(lead)))
+            await asyncio.sleep(1)
+        await asyncio.sleep(10)
+        assert await observer.leader() == "c"
+    await asyncio.gather(*tasks)

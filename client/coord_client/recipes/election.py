@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 
@@ -21,7 +20,7 @@ from coord.model.paths import join
 from coord.model.recipes import HOLDER, refuse_beside_line
 from coord_client.client import Client
 from coord_client.log import log
-from coord_client.recipes.hold import Hold
+from coord_client.recipes.hold import Hold, release_on_exit
 from coord_client.recipes.lock import Holder, Lock
 from coord_client.recipes.sequence import claim, first_of
 from coord_client.session import ConnectionState
@@ -153,9 +152,7 @@ class Candidacy:
 
     async def resign(self, leadership: Hold) -> None:
         """Release the leadership. During an outage, that continues in the background."""
-        with contextlib.suppress(TimeoutError, OperationTimeoutError):
-            async with asyncio.timeout(self._client.cleanup_wait_s):
-                await leadership.release()
+        await release_on_exit(self._client, leadership.release())
 
     def _is_closed(self) -> bool:
         return self._client.state is ConnectionState.CLOSED

@@ -16,7 +16,6 @@ from coord.model.errors import (
     MisuseError,
     NodeExistsError,
     NoNodeError,
-    OperationTimeoutError,
     SessionExpiredError,
     TransactionError,
 )
@@ -28,7 +27,7 @@ from coord.model.znode import Stat
 from coord_client.arguments import checked_acl, checked_data, checked_path
 from coord_client.client import Client
 from coord_client.log import log
-from coord_client.recipes.hold import give_back, outcome_of
+from coord_client.recipes.hold import give_back, outcome_of, release_on_exit
 from coord_client.recipes.sequence import claim, steps_of, wait_gone, wait_session_end
 from coord_client.session import ConnectionState
 from coord_client.values import WatchBatch
@@ -240,10 +239,7 @@ class Membership:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        # An outage must not fail a shutdown: the znode goes on reconnect, or with the session.
-        with contextlib.suppress(TimeoutError, OperationTimeoutError):
-            async with asyncio.timeout(self._client.cleanup_wait_s):
-                await self.leave()
+        await release_on_exit(self._client, self.leave())
 
 
 class GroupView:

@@ -115,8 +115,8 @@ class BaseLock(Generic[H]):
 class Lock(BaseLock[Hold]):
     """A fair, exclusive lock: ``async with Lock(client, "/locks/report") as hold``.
 
-    Use the path for nothing else. The lock is not reentrant. Tasks that share a Lock object must
-    call :meth:`acquire` instead of using ``async with``.
+    Use the path for nothing else. The lock is not reentrant. Tasks can share a Lock object: their
+    ``async with`` blocks run one at a time, even if a hold is lost.
     """
 
     KIND = "lock"
@@ -132,7 +132,7 @@ class Lock(BaseLock[Hold]):
         super().__init__(client, path)
         self._data = data
         self._acl = checked_acl(acl)
-        self._is_entered = False
+        self._turn = asyncio.Lock()
 
     async def _take(self, *, wait: bool) -> Hold | None:
         return await acquire(self._place, wait=wait)
@@ -148,22 +148,28 @@ class Lock(BaseLock[Hold]):
             return None
         return Holder(node.data, node.stat.mzxid, node.stat.ephemeral_owner)
 
-    async def __aenter__(self) -> Hold:
-        if self._is_entered:
-            raise MisuseError(f"this Lock object already holds or is waiting for {self._path}")
-        self._is_entered = True
+    async def enter_block(self, owner: object) -> Hold:
+        """Wait for this object's other blocks, then for the lock.
+
+        :meta private:
+        """
+        if owner in self._blocks:
+            text = f"this task or thread already holds or is waiting for {self._path}"
+            raise MisuseError(f"{text}; the lock is not reentrant")
+        await self._turn.acquire()
         try:
-            return await super().__aenter__()
+            return await super().enter_block(owner)
         except BaseException:
-            self._is_entered = False
+            self._turn.release()
             raise
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._is_entered = False
+    async def exit_block(self, owner: object) -> None:
+        """End the current block, whichever task or thread began it.
+
+        :meta private:
+        """
         if self._blocks:
-            await super().__aexit__(kind, error, trace)
+            try:
+                await super().exit_block(owner)
+            finally:
+                self._turn.release()

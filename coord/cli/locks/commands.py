@@ -285,6 +285,6 @@ def _not_started(argv: Sequence[str], reason: str, code: int) -> int:
 async def _release(hold: Hold, job: Job, wait_s: float) -> None:
     """Release now, so that the next client need not wait for the session to end."""
     try:
-        await hold.release(max(wait_s, 0.001))  # A timeout must be positive.
+        await hold.release(wait_s)
     except CoordError as error:
         output.note(f"coord: {job.subject} will be released when the session ends: {error}")
