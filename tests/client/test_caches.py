@@ -1,4 +1,5 @@
 """Caches equal the tree at the revision that they name, whatever happens to the connection."""
+from __future__ import annotations
 
 import ast
 import asyncio

@@ -1,4 +1,5 @@
 """``coord mirror`` against in-process servers."""
+from __future__ import annotations
 
 import contextlib
 import json
