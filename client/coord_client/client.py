@@ -591,6 +591,10 @@ class Client:
         """Build a transaction that releases a resource. It bypasses the client's queue limit."""
         return self._transaction(bounded=False)
 
+    def spread(self) -> float:
+        """Return a random number in [0, 1) from the client's source of jitter."""
+        return self._spread()
+
     async def back_off(self, attempt: int) -> None:
         """Sleep before a retry, with exponential backoff and jitter."""
         await asyncio.sleep(backoff_ms(attempt, self._spread()) / 1_000)

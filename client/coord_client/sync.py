@@ -32,11 +32,30 @@ from coord_client.background import Background
 from coord_client.caches import ChildrenCache, LiveConfig, NodeCache, TreeCache
 from coord_client.caches.config import NO_DEFAULT, Format
 from coord_client.client import REQUEST_TIMEOUT_S, Client
-from coord_client.recipes import Group, LeaderElection, Lock, MultiLock, ReadWriteLock, Semaphore
+from coord_client.recipes import (
+    Barrier,
+    Counter,
+    DoubleBarrier,
+    Group,
+    LeaderElection,
+    Lock,
+    MultiLock,
+    Partitioner,
+    ReadWriteLock,
+    Semaphore,
+    WorkQueue,
+)
 from coord_client.session import ConnectionState
 from coord_client.sync_caches import SyncChildrenCache, SyncLiveConfig, SyncNodeCache, SyncTreeCache
 from coord_client.sync_locks import SyncMultiHold, SyncReadWriteLock
 from coord_client.sync_recipes import SyncBaseLock, SyncElection, SyncGroup, SyncHold, SyncLock
+from coord_client.sync_work import (
+    SyncBarrier,
+    SyncCounter,
+    SyncDoubleBarrier,
+    SyncPartitioner,
+    SyncWorkQueue,
+)
 from coord_client.transaction import Operations, Result
 from coord_client.values import Created, Listing, Node, WatchBatch
 from coord_client.watches import WatchStream
@@ -444,6 +463,42 @@ class SyncClient:
         """See coord_client.Group."""
         background, inner = self._started()
         return SyncGroup(background, inner, Group(inner, path, acl=acl))
+
+    def barrier(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncBarrier:
+        """See coord_client.Barrier."""
+        background, inner = self._started()
+        return SyncBarrier(background, Barrier(inner, path, acl=acl))
+
+    def double_barrier(
+        self, path: str, parties: int, *, acl: Iterable[Acl] | None = None
+    ) -> SyncDoubleBarrier:
+        """See coord_client.DoubleBarrier."""
+        background, inner = self._started()
+        return SyncDoubleBarrier(background, DoubleBarrier(inner, path, parties, acl=acl))
+
+    def counter(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncCounter:
+        """See coord_client.Counter."""
+        background, inner = self._started()
+        return SyncCounter(background, Counter(inner, path, acl=acl))
+
+    def work_queue(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncWorkQueue:
+        """See coord_client.WorkQueue."""
+        background, inner = self._started()
+        return SyncWorkQueue(background, inner, WorkQueue(inner, path, acl=acl))
+
+    def partitioner(
+        self,
+        path: str,
+        partitions: Iterable[str],
+        identity: str,
+        *,
+        acl: Iterable[Acl] | None = None,
+    ) -> SyncPartitioner:
+        """See coord_client.Partitioner."""
+        background, inner = self._started()
+        return SyncPartitioner(
+            background, inner, Partitioner(inner, path, partitions, identity, acl=acl)
+        )
 
 
 class SyncTransaction(Operations):

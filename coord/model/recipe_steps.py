@@ -295,7 +295,7 @@ class RecipeSteps:
                 self._server_inherits = False
         if results is None:
             try:
-                results = await self._with_acl(send, self.path, _LOCK_ACL)
+                results = await self.with_acl(send, self.path, _LOCK_ACL)
             except NoNodeError as error:  # From reading the ACL; the first condition needs it too.
                 raise TransactionError(str(error), (error.code,)) from None
         created = results[len(conditions) :][: len(znodes)]
@@ -306,11 +306,12 @@ class RecipeSteps:
             ttl_ms = LOCK_PATH_TTL_MS if mode.has_ttl else 0
             return self.channel.write(rq.Create(path, data, acl, int(mode), ttl_ms))
 
-        return await self._with_acl(send, parent_of(path), rule)
+        return await self.with_acl(send, parent_of(path), rule)
 
-    async def _with_acl(
+    async def with_acl(
         self, send: Callable[[tuple[Acl, ...]], Awaitable[tuple[Any, ...]]], parent: str, rule: Acl
     ) -> tuple[Any, ...]:
+        """Call ``send`` with the ACL for a new child of ``parent``."""
         if self._acl is not None:
             return await send(self._acl)
         try:

@@ -7,25 +7,36 @@
 from __future__ import annotations
 
 from coord.model.recipes import ForeignPathError
+from coord_client.recipes.barrier import Barrier, DoubleBarrier
+from coord_client.recipes.counter import Counter
 from coord_client.recipes.election import LeaderElection
 from coord_client.recipes.group import Group, GroupView, Membership
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import BaseLock, Holder, Lock
 from coord_client.recipes.multi_lock import MultiHold, MultiLock
+from coord_client.recipes.partitioner import Partition, Partitioner
 from coord_client.recipes.shared_locks import ReadWriteLock, Semaphore
+from coord_client.recipes.work_queue import Job, WorkQueue
 
 __all__ = [
+    "Barrier",
     "BaseLock",
+    "Counter",
+    "DoubleBarrier",
     "ForeignPathError",
     "Group",
     "GroupView",
     "Hold",
     "Holder",
+    "Job",
     "LeaderElection",
     "Lock",
     "Membership",
     "MultiHold",
     "MultiLock",
+    "Partition",
+    "Partitioner",
     "ReadWriteLock",
     "Semaphore",
+    "WorkQueue",
 ]

@@ -1,0 +1,34 @@
+"""Assigns partitions to members by rendezvous hashing with bounded load.
+
+Every member computes the assignment itself. Releases must agree on the result, or a partition could
+be left without an owner during a rolling upgrade.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Mapping
+
+
+def assign(members: Mapping[str, frozenset[str]]) -> Iterator[tuple[str, str]]:
+    """Yield (partition, member), given the partitions that each member accepts.
+
+    If all members accept the same partitions, their shares differ by at most one.
+    """
+    partitions = sorted(set[str]().union(*set(members.values())))
+    share, spare = divmod(len(partitions), len(members) or 1)
+    load = dict.fromkeys(members, 0)
+    for partition in partitions:
+        limit = share + (spare > 0)
+        *_, owner = min(
+            (max(load[name] + 1, limit), _score(name, partition), name)
+            for name, accepted in members.items()
+            if partition in accepted
+        )
+        load[owner] += 1
+        spare -= load[owner] > share
+        yield partition, owner
+
+
+def _score(member: str, partition: str) -> bytes:
+    return hashlib.blake2s(f"{member}/{partition}".encode(), digest_size=8).digest()

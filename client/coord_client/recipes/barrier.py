@@ -1,0 +1,213 @@
+"""Barriers: wait for a signal, or start and finish a computation together."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import re
+from collections.abc import Iterable
+from types import TracebackType
+from typing import Final
+
+from coord.model import requests as rq
+from coord.model.acl import Acl
+from coord.model.errors import (
+    CompareError,
+    GuardError,
+    MisuseError,
+    NodeExistsError,
+    NoNodeError,
+    SessionExpiredError,
+)
+from coord.model.recipes import sequence_of, wrong_content
+from coord.model.znode import CreateMode
+from coord_client.client import Client
+from coord_client.recipes.directory import Directory, checked_int
+from coord_client.recipes.hold import Hold
+from coord_client.values import Created
+
+_CLOSED: Final = "closed"
+_ROUND: Final = "round"
+"""Holds the sequence number of the last participant that was admitted."""
+_PARTICIPANT: Final = re.compile(r"p(\d+)-(\d+)")
+
+
+class Barrier:
+    """Blocks :meth:`wait` from :meth:`create` until :meth:`remove`. It outlives its creator."""
+
+    KIND = "barrier"
+
+    def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
+        """``acl``: as for :class:`Lock`."""
+        self._client = client
+        self._dir = Directory(client, path, self.KIND, acl)
+
+    async def create(self, timeout_s: float | None = None) -> bool:
+        """Set the barrier. Returns False if it was already set."""
+        try:
+            async with self._dir.timeout("create", timeout_s, definite=False):
+                await self._dir.run(lambda: self._dir.create(_CLOSED))
+        except NodeExistsError:
+            return False
+        return True
+
+    async def remove(self, timeout_s: float | None = None) -> bool:
+        """Release all waiters. Returns False if the barrier was not set."""
+        async with self._dir.timeout("remove", timeout_s, definite=False):
+            return await self._dir.run(self._remove)
+
+    async def _remove(self) -> bool:
+        try:
+            await self._client.delete(self._dir / _CLOSED, timeout_s=math.inf)
+        except NoNodeError:
+            return False
+        return True
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        """Wait until the barrier is removed, even if it is set again immediately.
+
+        Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
+        """
+        async with self._dir.timeout("wait for", timeout_s, waits=True):
+            await self._dir.run(self._wait)
+
+    async def _wait(self) -> None:
+        with self._dir.watch(self._dir / _CLOSED) as changed:
+            first = current = await self._dir.stat(_CLOSED)
+            while first and current and current.czxid == first.czxid:
+                await changed()
+                current = await self._dir.stat(_CLOSED)
+
+
+class DoubleBarrier:
+    """Admits ``parties`` participants together, and makes each wait until all have left.
+
+    The path is reusable: further participants wait for the next round. Each participant needs its
+    own DoubleBarrier object.
+    """
+
+    KIND = "double barrier"
+
+    def __init__(
+        self, client: Client, path: str, parties: int, *, acl: Iterable[Acl] | None = None
+    ) -> None:
+        """``acl``: as for :class:`Lock`."""
+        self._client = client
+        self._dir = Directory(client, path, self.KIND, acl)
+        self._parties = checked_int("parties", parties, 1)
+        self._is_entered = False
+        self._admission: tuple[Hold, int] | None = None
+        """The participant's hold, and the last sequence number of its round."""
+
+    async def enter(self, timeout_s: float | None = None) -> Hold:
+        """Wait for a full round. The others cannot leave while the returned hold is valid.
+
+        Raises OperationTimeoutError after ``timeout_s`` (None: no limit), or SessionExpiredError
+        if the session ended and the round has started without this participant.
+        """
+        if self._is_entered:
+            raise MisuseError(f"this DoubleBarrier object has already entered {self._dir.path}")
+        self._is_entered = True
+        try:
+            async with self._dir.timeout("enter", timeout_s, waits=True):
+                self._admission = await self._dir.run(self._enter)
+        finally:
+            self._is_entered = self._admission is not None
+        if self._admission is None:
+            raise SessionExpiredError(
+                f"the round of {self._dir.path} started without this participant: "
+                "its session ended or its znode was deleted"
+            )
+        return self._admission[0]
+
+    async def _enter(self) -> tuple[Hold, int] | None:
+        prefix, mode = f"p{self._parties}-", CreateMode.EPHEMERAL_SEQUENTIAL
+        async with self._dir.ephemeral(prefix, mode=mode) as own:
+            with self._dir.watch(self._dir.path) as changed:
+                number = sequence_of(own.path)
+                while True:
+                    last, revision = await self._round()
+                    present = await self._participants()
+                    if number not in present or own.stat.ephemeral_owner != self._client.session_id:
+                        break
+                    if number <= last:
+                        return Hold(self._client, own, own.path), last
+                    await self._start_round(own, present, last, revision)
+                    await changed()
+            if number > (await self._round())[0]:
+                raise NoNodeError(own.path)  # Not counted yet, so Directory.run enters again.
+            return None
+
+    async def _start_round(
+        self, own: Created, present: dict[int, int], last: int, revision: int
+    ) -> None:
+        waiting = sorted(number for number in present if number > last)
+        if (parties := present[waiting[0]]) != self._parties:
+            raise MisuseError(f"{self._dir.path} waits for {parties} parties, not {self._parties}")
+        if min(present) <= last:
+            return  # The previous round has not finished.
+        admitted = waiting[:parties]
+        if len(admitted) < parties or any(present[number] != parties for number in admitted):
+            return
+        before: list[rq.Operation] = [rq.Guard(own.path, own.stat.mzxid)]
+        if revision:
+            # Replacing the znode needs no WRITE permission, and notifies the child watches.
+            record = self._dir / _ROUND
+            before += [rq.Compare(record, "czxid", "=", revision), rq.Delete(record, -1)]
+        with contextlib.suppress(CompareError, GuardError, NodeExistsError, SessionExpiredError):
+            await self._dir.create(_ROUND, b"%d" % admitted[-1], before=before)
+
+    async def _round(self) -> tuple[int, int]:
+        """The last admitted sequence number, and the revision that admitted it."""
+        try:
+            node = await self._client.get(self._dir / _ROUND, timeout_s=math.inf)
+        except NoNodeError:
+            return -1, 0
+        if not node.data.isdigit():
+            raise wrong_content(node.path, self.KIND, node.data, ())
+        return int(node.data), node.stat.czxid
+
+    async def _participants(self) -> dict[int, int]:
+        """Each participant's ``parties`` by sequence number."""
+        found = {}
+        for name in await self._client.children(self._dir.path, timeout_s=math.inf):
+            if match := _PARTICIPANT.fullmatch(name):
+                found[int(match[2])] = int(match[1])
+            elif name != _ROUND:
+                raise wrong_content(self._dir.path, self.KIND, b"", [name])
+        return found
+
+    async def leave(self, timeout_s: float | None = None) -> None:
+        """Leave, and wait until the rest of the round has left or lost its sessions.
+
+        Raises OperationTimeoutError after ``timeout_s`` (None: no limit); the participant still
+        leaves.
+        """
+        if self._admission is None:
+            return
+        _, last = self._admission
+        self.abort()
+        async with self._dir.timeout("leave", timeout_s, waits=True):
+            with contextlib.suppress(NoNodeError), self._dir.watch(self._dir.path) as changed:
+                while any(number <= last for number in await self._participants()):
+                    await changed()
+
+    def abort(self) -> None:
+        """Leave in the background, without waiting for the others."""
+        if self._admission is not None:
+            self._client.clean_up(self._admission[0].release(math.inf))
+            self._admission, self._is_entered = None, False
+
+    async def __aenter__(self) -> Hold:
+        return await self.enter()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if kind is None:
+            await self.leave()
+        else:
+            self.abort()

@@ -1,0 +1,180 @@
+"""The znode operations that barriers, counters, work queues and partitioners share."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from typing import Any, Final, TypeVar
+
+from coord.model import inheritance
+from coord.model import requests as rq
+from coord.model.acl import READ, Acl
+from coord.model.errors import (
+    OK,
+    BadArgumentsError,
+    CoordError,
+    NodeExistsError,
+    NoNodeError,
+    OperationTimeoutError,
+    SessionExpiredError,
+    TransactionError,
+    from_code,
+)
+from coord.model.paths import join, parent_of
+from coord.model.znode import CreateMode, Stat
+from coord_client.arguments import checked_acl, checked_path
+from coord_client.client import Client
+from coord_client.recipes.hold import outcome_of
+from coord_client.recipes.sequence import claim, first_of, steps_of
+from coord_client.values import Created
+
+T = TypeVar("T")
+
+
+def checked_int(name: str, value: int, low: float = -math.inf, high: float = math.inf) -> int:
+    """``value``, if it is an integer in this range. Raises BadArgumentsError."""
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise BadArgumentsError(f"{name} must be an int, not {type(value).__name__}")
+    if not low <= value <= high:
+        raise BadArgumentsError(f"{name} must be between {low} and {high}, not {value}")
+    return int(value)
+
+
+def cause_of(error: TransactionError) -> CoordError:
+    """The error of the operation that failed a transaction."""
+    code = next((code for code in error.results if code != OK), None)
+    return error if code is None else from_code(code, str(error))
+
+
+class Directory:
+    """A recipe path with its fixed ``children``. Names are relative to the path."""
+
+    def __init__(
+        self, client: Client, path: str, kind: str, acl: Iterable[Acl] | None, *children: str
+    ) -> None:
+        self.client: Final = client
+        self.path: Final = checked_path(path)
+        self.acl: Final = checked_acl(acl)
+        self._kind = kind
+        self._children = children
+        self._is_prepared = False
+        self._preparing = asyncio.Lock()
+
+    def __truediv__(self, name: str) -> str:
+        return join(self.path, name)
+
+    @contextlib.asynccontextmanager
+    async def timeout(
+        self, verb: str, timeout_s: float | None, *, waits: bool = False, definite: bool = True
+    ) -> AsyncIterator[None]:
+        """Limit a call. None is the client's default, or no limit if the call ``waits``."""
+        limit_s = None if waits and timeout_s is None else self.client.limit_s(timeout_s)
+        try:
+            async with asyncio.timeout(limit_s):
+                yield
+        except TimeoutError:
+            text = f"{verb} {self.path}: timed out after {limit_s:g} s"
+            raise OperationTimeoutError(text, definite=definite) from None
+
+    async def run(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Run ``step`` once the path exists, and again if the path or the session is lost.
+
+        A write that raises either error was not applied. Raises ForeignPathError.
+        """
+        attempt = 0
+        while True:
+            try:
+                await self._prepare()
+                return await step()
+            except (NoNodeError, SessionExpiredError):
+                self._is_prepared = False
+            attempt += 1
+            await self.client.back_off(attempt)
+
+    async def _prepare(self) -> None:
+        async with self._preparing:
+            if self._is_prepared:
+                return
+            await claim(self.client, self.path, self._kind, self.acl)
+            for name in self._children:
+                if await self.stat(name) is None:
+                    with contextlib.suppress(NodeExistsError):
+                        await self.create(name)
+            self._is_prepared = True
+
+    async def stat(self, name: str) -> Stat | None:
+        """The stat of a znode, or None. Waits through reconnects."""
+        return await self.client.exists(self / name, timeout_s=math.inf)
+
+    async def create(
+        self,
+        name: str,
+        data: bytes = b"",
+        mode: CreateMode = CreateMode.PERSISTENT,
+        *,
+        before: Iterable[rq.Operation] = (),
+        needs: int = READ,
+    ) -> Created:
+        """Create a znode, in one transaction with the operations ``before``.
+
+        An inherited ACL gains the permissions that the caller ``needs``. Raises the error of the
+        operation that failed.
+        """
+        client = self.client
+        steps = steps_of(client, self.path, self._kind, self.acl)
+        rule = Acl(needs, inheritance.SCHEME, inheritance.CALLER)
+        first = [each._replace(path=client.server_path(each.path)) for each in before]
+        target = client.server_path(self / name)
+
+        def send(acl: tuple[Acl, ...]) -> Awaitable[tuple[Any, ...]]:
+            return steps.channel.write(rq.Multi((*first, rq.Create(target, data, acl, mode, 0))))
+
+        try:
+            results = await steps.with_acl(send, parent_of(target), rule)
+        except TransactionError as error:
+            raise cause_of(error) from None
+        _, path, stat = results[-1]
+        return Created(client.client_path(path), Stat.unpack(stat))
+
+    @contextlib.asynccontextmanager
+    async def ephemeral(
+        self,
+        name: str,
+        data: bytes = b"",
+        mode: CreateMode = CreateMode.EPHEMERAL,
+        *,
+        before: Iterable[rq.Operation] = (),
+    ) -> AsyncIterator[Created]:
+        """Create an ephemeral znode that is kept only if the block succeeds.
+
+        After a cancellation, a background task waits for the create's outcome and undoes it.
+        """
+        create = self.create(name, data, mode, before=before)
+        creating = self.client.spawn(create, "coord-create-ephemeral")
+        try:
+            yield await outcome_of(creating)
+        except BaseException:
+            self.client.clean_up(self._undo(creating))
+            raise
+
+    async def _undo(self, creating: asyncio.Task[Created]) -> None:
+        with contextlib.suppress(CoordError):
+            path, stat = await creating
+            if stat.ephemeral_owner == self.client.session_id:
+                await self.client.returning().guard(path, stat.mzxid).delete(path).commit(math.inf)
+
+    @contextlib.contextmanager
+    def watch(self, *paths: str) -> Iterator[Callable[[], Awaitable[None]]]:
+        """Yield a function that waits for the next change to these znodes or their child lists."""
+        with contextlib.ExitStack() as stack:
+            streams = [stack.enter_context(contextlib.closing(self.client.watch(p))) for p in paths]
+
+            async def changed() -> None:
+                await first_of(*(anext(stream) for stream in streams))
+                for stream in streams:
+                    while stream.next_nowait() is not None:
+                        pass  # The caller's next read covers all of them.
+
+            yield changed

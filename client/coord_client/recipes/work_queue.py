@@ -1,0 +1,293 @@
+"""A work queue with priorities, delays and redelivery.
+
+An item is a persistent znode in ``items``, named so that byte order is delivery order. A consumer
+therefore reads only the start of the listing. It owns an item while its ephemeral znode of the same
+name exists in ``claims``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import re
+from collections.abc import AsyncIterator, Iterable
+from types import TracebackType
+from typing import Final, Self
+
+from coord.model import requests as rq
+from coord.model.acl import READ_ONLY, Acl
+from coord.model.errors import (
+    BadArgumentsError,
+    CoordError,
+    GuardError,
+    NodeExistsError,
+    NoNodeError,
+    SessionExpiredError,
+    TransactionError,
+)
+from coord.model.limits import PAGE_CHILDREN_MAX
+from coord.model.paths import name_of
+from coord.model.recipes import wrong_content
+from coord.model.types import ReadLevel
+from coord.model.znode import CreateMode
+from coord_client.arguments import checked_data
+from coord_client.client import Client
+from coord_client.operations import Kind
+from coord_client.recipes.directory import Directory, cause_of, checked_int
+from coord_client.recipes.hold import Hold, release_on_exit
+from coord_client.transaction import Operations
+from coord_client.values import Created
+
+PRIORITY: Final = 100
+PRIORITY_MAX: Final = 999
+DELAY_S_MAX: Final = 10**9
+_SPARE_NAMES: Final = 32
+"""Unclaimed items per page, to fall back on when other consumers win the first ones."""
+_ATTEMPTS_IN_ORDER: Final = 3
+_ITEM: Final = re.compile(r"(?P<priority>\d{3})-(?:at(?P<due>\d{14})|now)-\d+")
+"""Within a priority, delayed items sort first, so that a backlog cannot starve them."""
+
+
+async def _cluster_time_ms(queue: Directory) -> int:
+    """Read the Raft leader's clock, so that delays do not depend on the clients' clocks."""
+    probe = queue / "clock"
+    txn = queue.client.transaction().create(probe, acl=READ_ONLY).delete(probe)
+    try:
+        created, _ = await txn.commit(math.inf)
+    except TransactionError as error:
+        raise cause_of(error) from None
+    assert isinstance(created, Created)
+    return created.stat.ctime_ms
+
+
+def _check_delay(delay_s: float) -> None:
+    if not isinstance(delay_s, int | float) or not 0 <= delay_s <= DELAY_S_MAX:
+        raise BadArgumentsError(f"delay_s must be between 0 and {DELAY_S_MAX}, not {delay_s!r}")
+
+
+async def _add_item(
+    queue: Directory, data: bytes, priority: int, delay_s: float, *before: rq.Operation
+) -> str:
+    when = "now"
+    if delay_s:
+        when = f"at{await _cluster_time_ms(queue) + math.ceil(delay_s * 1_000):014d}"
+    prefix = f"items/{priority:03d}-{when}-"
+    created = await queue.create(prefix, data, CreateMode.PERSISTENT_SEQUENTIAL, before=before)
+    return name_of(created.path)
+
+
+class Job(Hold):
+    """A hold on one item. If it is released or lost before :meth:`ack`, the item is redelivered.
+
+    ``async with job`` acknowledges the item, or releases it if the block raises.
+    """
+
+    def __init__(self, queue: Directory, claim: Created, data: bytes) -> None:
+        super().__init__(queue.client, claim, claim.path)
+        self._queue = queue
+        self._is_settled = self._is_removed = False
+        self.id: Final = name_of(claim.path)
+        """What :meth:`WorkQueue.put` returned. A redelivered item keeps its id."""
+        self.priority: Final = int(self.id[:3])
+        self.data: Final = data
+
+    async def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
+        """Remove the item from the queue. Raises GuardError if the job was lost.
+
+        ``txn``, an uncommitted transaction, is committed atomically with the removal.
+        """
+        sender = self._queue.client.returning()
+        txn = sender if txn is None else txn
+        async with self._settling("ack", timeout_s) as removal:
+            for operation in removal:
+                txn.add(operation)
+            try:
+                txn.committed(await sender.send(txn.request(), math.inf))
+            except TransactionError as error:
+                if isinstance(cause := cause_of(error), GuardError):
+                    raise cause from None
+                raise
+
+    async def retry(self, delay_s: float = 0.0, *, timeout_s: float | None = None) -> str:
+        """Atomically replace the item with a new one, and return its id. Raises as ``ack`` does."""
+        _check_delay(delay_s)
+        async with self._settling("retry", timeout_s) as removal:
+            return await _add_item(self._queue, self.data, self.priority, delay_s, *removal)
+
+    @contextlib.asynccontextmanager
+    async def _settling(
+        self, verb: str, timeout_s: float | None
+    ) -> AsyncIterator[tuple[rq.Operation, ...]]:
+        """Yield the operations that remove the item. The hold ends whatever their outcome."""
+        lost = f"job {self.id} of {self._queue.path} is no longer held"
+        self._is_settled = True
+        try:
+            if not self.is_held:
+                raise GuardError(lost)
+            item = self._queue / f"items/{self.id}"
+            async with self._queue.timeout(f"{verb} a job of", timeout_s, definite=False):
+                yield self.guard(), rq.Delete(item, -1), rq.Delete(self.path, -1)
+            self._is_removed = True
+        except SessionExpiredError:
+            raise GuardError(lost) from None
+        finally:
+            self._end()
+            self._queue.client.clean_up(self.release())
+
+    async def release(self, timeout_s: float | None = None) -> None:
+        """Return the item to its place in the queue; see :meth:`Hold.release`."""
+        self._is_settled = True
+        await super().release(timeout_s)
+
+    async def _release(self) -> None:
+        if not self._is_removed:
+            await super()._release()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if kind is not None:
+            await release_on_exit(self._queue.client, self.release())
+        elif not self._is_settled:
+            await self.ack()
+
+
+class WorkQueue:
+    """Delivers each item to one consumer at a time, until a consumer acknowledges it."""
+
+    KIND = "work queue"
+
+    def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
+        """``acl``: as for :class:`Lock`."""
+        self._client = client
+        self._dir = Directory(client, path, self.KIND, acl, "items", "claims")
+        self._time_ms = 0
+        """The latest reading of the cluster's clock."""
+        self._offset_ms = math.inf
+        """How far the cluster's clock is ahead of the client's, at most."""
+
+    async def put(
+        self,
+        data: bytes,
+        *,
+        priority: int = PRIORITY,
+        delay_s: float = 0.0,
+        timeout_s: float | None = None,
+    ) -> str:
+        """Add an item and return its id. A lower ``priority`` (0 to 999) is delivered first.
+
+        If the call times out or is cancelled, the item is added at most once.
+        """
+        data = checked_data(data)
+        priority = checked_int("priority", priority, 0, PRIORITY_MAX)
+        _check_delay(delay_s)
+        async with self._dir.timeout("put to", timeout_s, definite=False):
+            return await self._dir.run(lambda: _add_item(self._dir, data, priority, delay_s))
+
+    async def get(self, timeout_s: float | None = None) -> Job:
+        """Wait for an item. Raises OperationTimeoutError after ``timeout_s`` (None: no limit)."""
+        async with self._dir.timeout("get from", timeout_s, waits=True):
+            return await self._dir.run(self._get)
+
+    async def get_nowait(self, timeout_s: float | None = None) -> Job | None:
+        """Take an item, or return None if none is available."""
+        async with self._dir.timeout("get from", timeout_s):
+            found = await self._dir.run(self._take)
+        return found if isinstance(found, Job) else None
+
+    async def size(self, timeout_s: float | None = None) -> int:
+        """Count the unacknowledged items, including delayed and claimed ones."""
+        async with self._dir.timeout("size of", timeout_s):
+            stat = await self._dir.run(lambda: self._dir.stat("items"))
+        return stat.num_children if stat else 0
+
+    async def _get(self) -> Job:
+        if isinstance(found := await self._take(), Job):
+            return found
+        with self._dir.watch(self._dir / "items", self._dir / "claims") as changed:
+            while not isinstance(found := await self._take(), Job):
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(None if found is None else self._wait_s(found)):
+                        await changed()
+            return found
+
+    async def _take(self) -> Job | int | None:
+        """Claim the first available item. Otherwise return when the next delay ends, if any."""
+        claimed = set(await self._client.children(self._dir / "claims", timeout_s=math.inf))
+        limit = min(len(claimed) + _SPARE_NAMES, PAGE_CHILDREN_MAX)
+        after, more = "", True
+        delayed: list[int] = []
+        while more:
+            names, more = await self._page(after, limit)
+            available: list[str] = []
+            for name in names:
+                if name <= after:
+                    continue
+                after = name
+                if (item := _ITEM.fullmatch(name)) is None:
+                    raise wrong_content(self._dir / "items", self.KIND, b"", [name])
+                if name in claimed:
+                    continue
+                if not await self._is_due(due_ms := int(item["due"] or 0)):
+                    delayed.append(due_ms)
+                    after = f"{item['priority']}-now"  # Those in between are due even later.
+                else:
+                    available.append(name)
+            if job := await self._claim_any(available):
+                return job
+        return min(delayed, default=None)
+
+    async def _claim_any(self, names: list[str]) -> Job | None:
+        """Try the items in order, then at random: n consumers in step would collide n² times."""
+        attempts = 0
+        while names:
+            name = names[0]
+            if (attempts := attempts + 1) > _ATTEMPTS_IN_ORDER:
+                peers = [each for each in names if each[:3] == name[:3]]
+                name = peers[int(self._client.spread() * len(peers))]
+            if job := await self._claim(name):
+                return job
+            names.remove(name)
+        return None
+
+    async def _page(self, after: str, limit: int) -> tuple[list[str], bool]:
+        # The session level suffices after the linearizable read of the claims.
+        path = self._client.server_path(self._dir / "items")
+        request = rq.Children(path, False, ReadLevel.SESSION, after, limit, 0)
+        names, _, more, revision = (await self._client.submit(request, Kind.READ)).body
+        if more:
+            self._client.clean_up(self._end_listing(request._replace(revision=revision)))
+        return names, more
+
+    async def _end_listing(self, request: rq.Children) -> None:
+        """A server keeps only a few unfinished listings. Reading past the end frees this one."""
+        with contextlib.suppress(CoordError):
+            await self._client.submit(request._replace(after="~"), Kind.READ)
+
+    async def _claim(self, name: str) -> Job | None:
+        item = self._dir / f"items/{name}"
+        with contextlib.suppress(NodeExistsError, NoNodeError):
+            async with self._dir.ephemeral(f"claims/{name}", before=[rq.Check(item, -1)]) as claim:
+                node = await self._client.get(item, level=ReadLevel.SESSION, timeout_s=math.inf)
+                job = Job(self._dir, claim, node.data)
+                if not job.is_held:
+                    raise SessionExpiredError(f"the claim of {item} was lost")
+                return job
+        return None
+
+    async def _is_due(self, due_ms: int) -> bool:
+        if due_ms > self._time_ms and self._wait_s(due_ms) == 0:
+            sent_ms = self._client.clock_ms()
+            self._time_ms = await _cluster_time_ms(self._dir)
+            self._offset_ms = self._time_ms - sent_ms
+        return due_ms <= self._time_ms
+
+    def _wait_s(self, due_ms: int) -> float:
+        return max(0.0, due_ms - self._client.clock_ms() - self._offset_ms) / 1_000
