@@ -95,7 +95,9 @@ class Client:
         self._clock_ms = clock_ms
         self._spread = spread
         self._dial = dial or TcpDialer()
-        self._new_session = lambda: machine(settings or SessionSettings(), spread, self._pushed)
+        self._new_session: Callable[[], Session] = lambda: machine(
+            settings or SessionSettings(), spread, self._pushed
+        )
         self._connects_in_background = background
         self._callbacks: dict[Callable[[ConnectionState], None], None] = {}
         self._connected: list[asyncio.Future[None]] = []
