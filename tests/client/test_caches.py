@@ -1,10 +1,12 @@
 """Caches equal the tree at the revision that they name, whatever happens to the connection."""
+
 from __future__ import annotations
 
-import ast
 import asyncio
 import contextlib
 import random
+import runpy
+import textwrap
 import threading
 from functools import partial
 from urllib.request import urlretrieve
@@ -19,6 +21,7 @@ from coord_client import Acl, ChildrenCache, CreateMode, NodeCache, TreeCache, c
 from coord_client.caches.contents import Contents
 from tests.integration import processes
 from tests.integration.test_restore import _restore
+from tests.polling import until
 from tests.test_snippets import ROOT, blocks
 
 PATIENCE_S = 40
@@ -32,12 +35,6 @@ def to(hosts, **options):
 def data_of(snapshot):
     """The data by path."""
     return {path: node.data for path, node in snapshot.items()}
-
-
-async def until_stale(cache):
-    """Wait until the client has noticed a fault."""
-    while not cache.is_stale:
-        await asyncio.sleep(0.005)
 
 
 class Model:
@@ -119,7 +116,7 @@ async def test_one_revision_through_loads_and_faults(coord_cluster, monkeypatch)
 
         async def reconnect():
             coord_cluster.partition(reader)
-            await until_stale(early)
+            await until(lambda: early.is_stale)
             coord_cluster.heal()
 
         async def fail_over():
@@ -149,7 +146,7 @@ async def test_compacted_history_becomes_one_update(monkeypatch):
                 cache = await model.observe(kind(reader, "/t")).start()
             before = dict(model.tree)
             cluster.partition(reader)
-            await until_stale(cache)
+            await until(lambda: cache.is_stale)
             for _ in range(10):
                 await model.step()
             await asyncio.gather(*(writer.set("/", b"") for _ in range(1_100)))
@@ -252,11 +249,13 @@ async def test_guide_snippets(coord_cluster, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     async with to(coord_cluster.hosts) as client:
         for text in blocks(ROOT / "docs/guide/data-sync.md", "python"):
-            code = compile(text, "data-sync.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+            script = tmp_path / "snippet.py"
+            script.write_text("async def main(client):\n" + textwrap.indent(text, "    "), "utf-8")
+            main = runpy.run_path(str(script))["main"]
             if "await " in text:
-                await eval(code, {"client": client})  # noqa: S307
+                await main(client)
             else:
                 with sync.connect(coord_cluster.hosts) as blocking:
-                    exec(code, {"client": blocking})  # noqa: S102
+                    await main(blocking)
     assert "CREATED /flags/ready" in capsys.readouterr().out
     assert (tmp_path / "state/limits.toml").read_bytes() == b"rate = 250"

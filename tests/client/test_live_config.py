@@ -1,4 +1,5 @@
 """LiveConfig and Client.update, against in-process servers."""
+
 from __future__ import annotations
 
 import asyncio

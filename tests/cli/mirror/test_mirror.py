@@ -1,12 +1,13 @@
 """``coord mirror`` against in-process servers."""
+
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import os
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from coord.cli.mirror.plan import Step
 from coord.cli.root import root
 from coord.model.limits import DATA_BYTES_MAX
 from coord_client import CreateMode, errors, sync
+from tests.polling import until
 
 
 @pytest.fixture
@@ -131,8 +133,7 @@ def test_continuous_mirror_survives_an_outage(client, coord_cluster):
     """The reload command sees the files of a complete pass."""
 
     def wait_reloaded(data):
-        while not Path("loaded").exists() or Path("loaded").read_bytes() != data:
-            time.sleep(0.02)
+        asyncio.run(until(lambda: Path("loaded").exists() and Path("loaded").read_bytes() == data))
 
     write("in", {"a": b"1"})
     pull = ["pull", "/m", "out", "--reload", "cat out/* > loaded"]
