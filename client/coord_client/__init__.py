@@ -9,22 +9,14 @@ PYTEST_DONT_REWRITE: otherwise pytest warns if a program imports this package be
 
 from __future__ import annotations
 
+import importlib
+from typing import TYPE_CHECKING
+
 from coord.model.acl import OPEN, READ_ONLY, Acl
 from coord.model.events import ChangeKind
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord_client import errors
-from coord_client.caches import (
-    CacheChange,
-    CachedNode,
-    CacheUpdate,
-    ChildrenCache,
-    DecodeError,
-    LiveConfig,
-    NodeCache,
-    Snapshot,
-    TreeCache,
-)
 from coord_client.client import Client
 from coord_client.credentials import digest_id
 from coord_client.opening import connect
@@ -57,6 +49,30 @@ from coord_client.values import (
     WatchChange,
 )
 from coord_client.watches import WatchStream
+
+if TYPE_CHECKING:
+    from coord_client.caches import (
+        CacheChange,
+        CachedNode,
+        CacheUpdate,
+        ChildrenCache,
+        DecodeError,
+        LiveConfig,
+        NodeCache,
+        Snapshot,
+        TreeCache,
+    )
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the caches on first use, which keeps ``import coord_client`` fast."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(importlib.import_module("coord_client.caches"), name)
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 __all__ = [
     "OPEN",
