@@ -121,7 +121,7 @@ HOLDS: Final = (
                 "                        await self._client.delete(record, timeout_s=math.inf)\n",
             ),
         ),
-        "holds",
+        "contended",
         drill=True,
     ),
     one(
