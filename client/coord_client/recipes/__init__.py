@@ -1,6 +1,7 @@
 """Locks, leader election and group membership, built on the client.
 
 ``lock.py`` and ``election.py`` use ``sequence.py`` (the wait queue) and ``hold.py`` (ownership).
+Barriers, the counter, the work queue and the partitioner use ``directory.py``.
 ``coord.model.recipes`` defines the znode layout. See ``docs/guide/recipes.md``.
 """
 
