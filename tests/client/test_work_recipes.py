@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import ast
 import asyncio
 import contextlib
 import itertools
 import math
+import runpy
+import textwrap
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -371,7 +372,7 @@ def test_bad_input_writes_nothing(blocking):
         queue.put(b"")
 
 
-async def test_the_snippets_of_the_guide_run(client):
+async def test_the_snippets_of_the_guide_run(client, tmp_path):
     """Each prints what the guide says."""
     expected = [
         ["b'password reset'"],
@@ -384,8 +385,9 @@ async def test_the_snippets_of_the_guide_run(client):
     scope = {**vars(coord_client), "client": client, "asyncio": asyncio}
     scope["print"] = lambda *words: printed.append(" ".join(map(str, words)))
     for source, lines in zip(blocks(ROOT / "docs/guide/work.md", "python"), expected, strict=True):
-        code = compile(source, "work.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-        task = asyncio.create_task(eval(code, scope))  # noqa: S307
+        script = tmp_path / "snippet.py"
+        script.write_text("async def main():\n" + textwrap.indent(source, "    "))
+        task = asyncio.create_task(runpy.run_path(str(script), scope)["main"]())
         if "Partitioner" in source:
             await until(lambda task=task: len(printed) == 2 or task.done())
             await cancel(task)

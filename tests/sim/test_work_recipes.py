@@ -31,8 +31,10 @@ def test_barrier_lets_nobody_pass_while_set(sim):
         await app.think()
         removals.append(closed.pop(name))
         await Barrier(client, f"/b/{name}").remove(math.inf)
-        if closed:
-            other, generation = app.stream.choice(sorted(closed.items()))
+        # The barrier of a dead client stays set, so waiting for it would only time out.
+        alive = {each.process.name for each in sim.cluster.active()}
+        if choices := [each for each in closed.items() if each[0] in alive]:
+            other, generation = app.stream.choice(choices)
             with contextlib.suppress(OperationTimeoutError):
                 await Barrier(client, f"/b/{other}").wait(1)
                 assert generation in removals
