@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import graphlib
 import os
 import re
 import subprocess
@@ -16,6 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import grimp
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
@@ -103,6 +105,14 @@ def test_import_contracts() -> None:
     )
 
     assert run.returncode == 0, run.stdout + run.stderr
+
+
+def test_no_import_cycles():
+    """No module imports itself through others, even lazily or only for type checking."""
+    graph = grimp.build_graph("coord", "coord_client", "jepsen_lite", cache_dir=None)
+    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
+
+    assert set(graphlib.TopologicalSorter(imports).static_order()) == graph.modules
 
 
 def _modules_after(statement: str) -> set[str]:

@@ -70,7 +70,7 @@ def test_the_data_of_another_node_is_refused(make_cluster: MakeCluster) -> None:
     code, said = other.refused()
 
     assert code == 65
-    assert "node 1" in said
+    assert "server 1" in said
     assert "Traceback" not in said
 
 

@@ -49,7 +49,7 @@ class Liveness:
         self._store = store
         self._clock = clock
         self._spaces = spaces
-        self.expiry = LeaderExpiry(
+        self.expiry: LeaderExpiry = LeaderExpiry(
             driver, store, clock, own_id, rounds, spaces, grace_ms, self._confirmed
         )
         self.controls: Counter[int] = Counter()
