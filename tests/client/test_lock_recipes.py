@@ -1,4 +1,5 @@
 """Every kind of lock, handover, nesting and the cleanup of lock paths, on real servers."""
+
 from __future__ import annotations
 
 import asyncio

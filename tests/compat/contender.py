@@ -1,4 +1,5 @@
 """Increments a counter without a version check, so only the lock prevents lost updates."""
+
 from __future__ import annotations
 
 import asyncio

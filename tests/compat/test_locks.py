@@ -1,4 +1,5 @@
 """Released and current clients exclude each other on one lock path."""
+
 from __future__ import annotations
 
 import asyncio

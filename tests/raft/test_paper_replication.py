@@ -248,7 +248,9 @@ def test_5_4_a_leader_without_a_committed_entry_is_not_followed(
     lab.feed(append(1, 2, 1, 1, 1, 4, 1, 1, 1))
     assert lab[2].commit == 4
 
-    with pytest.raises(ForgottenEntryError, match=r"entry [34] of term 1 .* node 3, has another"):
+    with pytest.raises(
+        ForgottenEntryError, match=r"entry [34] .* in term 1, .* server 3, has an entry"
+    ):
         lab.feed(append(3, 2, 3, previous, previous_term, 4, *entries))
 
 

@@ -2,6 +2,7 @@
 
 The import contracts in pyproject.toml cannot see attribute chains such as ``gateway.store``.
 """
+
 from __future__ import annotations
 
 import ast

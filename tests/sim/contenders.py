@@ -1,5 +1,7 @@
 """Runs contenders of a recipe, on the real client library, under simulated faults."""
 
+from __future__ import annotations
+
 import contextlib
 import math
 import random

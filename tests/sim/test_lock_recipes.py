@@ -1,5 +1,7 @@
 """The guarantees of shared locks, multi-locks and handover under simulated faults."""
 
+from __future__ import annotations
+
 import contextlib
 import math
 

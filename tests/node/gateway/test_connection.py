@@ -1,4 +1,5 @@
 """Pause reasons of a connection."""
+
 from __future__ import annotations
 
 from itertools import permutations

@@ -158,6 +158,7 @@ def test_a_failed_write_is_the_last_one(tmp_path: Path, monkeypatch: pytest.Monk
     env.close()
 
 
+@pytest.mark.uncompiled
 def test_damage_met_on_the_way_into_lmdb_is_called_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
