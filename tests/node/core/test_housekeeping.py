@@ -74,7 +74,11 @@ def test_what_an_earlier_leadership_proposed_is_proposed_again() -> None:
         raft=SimpleNamespace(term=1),
         propose=propose,
     )
-    reader: Any = SimpleNamespace(reapable=lambda _now_ms, _limit: [("/ttl", 5, 5)])
+    reader: Any = SimpleNamespace(
+        revision=5,
+        reapable=lambda _now_ms, _limit: [("/ttl", 5, 5)],
+        childless_with_ttl=lambda _ttl_ms, _cursor, _limit: ([], None),
+    )
     nothing: Any = None
     housekeeping = Housekeeping(driver, nothing, nothing)
     for term in (1, 1, 3, 3):
