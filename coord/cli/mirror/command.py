@@ -7,7 +7,7 @@ import contextlib
 import os
 import subprocess
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -91,14 +91,20 @@ class _Mirror:
             output.echo(f"would {step.action} {path}" if self.dry_run else f"{step.action}d {path}")
 
 
-async def _load(client: Client, cache: TreeCache) -> None:
-    """Wait for as long as the cluster responds: a large subtree may outlast ``--timeout``."""
+async def _load(client: Client, cache: TreeCache, *, keeps_running: bool) -> None:
+    """A large subtree may outlast ``--timeout``. A single pass fails if the cluster is down."""
     while not cache.revision:
         try:
             await cache.wait_for(0)
         except OperationTimeoutError:
-            await client.sync()
-            output.note(f"still reading {cache.path}")
+            try:
+                await client.sync()
+            except OperationTimeoutError as error:
+                if not keeps_running:
+                    raise
+                output.note(f"{error} (retrying)")
+            else:
+                output.note(f"still reading {cache.path}")
 
 
 def _run(
@@ -114,13 +120,15 @@ def _run(
 ) -> None:
     if os.name != "posix":
         raise click.UsageError("coord mirror is not available on Windows")
+    keeps_running = not (once or dry_run)
+    target = replace(target, background=keeps_running)
 
     async def run(client: Client) -> int:
         async with await TreeCache(client, path).start(wait=False) as cache:
-            await _load(client, cache)
+            await _load(client, cache, keeps_running=keeps_running)
             transfer = direction(client, cache, directory, delete=delete)
             mirror = _Mirror(transfer, target.as_json, dry_run, reload)
-            return await (mirror.run_once() if once or dry_run else mirror.run_forever())
+            return await (mirror.run_forever() if keeps_running else mirror.run_once())
 
     click.get_current_context().exit(context.call(target, run))
 
@@ -154,6 +162,9 @@ def push_command(target: Target, /, **options: Any) -> None:
     Keeps copying changes until interrupted. Up to 1,000 changes and 1 MiB are written as one
     transaction. If any file is too large for a znode, nothing is written. A symbolic link is
     followed only to a file inside DIR.
+
+    New znodes inherit their parent's ACL. Below a password-protected parent, they are created one
+    at a time unless you have ADMIN permission on it.
     """
     _run(Push, target, **options)
 

@@ -3,27 +3,35 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from coord.cli.mirror import plan
 from coord.cli.mirror.directory import Directory
 from coord.cli.mirror.plan import Files, Plan, Step, below
-from coord.model.errors import NoNodeError, OperationTimeoutError
+from coord.model import inheritance
+from coord.model.acl import READ, WRITE, Acl
+from coord.model.errors import NoAuthError, NodeExistsError, NoNodeError, OperationTimeoutError
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
-from coord.model.paths import ROOT
-from coord.model.requests import Create
-from coord_client import OPEN, CachedNode, Client, CreateMode, TreeCache
+from coord.model.paths import ROOT, parent_of
+from coord.model.requests import Create, GetAcl
+from coord_client import CachedNode, Client, CreateMode, ReadLevel, TreeCache
 from coord_client.operations import Kind
-from coord_client.subtree import create_above
 
 POLL_S: Final = 0.5
 SETTLE_POLLS_MAX: Final = 10
 """A directory that never stops changing is pushed after this many polls."""
 OPERATION_BYTES: Final = 128
-"""An upper bound on the encoding of an operation or its result, apart from path and data."""
+"""An upper bound on the encoding of an operation or its result, apart from path, data and ACL."""
+ACL_ENTRY_BYTES: Final = 16
+"""The same for an ACL entry, apart from its id."""
+INHERIT: Final = (Acl(READ | WRITE, inheritance.SCHEME, inheritance.CALLER),)
+"""Asks the server for the parent's ACL, plus the permissions that the next pass needs."""
+
+Acls = dict[str, tuple[Acl, ...]]
 
 
 class Transfer(ABC):
@@ -121,27 +129,64 @@ class Push(Transfer):
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
         """Use as few transactions as their limits allow."""
         if steps and steps[0].name == ROOT:
-            await create_above(self._create_ancestor, self._client.server_path(self._cache.path))
-        for batch in self._batches(steps):
-            await self._commit(batch)
+            await self._create_ancestors()
+        acls = await self._new_acls(steps)
+        # The server copies an ACL only from a parent that exists, and not throughout a transaction.
+        alone = [[step] for step in steps if acls.get(step.name) == INHERIT]
+        rest = [step for step in steps if acls.get(step.name) != INHERIT]
+        for batch in (*alone, *self._batches(rest, acls)):
+            await self._commit(batch, acls)
             for step in batch:
                 yield step
 
-    async def _create_ancestor(self, server_path: str) -> None:
-        request = Create(server_path, b"", OPEN, CreateMode.PERSISTENT, 0)
-        limit_s = self._client.limit_s(None)
-        try:
-            async with asyncio.timeout(limit_s):
-                await self._client.submit(request, Kind.WRITE)
-        except TimeoutError:
-            raise OperationTimeoutError(f"create {server_path}: no reply") from None
+    async def _new_acls(self, steps: list[Step]) -> Acls:
+        """The ACL for each znode to create, by step name. Parents precede their children."""
+        by_name: Acls = {}
+        by_parent: Acls = {}
+        for step in steps:
+            if step.action == "create":
+                path = self._client.server_path(self.destination(step))
+                if (parent := parent_of(path)) not in by_parent:
+                    by_parent[parent] = await self._acl_below(parent)
+                by_name[step.name] = by_parent[path] = by_parent[parent]
+        return by_name
 
-    def _batches(self, steps: list[Step]) -> Iterator[list[Step]]:
+    async def _acl_below(self, server_path: str) -> tuple[Acl, ...]:
+        """A copy of the znode's ACL, or INHERIT if only the server can make one."""
+        try:
+            entries, _ = await self._send(GetAcl(server_path, ReadLevel.LINEARIZABLE), Kind.READ)
+        except NoAuthError:
+            return INHERIT
+        visible = tuple(Acl(*entry) for entry in entries)
+        return visible if inheritance.is_exact_copy(visible, *INHERIT) else INHERIT
+
+    async def _create_ancestors(self) -> None:
+        paths = [parent_of(self._client.server_path(self._cache.path))]
+        while True:
+            try:
+                acl = await self._acl_below(paths[-1])
+                break
+            except NoNodeError:
+                paths.append(parent_of(paths[-1]))
+        for path in reversed(paths[:-1]):
+            with contextlib.suppress(NodeExistsError):
+                await self._send(Create(path, b"", acl, CreateMode.PERSISTENT, 0), Kind.WRITE)
+
+    async def _send(self, request: Create | GetAcl, kind: Kind) -> tuple[Any, ...]:
+        """Unlike the client's methods, this reaches znodes above the chroot."""
+        try:
+            async with asyncio.timeout(self._client.limit_s(None)):
+                return (await self._client.submit(request, kind)).body
+        except TimeoutError:
+            raise OperationTimeoutError(f"the request for {request.path} timed out") from None
+
+    def _batches(self, steps: list[Step], acls: Acls) -> Iterator[list[Step]]:
         batch: list[Step] = []
         total = 0
         for step in steps:
             path = self._client.server_path(self.destination(step))
             size = OPERATION_BYTES + len(path.encode()) + len(step.data or b"")
+            size += sum(ACL_ENTRY_BYTES + len(each.id.encode()) for each in acls.get(step.name, ()))
             if batch and (total + size > TXN_BYTES_MAX or len(batch) == TXN_OPERATIONS_MAX):
                 yield batch
                 batch, total = [], 0
@@ -150,15 +195,19 @@ class Push(Transfer):
         if batch:
             yield batch
 
-    async def _commit(self, batch: list[Step]) -> None:
+    async def _commit(self, batch: list[Step], acls: Acls) -> None:
         first = batch[0]
         if len(batch) == 1 and first.action != "delete":  # The largest values fit no transaction.
-            await self._client.put(self.destination(first), first.data or b"")
+            path, data = self.destination(first), first.data or b""
+            if first.action == "create":
+                await self._client.create(path, data, acl=acls[first.name])
+            else:
+                await self._client.set(path, data)
             return
         txn = self._client.transaction()
         for step in batch:
             if step.action == "create":
-                txn.create(self.destination(step), step.data or b"")
+                txn.create(self.destination(step), step.data or b"", acl=acls[step.name])
             elif step.action == "update":
                 txn.set(self.destination(step), step.data or b"")
             else:

@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from coord.cli.common import exits
 from coord.cli.mirror.directory import Directory
 from coord.cli.mirror.plan import Step
 from coord.cli.root import root
+from coord.model.acl import ADMIN, ALL, READ
 from coord.model.limits import DATA_BYTES_MAX
-from coord_client import CreateMode, errors, sync
+from coord_client import Acl, CreateMode, digest_id, errors, sync
 from tests.polling import until
 
 
@@ -149,3 +151,44 @@ def test_continuous_mirror_survives_an_outage(client, coord_cluster):
         coord_cluster.expire_all()
         wait_reloaded(b"23")
     assert read("out") == read("in")
+
+
+@pytest.mark.parametrize("perms", [ALL, ALL & ~ADMIN])
+def test_push_inherits_the_acl(client, coord_cluster, perms):
+    """Without ADMIN the password hashes are hidden, and the server makes the copy."""
+    acl = [Acl(ALL, "digest", digest_id("ops", "x")), Acl(perms, "digest", digest_id("app", "y"))]
+    client.add_auth("digest", "ops:x")
+    client.create("/top", acl=acl[:1])
+    client.create("/top/safe", acl=acl)
+    write(".", {"in/a": b"1", "in/d/b": b"2", "in/d/c": b"3", "auth": b"digest:app:y"})
+    Path("auth").chmod(0o600)
+    line = f"push in /m --auth-file auth --hosts {coord_cluster.hosts}/top/safe/new"
+    once(line)
+    paths = [f"/top/safe/new{name}" for name in ("", "/m", "/m/a", "/m/d", "/m/d/b", "/m/d/c")]
+    assert [list(client.get_acl(path)[0]) for path in paths] == [acl] * 6
+    assert len({client.exists(path).czxid for path in paths[1:]}) == (1 if perms == ALL else 5)
+
+    wider = [*acl, Acl(READ, "world", "anyone")]
+    client.set_acl("/top/safe/new/m/d", wider)
+    write("in", {"a": b"4", "d/e": b"5", "f": b"6"})
+    once(line)
+    assert client.get("/top/safe/new/m/a").data == b"4"
+    assert list(client.get_acl("/top/safe/new/m/d/e")[0]) == wider
+    assert list(client.get_acl("/top/safe/new/m/f")[0]) == acl
+
+
+@pytest.mark.integration
+def test_continuous_mirror_starts_without_a_cluster(client, coord_cluster):
+    """A single pass fails instead."""
+    client.create("/m/a", b"1", make_parents=True)
+    coord_cluster.kill_all()
+    once("pull /m out --timeout 0.1", code=exits.UNAVAILABLE)
+    command = [sys.executable, "-m", "coord", "mirror", "pull", "/m", "out", "--timeout", "0.2"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("(retrying)" in line for line in process.stderr)
+            coord_cluster.heal()
+            asyncio.run(until(Path("out/a").exists))
+        finally:
+            process.terminate()
+    assert read("out") == {"a": b"1"}
