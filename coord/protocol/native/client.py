@@ -9,6 +9,7 @@ import msgpack
 from coord.model import requests
 from coord.model.acl import OPEN
 from coord.model.commands import KIND_OF
+from coord.model.error_text import describe
 from coord.model.errors import (
     BadArgumentsError,
     CoordError,
@@ -68,6 +69,7 @@ class Reply(NamedTuple):
         error = from_code(self.code, message)
         if isinstance(error, TransactionError) and len(self.body) > 1:
             error.results = tuple(self.body[1] or ())
+        error.args = (describe(error),)
         return error
 
 
