@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -307,3 +308,21 @@ def test_grace_leaves_time_between_heartbeats(service: Service) -> None:
 def test_command_is_required(service: Service) -> None:
     """Without a command there is nothing to hold for."""
     assert service.run("elect", "/job").exit_code == exits.USAGE
+
+
+@pytest.mark.integration
+def test_sigterm_ends_elect_during_an_outage(coord_cluster):
+    """The release cannot be sent, and is not awaited for the hour that --timeout allows."""
+    options = ["--again", "--timeout", "3600", "--hosts", coord_cluster.hosts]
+    job = ["sh", "-c", "echo leading; exec sleep 3600"]
+    command = [sys.executable, "-m", "coord", "elect", *options, "/leader", "--", *job]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline() == b"leading\n"
+            coord_cluster.kill_all()
+            process.terminate()
+            _, notes = process.communicate(timeout=30)
+        finally:
+            process.kill()
+    assert process.returncode == 128 + signal.SIGTERM
+    assert b"will be released when the session ends" in notes
