@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 from collections.abc import Iterable
 
@@ -41,6 +42,37 @@ def checked_acl(acl: Iterable[Acl] | None) -> tuple[Acl, ...] | None:
     if not entries or not all(all(map(isinstance, entry, (int, str, str))) for entry in entries):
         raise BadArgumentsError("acl must be a non-empty list of Acl(perms, scheme, id)")
     return entries
+
+
+def check_async_client(client: object) -> None:
+    """Reject a blocking client, whose user would not await ``acquire()`` and so hold no lock.
+
+    Wrappers and mocks of the asyncio client pass. Raises MisuseError.
+    """
+    if hasattr(client, "__enter__") and not hasattr(client, "__aenter__"):
+        raise MisuseError(
+            "this class needs the asyncio client; with the blocking client, use its methods, "
+            "such as client.lock(path) or client.tree_cache(path)"
+        )
+
+
+def check_function(name: str, function: object, *, is_awaited: bool = False) -> None:
+    """Check a function of one argument now, because its later errors may only be logged.
+
+    Raises MisuseError.
+    """
+    if not callable(function):
+        raise MisuseError(f"{name} must be a function, not {type(function).__name__}")
+    if not is_awaited and inspect.iscoroutinefunction(function):
+        raise MisuseError(f"{name} cannot be async here: it would not be awaited")
+    try:
+        signature = inspect.signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):  # Some built-in functions have no signature.
+        return
+    try:
+        signature.bind(None)
+    except TypeError:
+        raise MisuseError(f"{name} must take one argument") from None
 
 
 def ttl_ms_of(mode: CreateMode, ttl_s: float | None) -> int:

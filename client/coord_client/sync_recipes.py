@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, Self, TypeVar
 
 from coord.model.errors import CoordError
 from coord.model.requests import Guard
+from coord_client.arguments import check_function
 from coord_client.background import Background
 from coord_client.client import Client
 from coord_client.recipes import Group, GroupView, Hold, LeaderElection, Lock, Membership
@@ -126,6 +127,7 @@ class SyncElection(SyncLock):
 
     def run(self, work: Callable[[SyncHold], object]) -> None:
         """See LeaderElection.run. A CoordError raised after the loss counts as cancellation."""
+        check_function("work", work)
         while True:
             with self as leadership:
                 try:
@@ -138,6 +140,7 @@ class SyncElection(SyncLock):
 
     def run_forever(self, work: Callable[[SyncHold], object]) -> None:
         """See LeaderElection.run_forever. Returns when the client is closed."""
+        check_function("work", work)
         background, candidacy = self._background, Candidacy(self._client, self._inner)
         while (hold := background.run_or(candidacy.next_term(), None, self._give_back)) is not None:
             try:

@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from coord.model.errors import CoordError
+from coord_client.arguments import check_function
 from coord_client.background import Background
 from coord_client.client import Client
 from coord_client.recipes.barrier import Barrier, DoubleBarrier
@@ -197,6 +198,7 @@ class SyncPartitioner:
         ``work`` runs on one thread per partition. A thread cannot be cancelled, so it must return
         once ``is_held`` is False: ``while not partition.wait_lost(timeout_s=1): ...``.
         """
+        check_function("work", work)
         started: list[asyncio.Task[None]] = []
 
         async def run() -> None:

@@ -118,11 +118,11 @@ async def test_run_forever_raises_permanent_errors(cluster):
     """Retrying would hide them."""
     async with background_client(cluster, auth=[("digest", "alice:wrong")]) as client:
         with pytest.raises(errors.AuthFailedError):
-            await LeaderElection(client, "/e", "me").run_forever(None)
+            await LeaderElection(client, "/e", "me").run_forever(lambda hold: hold.wait_lost())
     async with client_of(cluster) as client:
         await Group(client, "/g").join("a")
         with pytest.raises(ForeignPathError):
-            await LeaderElection(client, "/g", "me").run_forever(None)
+            await LeaderElection(client, "/g", "me").run_forever(lambda hold: hold.wait_lost())
 
 
 @fast_in_virtual_time

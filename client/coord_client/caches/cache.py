@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import ClassVar, Final, Self
 
 from coord.model.errors import (
+    BadArgumentsError,
     CompactedError,
     ConnectionLostError,
     CoordError,
@@ -26,7 +27,7 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join
-from coord_client.arguments import checked_path
+from coord_client.arguments import check_async_client, checked_path
 from coord_client.caches.contents import (
     CacheChange,
     CachedNode,
@@ -58,6 +59,7 @@ class Cache:
     _SCOPE: ClassVar[Scope]
 
     def __init__(self, client: Client, path: str) -> None:
+        check_async_client(client)
         self._client = client
         self.path: Final = checked_path(path)
         self._forks = fork_count()
@@ -110,6 +112,11 @@ class Cache:
     def _is_closed(self) -> bool:
         return self._task is None or self._task.done()
 
+    def _check_started(self) -> None:
+        """Otherwise a forgotten ``start`` would look like an empty tree."""
+        if self._task is None:
+            raise MisuseError(f"the cache of {self.path} has not been started; call start() first")
+
     @property
     def revision(self) -> int:
         """The revision at which the contents equal the tree; 0 before the first load."""
@@ -129,6 +136,7 @@ class Cache:
 
         The first call after a change copies the index of paths, but not the data.
         """
+        self._check_started()
         with self._lock:
             if self._frozen is None:
                 self._frozen = self._contents.copy()
@@ -158,6 +166,8 @@ class Cache:
         Without ``revision``, wait for every write that was acknowledged before the call. Raises
         OperationTimeoutError, NoAuthError, or MisuseError if the cache is closed.
         """
+        if not isinstance(revision, int | None):
+            raise BadArgumentsError("revision must be an int, such as stat.mzxid")
         limit_s = self._client.limit_s(timeout_s)
         try:
             async with asyncio.timeout(limit_s):
@@ -314,6 +324,7 @@ class NodeCache(Cache):
     @property
     def node(self) -> CachedNode | None:
         """The znode, or None if it does not exist."""
+        self._check_started()
         with self._lock:
             return self._contents.get(self.path)
 
@@ -325,6 +336,9 @@ class ChildrenCache(Cache):
 
     def get(self, name: str) -> CachedNode | None:
         """Return the child called ``name``, or None."""
+        self._check_started()
+        if name.startswith("/"):
+            raise BadArgumentsError(f"expected the name of a child, not the path {name!r}")
         with self._lock:
             return self._contents.get(join(self.path, name))
 
@@ -341,10 +355,17 @@ class TreeCache(Cache):
 
     def get(self, path: str) -> CachedNode | None:
         """Return the znode with this absolute path, or None."""
+        self._check_read(path)
         with self._lock:
             return self._contents.get(path)
 
     def children(self, path: str) -> list[str]:
         """Return the sorted names of a znode's children; empty if it does not exist."""
+        self._check_read(path)
         with self._lock:
             return self._contents.children(path)
+
+    def _check_read(self, path: str) -> None:
+        self._check_started()
+        if not path.startswith("/"):
+            raise BadArgumentsError(f"expected an absolute path within {self.path}, not {path!r}")

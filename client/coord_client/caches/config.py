@@ -17,6 +17,7 @@ from coord.model.errors import (
     MisuseError,
     NoNodeError,
 )
+from coord_client.arguments import check_function
 from coord_client.caches.cache import NodeCache, Updates
 from coord_client.caches.contents import CacheUpdate
 from coord_client.caches.listeners import Callbacks
@@ -79,6 +80,9 @@ class LiveConfig(Generic[T]):
         decoder = _DECODERS.get(decode) if isinstance(decode, str) else decode
         if not callable(decoder):
             raise BadArgumentsError(f'decode must be "json", "toml" or a function, not {decode!r}')
+        check_function("decode", decoder)
+        if convert is not None:
+            check_function("convert", convert)
         self._client = client
         self.path: Final = path
         self._decoder = decoder

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from coord.model.errors import MisuseError
+from coord_client.arguments import check_function
 from coord_client.log import log
 
 T = TypeVar("T")
@@ -24,6 +25,7 @@ class Callbacks(Generic[T]):
         """Register ``callback``; return a function that unregisters it."""
         if inspect.iscoroutinefunction(callback):
             raise MisuseError("a callback cannot be async; iterate over changes() instead")
+        check_function("callback", callback)
         key = object()
         self._all[key] = callback
 

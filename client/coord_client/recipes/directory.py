@@ -24,7 +24,7 @@ from coord.model.errors import (
 )
 from coord.model.paths import join, parent_of
 from coord.model.znode import CreateMode, Stat
-from coord_client.arguments import checked_acl, checked_path
+from coord_client.arguments import check_async_client, checked_acl, checked_path
 from coord_client.client import Client
 from coord_client.recipes.hold import outcome_of
 from coord_client.recipes.sequence import claim, first_of, steps_of
@@ -54,6 +54,7 @@ class Directory:
     def __init__(
         self, client: Client, path: str, kind: str, acl: Iterable[Acl] | None, *children: str
     ) -> None:
+        check_async_client(client)
         self.client: Final = client
         self.path: Final = checked_path(path)
         self.acl: Final = checked_acl(acl)

@@ -18,6 +18,7 @@ from coord.model.errors import (
 )
 from coord.model.paths import join
 from coord.model.recipes import HOLDER, refuse_beside_line
+from coord_client.arguments import check_function
 from coord_client.client import Client
 from coord_client.log import log
 from coord_client.recipes.hold import Hold, release_on_exit
@@ -81,6 +82,7 @@ class LeaderElection(Lock):
         and campaigns again after a pause; the exception is logged. Only errors that rule out a
         campaign are raised, such as NoAuthError and ForeignPathError.
         """
+        check_function("work", work, is_awaited=True)
         candidacy = Candidacy(self._client, self)
         while (leadership := await candidacy.next_term()) is not None:
             try:

@@ -24,7 +24,7 @@ from coord.model.paths import join, name_of, parent_of
 from coord.model.recipe_steps import checked_member_name
 from coord.model.recipes import ForeignPathError, kind_of, refuse_beside_members
 from coord.model.znode import Stat
-from coord_client.arguments import checked_acl, checked_data, checked_path
+from coord_client.arguments import check_async_client, checked_acl, checked_data, checked_path
 from coord_client.client import Client
 from coord_client.log import log
 from coord_client.recipes.hold import give_back, outcome_of, release_on_exit
@@ -42,6 +42,7 @@ class Group:
     def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
         """``acl``: as for :class:`Lock`. It must grant WRITE for :meth:`Membership.update`."""
         self._acl = checked_acl(acl)
+        check_async_client(client)
         self._client = client
         self._path = path
 

@@ -12,7 +12,7 @@ from coord.model.acl import Acl
 from coord.model.errors import MisuseError, NoNodeError
 from coord.model.paths import join
 from coord.model.recipes import HOLDER
-from coord_client.arguments import checked_acl
+from coord_client.arguments import check_async_client, checked_acl
 from coord_client.client import Client
 from coord_client.recipes.hold import Hold, release_on_exit
 from coord_client.recipes.sequence import Place, acquire
@@ -40,6 +40,7 @@ class BaseLock(Generic[H]):
     """The methods that all kinds of lock have. ``async with`` acquires and releases."""
 
     def __init__(self, client: Client, path: str) -> None:
+        check_async_client(client)
         self._client = client
         self._path = path
         self._blocks: dict[object, list[H]] = {}

@@ -21,7 +21,7 @@ from coord.model.errors import (
 from coord.model.paths import name_of
 from coord.model.recipe_steps import checked_member_name
 from coord.model.recipes import MARKS
-from coord_client.arguments import checked_data, checked_path
+from coord_client.arguments import check_function, checked_data, checked_path
 from coord_client.client import Client
 from coord_client.recipes.assignment import assign
 from coord_client.recipes.directory import Directory, checked_int
@@ -95,6 +95,7 @@ class Partitioner:
         When a partition is reassigned or lost, its task is cancelled, and the partition is released
         once the task has finished. Runs through outages, until it is cancelled or ``work`` raises.
         """
+        check_function("work", work, is_awaited=True)
         if self._is_running:
             raise MisuseError(f"this Partitioner object is already running on {self._dir.path}")
         self._is_running = True

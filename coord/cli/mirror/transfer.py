@@ -162,10 +162,10 @@ class Push(Transfer):
 
     async def _create_ancestors(self) -> None:
         paths = [parent_of(self._client.server_path(self._cache.path))]
-        while True:
+        acl = None
+        while acl is None:
             try:
                 acl = await self._acl_below(paths[-1])
-                break
             except NoNodeError:
                 paths.append(parent_of(paths[-1]))
         for path in reversed(paths[:-1]):

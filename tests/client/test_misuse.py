@@ -1,0 +1,88 @@
+"""Common mistakes with caches and recipes raise instead of silently doing nothing."""
+
+from __future__ import annotations
+
+import pytest
+
+import coord_client
+from coord.testing import Cluster
+from coord_client import LeaderElection, Partitioner, sync
+from coord_client.errors import BadArgumentsError, MisuseError
+
+
+@pytest.fixture(scope="module")
+def client():
+    """A blocking client."""
+    with Cluster() as cluster, sync.connect(cluster.hosts) as client:
+        yield client
+
+
+async def _async_work(_):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments"),
+    [
+        *((name, ["/a"]) for name in ("Lock", "ReadWriteLock", "Group", "WorkQueue", "Counter")),
+        *((name, ["/a"]) for name in ("Barrier", "TreeCache", "LiveConfig")),
+        ("LeaderElection", ["/a", "me"]),
+        ("Semaphore", ["/a", 2]),
+        ("DoubleBarrier", ["/a", 2]),
+        ("MultiLock", [["/a"]]),
+    ],
+)
+def test_asyncio_class_with_blocking_client(client, name, arguments):
+    """Its methods would return coroutines that never run."""
+    with pytest.raises(MisuseError, match="needs the asyncio client"):
+        getattr(coord_client, name)(client, *arguments)
+
+
+@pytest.mark.parametrize(
+    ("function", "message"),
+    [(_async_work, "cannot be async"), (lambda: None, "one argument"), (1, "must be a function")],
+)
+def test_function_that_cannot_run(client, function, message):
+    """Otherwise a leader would be elected and do no work."""
+    election = client.election("/e", "me")
+    calls = [
+        election.run,
+        election.run_forever,
+        client.partitioner("/p", ["a"], identity="me").run,
+        client.tree_cache("/t").on_change,
+        lambda f: client.live_config("/c", convert=f),
+    ]
+    if callable(function):
+        calls.append(lambda f: client.live_config("/c", f))
+    if function is not _async_work:
+        calls += [
+            lambda f: client.call(lambda c: LeaderElection(c, "/e", "me").run_forever(f)),
+            lambda f: client.call(lambda c: Partitioner(c, "/p", ["a"], identity="me").run(f)),
+        ]
+    for call in calls:
+        with pytest.raises(MisuseError, match=message):
+            call(function)
+
+
+def test_cache_reads(client):
+    """An existing znode is not reported as missing."""
+    stat = client.put("/t/a", b"1", make_parents=True)
+    tree, children = client.tree_cache("/t"), client.children_cache("/t")
+    for read in (
+        tree.snapshot,
+        lambda: tree.get("/t/a"),
+        lambda: children.get("a"),
+        lambda: client.node_cache("/t/a").node,
+    ):
+        with pytest.raises(MisuseError, match="has not been started"):
+            read()
+    with tree, children:
+        for call, argument in (
+            (tree.get, "a"),
+            (tree.children, "a"),
+            (children.get, "/t/a"),
+            (tree.wait_for, stat),
+        ):
+            with pytest.raises(BadArgumentsError):
+                call(argument)
+    assert tree.get("/t/a").data == children.get("a").data == b"1"
