@@ -1,6 +1,7 @@
 """Finds the lock paths that a recipe created and that are no longer in use.
 
 The leader deletes them with ordinary conditional transactions, which every release can apply.
+A 0.1.0 client fails if its lock path vanishes, so the paths that it uses are kept or restored.
 """
 
 from __future__ import annotations
@@ -9,18 +10,23 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model import commands
 from coord.model import requests as rq
-from coord.model.acl import SUPER
+from coord.model.acl import CREATE, SUPER, Acl, Identity
+from coord.model.authorization import allows
+from coord.model.errors import BadArgumentsError
 from coord.model.inheritance import recipe_path_acl
-from coord.model.paths import parent_of
-from coord.model.recipes import LOCK_PATH_TTL_MS, is_lock_mark
-from coord.model.znode import Stat
+from coord.model.paths import check_path, parent_of
+from coord.model.recipes import CONTENDER, LOCK_PATH_TTL_MS, MARKS, is_lock_mark
+from coord.model.znode import CreateMode, Stat
 
 if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 IDLE_MS: Final = 30_000
-"""The least time between scans. Paths in use stay: 0.1.0 clients fail if one vanishes mid-call."""
+"""The least time between scans."""
 SCAN_BATCH: Final = 500
+_RESTORED_DEPTH_MAX: Final = 16
+"""The parents of a nested lock are restored too. This bounds the commands for one request."""
+_CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
 
 
 class LockPathSweeper:
@@ -65,4 +71,57 @@ class LockPathSweeper:
             rq.SetAcl(path, acl, 0),  # The only operation that checks the ACL version.
             rq.Delete(path, 0),
         )
-        return commands.encode_write(rq.Multi(operations), 0, 0, 0, 0, (SUPER,))
+        return _transaction((SUPER,), *operations)
+
+
+def keep_lock_path(reader: TreeReader, create: rq.Create, who: tuple[Identity, ...]) -> list[bytes]:
+    """The commands to propose ahead of ``create``, if it is the contender of a 0.1.0 client.
+
+    Later clients create contenders in transactions. ``reader`` may not show a deletion that is
+    already in the log, so the commands cover both cases: rewriting the mark exempts an existing
+    path from deletion, and a create restores a missing one. Repeating them changes nothing.
+    """
+    path, mark = create.path.removesuffix(_CONTENDER_SUFFIX), MARKS["lock"]
+    if path == create.path or create.mode != CreateMode.EPHEMERAL_SEQUENTIAL:
+        return []
+    try:
+        check_path(path)
+    except BadArgumentsError:
+        return []
+    found = _deletable(reader, path) or _deleted(reader, path)
+    if found is None or found[0] != mark or not allows(path, found[1], CREATE, who):
+        return []
+    # Taking a lock does not require WRITE on its path.
+    keep = _transaction((SUPER,), rq.Compare(path, "value", "=", mark), rq.Set(path, mark, 0))
+    restore: list[bytes] = []
+    while found is not None and len(restore) < _RESTORED_DEPTH_MAX:
+        restore.append(_transaction(who, rq.Create(path, *found, int(CreateMode.PERSISTENT), 0)))
+        path = parent_of(path)
+        found = _deletable(reader, path) or _deleted(reader, path)
+    return [keep, *reversed(restore)]
+
+
+def _deletable(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] | None:
+    """The data and ACL of a lock path that the leader may delete once it is unused."""
+    if reader.ttl_ms(path) != LOCK_PATH_TTL_MS:
+        return None
+    found, acl = reader.get(path), reader.acl(path)
+    return (found[0], acl[0]) if found and acl and _is_unchanged_lock(*found) else None
+
+
+def _deleted(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] | None:
+    """The data and ACL of a lock path that the leader deleted, while history retains them."""
+    last = None if reader.stat(path) else next(reader.past(path), None)
+    if last is None or last["session"]:
+        return None
+    old = reader.node_before(path, last["revision"])
+    return (old[0], old[2]) if old and _is_unchanged_lock(old[0], old[1]) else None
+
+
+def _is_unchanged_lock(data: bytes, packed_stat: bytes) -> bool:
+    stat = Stat.unpack(packed_stat)
+    return is_lock_mark(data) and not stat.version and not stat.aversion
+
+
+def _transaction(who: tuple[Identity, ...], *operations: rq.Operation) -> bytes:
+    return commands.encode_write(rq.Multi(operations), 0, 0, 0, 0, who)

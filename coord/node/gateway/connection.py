@@ -106,6 +106,7 @@ class Connection:
         "pause_reasons",
         "paused",
         "phase",
+        "prerequisites",
         "session",
         "timeout_ms",
         "traffic",
@@ -137,6 +138,8 @@ class Connection:
         self.acked = 0
         self.in_flight: deque[InFlight] = _NOTHING
         """Filled by :meth:`launch` alone."""
+        self.prerequisites: dict[int, list[bytes]] = {}
+        """By seq, the commands that are sent, and resent, ahead of a write in flight."""
         self.owed: deque[tuple[int, int]] = _NOTHING
         """(seq, bytes) of large results that every node keeps until they are acknowledged."""
         self.owed_bytes = 0

@@ -29,6 +29,7 @@ from coord.model.limits import (
     SESSIONLESS_IDLE_MS_MAX,
 )
 from coord.model.types import NO_SESSION, ReadLevel
+from coord.node.core.lock_paths import keep_lock_path
 from coord.node.gateway import read_only
 from coord.node.gateway.admission import Admission, result_bytes
 from coord.node.gateway.auth import with_acls_resolved
@@ -428,6 +429,8 @@ class Gateway(Responder):
                 text = f"write is too large: {len(command)} bytes including ACLs; split it"
                 self._answer_in_order(conn, xid, TooLargeError(text))
                 return
+            if kind is rq.Create and not conn.is_zookeeper:
+                self._keep_lock_path(conn, seq, request)
         conn.next_seq = seq + 1
         conn.launch(seq, xid, command)
         if kind is rq.Multi:
@@ -435,6 +438,11 @@ class Gateway(Responder):
         self.admission.writes_in_flight += 1
         self.admission.bytes_in_flight += len(command)
         self._forwarder.commands.append(command)
+
+    def _keep_lock_path(self, conn: Connection, seq: int, create: rq.Create) -> None:
+        if prerequisites := keep_lock_path(self._reads.reader, create, conn.identities_here):
+            conn.prerequisites[seq] = prerequisites
+            self._forwarder.commands.extend(prerequisites)
 
     def _defer_quota_write(self, conn: Connection, xid: int, write: QuotaWrite) -> None:
         self._waiting_reads[conn] = None
@@ -539,6 +547,8 @@ class Gateway(Responder):
         if in_flight[0][0] != applied.seq:
             return False
         _, xid, command = in_flight.popleft()
+        if conn.prerequisites:
+            conn.prerequisites.pop(applied.seq, None)
         self.admission.writes_in_flight -= 1
         self.admission.bytes_in_flight -= len(command)
         if applied.code == OK:
@@ -572,7 +582,8 @@ class Gateway(Responder):
         """Every command taken and not applied here, each session's in order: what a new leader
         must get (apply drops what it already has)."""
         for conn in self.attached.values():
-            for _, _, command in conn.in_flight:
+            for seq, _, command in conn.in_flight:
+                yield from conn.prerequisites.get(seq, ())
                 yield command
 
     # --- output ---------------------------------------------------------------------------------

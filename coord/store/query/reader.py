@@ -218,6 +218,14 @@ class TreeReader:
             for key, record in self._txn.scan(table, prefix, successor(prefix))
         )
 
+    def ttl_ms(self, path: str) -> int:
+        """The TTL of a znode; 0 if it has none or does not exist."""
+        record = self._find(path)
+        if record is None or not record[FLAGS_AT] & TTL:
+            return 0
+        _, acl_length, length = _shape_of(record, FLAGS_AT)
+        return int(TTL_FIELDS.unpack_from(record, PATH_AT + length + acl_length)[0])
+
     def childless_with_ttl(
         self, ttl_ms: int, cursor: bytes | None, limit: int
     ) -> tuple[list[str], bytes | None]:

@@ -105,7 +105,7 @@ class Model:
             return Answer(self.index, kind, session, seq, code, body, executed, args, epoch)
 
         row = self.sessions.get(session)
-        if kind == MULTI and not session:  # The leader deletes an unused lock path.
+        if kind == MULTI and not session:  # A server deletes, keeps or restores a lock path.
             return answer(*self.tree.attempt(kind, session, args), executed=True)
         if row is None:
             return answer(SESSION_EXPIRED)
