@@ -156,6 +156,15 @@ async def test_only_unused_paths_that_nobody_changed_are_deleted(monkeypatch):
             assert (await Lock(client, "/l/gone").acquire()).token > held.token
 
 
+async def test_a_step_refused_by_a_closed_client_is_closed(client):
+    """Otherwise Python warns, at some later garbage collection, that it was never awaited."""
+    await client.close()
+    step = asyncio.sleep(0)
+    with pytest.raises(errors.MisuseError):
+        _ = client.spawn(step, "grant")
+    assert step.cr_frame is None
+
+
 async def test_readers_share_and_do_not_overtake_a_writer(client):
     """Tokens increase from readers to writer to readers."""
     lock = ReadWriteLock(client, "/a")
