@@ -33,7 +33,7 @@ from coord_client.values import Created
 T = TypeVar("T")
 
 
-def checked_int(name: str, value: int, low: float = -math.inf, high: float = math.inf) -> int:
+def checked_int(name: str, value: object, low: float = -math.inf, high: float = math.inf) -> int:
     """``value``, if it is an integer in this range. Raises BadArgumentsError."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise BadArgumentsError(f"{name} must be an int, not {type(value).__name__}")

@@ -36,6 +36,11 @@ _NOTICE_S: Final = 1.0
 """A write can be rejected shortly before the notification of the loss arrives."""
 
 
+def _check_name(name: object) -> None:
+    if not isinstance(name, str) or not name or "/" in name:
+        raise BadArgumentsError(f"invalid partition {name!r}: use a str without slashes")
+
+
 class Partition(Hold):
     """A hold on the partition ``name``."""
 
@@ -75,8 +80,7 @@ class Partitioner:
         names = list(partitions)
         checked_int("the number of partitions", len(names), 1, PARTITIONS_MAX)
         for name in names:
-            if not isinstance(name, str) or not name or "/" in name:
-                raise BadArgumentsError(f"invalid partition {name!r}: use a str without slashes")
+            _check_name(name)
             checked_path(self._dir / f"owners/{name}")
         self._partitions = frozenset(names)
         self._data = checked_data("\n".join(sorted(self._partitions)).encode())
@@ -127,7 +131,7 @@ class Partitioner:
                     members = await view.wait_changed()
         except ExceptionGroup as failures:
             error = failures.exceptions[0]
-        raise error
+            raise error from error.__cause__
 
     async def _share(self, members: Mapping[str, bytes]) -> set[str]:
         accepted = {

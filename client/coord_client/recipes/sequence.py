@@ -129,7 +129,7 @@ class Place:
         self._parent = parent
         self._steps = steps_of(client, parent, kind, acl)
         self._data = checked_data(data)
-        self._claim = lambda: claim(client, parent, kind, acl)
+        self._claim: Callable[[], Awaitable[None]] = lambda: claim(client, parent, kind, acl)
         self._creating: asyncio.Task[Contender] | None = None
         self._granting: asyncio.Task[Stat | None] | None = None
         self._name = ""

@@ -61,7 +61,7 @@ async def _cluster_time_ms(queue: Directory) -> int:
     return created.stat.ctime_ms
 
 
-def _check_delay(delay_s: float) -> None:
+def _check_delay(delay_s: object) -> None:
     if not isinstance(delay_s, int | float) or not 0 <= delay_s <= DELAY_S_MAX:
         raise BadArgumentsError(f"delay_s must be between 0 and {DELAY_S_MAX}, not {delay_s!r}")
 
