@@ -15,7 +15,7 @@ import struct
 from typing import Any, Final
 
 from jepsen_lite.history import UNKNOWN_REVISION, Call, History, LogRun, Outcome, to_text
-from jepsen_lite.replay.codes import CLOSE_SESSION, MULTI
+from jepsen_lite.replay.codes import CLOSE_SESSION, CREATE, MULTI, NO_NODE, REFUSE
 from jepsen_lite.replay.log import Answer, Model
 from jepsen_lite.replay.znode import PackedStat
 from jepsen_lite.verdict import Judgement
@@ -35,6 +35,7 @@ PARTS: Final = {
     201: "guard",
 }
 """Of a transaction."""
+_PART_CODES: Final = {name: code for code, name in PARTS.items()}
 NOT_MODELLED: Final = {-102: "ACLs", -125: "quotas", -203: "sizes", -204: "limits"}
 """Refusals that depend on what the model does not know."""
 Entry = tuple[int, int, bytes]
@@ -216,9 +217,24 @@ def _is_request(call: Call, answer: Answer) -> bool:
     if WRITES[call.kind] != answer.kind:
         return False
     if answer.kind == MULTI:
-        return call.args == [[PARTS[kind], *plain(rest)] for kind, *rest in answer.arguments[0]]
+        sent = [[_PART_CODES.get(name), *rest] for name, *rest in call.args]
+        return is_same_transaction(sent, answer.arguments[0])
     same: bool = call.args == plain(answer.arguments)
     return same
+
+
+def is_same_transaction(sent: Any, logged: Any) -> bool:
+    """Whether the logged operations are the ones that the client sent."""
+    return len(sent) == len(logged) and all(map(_is_same_operation, plain(sent), plain(logged)))
+
+
+def _is_same_operation(sent: list[Any], logged: list[Any]) -> bool:
+    # A server resolves an ``inherit`` ACL before logging, or logs a refusal if it has no such
+    # parent. The workloads' locks have open parents.
+    if sent[0] == CREATE and sent[3] == [[1, "inherit", "caller"]]:
+        resolved = [*sent[:3], [[31, "world", "anyone"]], *sent[4:]]
+        return logged == resolved or logged[:2] == [REFUSE, NO_NODE]
+    return sent == logged
 
 
 # --- time ---------------------------------------------------------------------------------------

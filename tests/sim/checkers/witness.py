@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from jepsen_lite.replay.codes import CLOSE_SESSION, NO_NODE, REFUSE
+from jepsen_lite.checkers.order import is_same_transaction
+from jepsen_lite.replay.codes import CLOSE_SESSION
 from jepsen_lite.replay.log import Answer
 from tests.sim.history import UNKNOWN_REVISION, Committed, History, Op, Outcome
 from tests.sim.model import Model, answer_to
@@ -203,17 +204,9 @@ class _Unnumbered:
 def _same_request(op: Op, answer: Answer) -> bool:
     if KINDS[answer.kind] != op.kind:
         return False
-    if op.kind == "multi" and len(op.args[0]) == len(answer.arguments[0]):
-        return all(map(_same_operation, _plain(op.args[0]), _plain(answer.arguments[0])))
+    if op.kind == "multi":
+        return is_same_transaction(_plain(op.args[0]), _plain(answer.arguments[0]))
     return _plain(op.args) == _plain(answer.arguments)
-
-
-def _same_operation(sent, logged) -> bool:
-    """The server resolves an ``inherit`` ACL before logging. Simulated locks have open parents."""
-    if KINDS.get(sent[0]) == "create" and sent[3] == ((1, "inherit", "caller"),):
-        resolved = (*sent[:3], ((31, "world", "anyone"),), *sent[4:])
-        return logged == resolved or logged[:2] == (REFUSE, NO_NODE)
-    return sent == logged
 
 
 def _check_real_time(ops: list[Op]) -> list[str]:
