@@ -119,7 +119,7 @@ class ReferenceModel:
         }
         self.sessions: dict[int, ModelSession] = {}
         self.ended: dict[int, ModelSession] = {}
-        self.changes: list[tuple[Change, int]] = []
+        self.changes: list[tuple[Change, int, bytes | None]] = []
         self.index = 0
         self.wall_ms = 0
         self.log_ms = 0
@@ -296,6 +296,8 @@ class ReferenceModel:
         if kind.has_ttl and ttl_ms <= 0:
             raise BadArgumentsError
         entries = self._acl(acl)
+        if path == "/" and not kind.is_sequential:
+            raise NodeExistsError  # The root has no parent whose ACL could refuse this first.
         parent = self.nodes.get(parent_of(path))
         if parent is None:
             raise NoNodeError
@@ -546,4 +548,5 @@ class ReferenceModel:
             old.data if old is not None and has_data else None,
             self._packed_acl(new or old),
         )
-        self.changes.append((change, self.session))
+        # Unlike a watch event, a history entry has the value after an ACL change too.
+        self.changes.append((change, self.session, None if new is None else new.data))

@@ -345,9 +345,9 @@ class TreeAgainstModel(RuleBasedStateMachine):
         ]
         count = len(self.changes)
         assert self.changes[self.compared :] == [
-            change for change, _ in self.model.changes[self.compared : count]
+            change for change, *_ in self.model.changes[self.compared : count]
         ]
-        assert all(change.revision > self.applied for change, _ in self.model.changes[count:])
+        assert all(change.revision > self.applied for change, *_ in self.model.changes[count:])
         self.checked, self.compared = len(self.told), count
 
     @precondition(lambda self: self.applied == len(self.log))
@@ -410,11 +410,11 @@ class TreeAgainstModel(RuleBasedStateMachine):
     def compare_history(self) -> None:
         """Resumed changes and each path's history are those of the model above the floor."""
         floor = self.reader.floor
-        kept = [both for both in self.model.changes if both[0].revision > floor]
-        assert list(self.reader.changes_after(floor)) == [change for change, _ in kept]
+        kept = [row for row in self.model.changes if row[0].revision > floor]
+        assert list(self.reader.changes_after(floor)) == [change for change, *_ in kept]
         by_path = defaultdict(list)
-        for change, session in reversed(kept):
-            by_path[change.path].append((change.revision, change.stat, change.data, session))
+        for change, session, data in reversed(kept):
+            by_path[change.path].append((change.revision, change.stat, data, session))
         for path, expected in by_path.items():
             found = changes_of(self.reader, path, limit=1_000)
             assert [(h["revision"], h["stat"], h["data"], h["session"]) for h in found] == expected
