@@ -121,6 +121,9 @@ run: $(VENV)/.has-server
 PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup
 UNIT := not integration and not slow and not simulation and not fuzz and not long
 
+# Many of these tests wait for server processes, so two cores can serve a third worker.
+test test-long: WORKERS = 3
+
 test: $(VENV)/.has-test
 	@$(PYTEST) -m 'not long'
 

@@ -80,7 +80,7 @@ async def test_leaving_a_view_lets_go_of_who_waits_for_it(cluster: FakeCluster) 
         async with Group(client, "/g").view() as view:
             waiting = asyncio.ensure_future(view.wait_changed())
             await settle()
-        with pytest.raises(MisuseError, match="view of .* is closed"):
+        with pytest.raises(MisuseError, match=r"view of .* is closed"):
             await waiting
 
 

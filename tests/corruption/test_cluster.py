@@ -19,6 +19,7 @@ from coord_client import connect
 from tests.integration.busy_cluster import PATIENCE_S, BusyCluster
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.timeout(900),
     pytest.mark.xdist_group("corruption-cluster"),

@@ -19,6 +19,7 @@ from tests.differential.steps import Step
 from tests.differential.table import Table
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.slow,
     pytest.mark.needs("java", "zookeeper.jar"),

@@ -12,7 +12,12 @@ from coord.app.application import STOP_WITHIN_S
 from tests.disk_errors.cluster import FaultyCluster
 from tests.disk_errors.faults import LOG, TREE
 
-pytestmark = [pytest.mark.integration, pytest.mark.needs("gcc"), pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.integration,
+    pytest.mark.needs("gcc"),
+    pytest.mark.timeout(900),
+]
 
 STORAGE = 74
 

@@ -18,6 +18,8 @@ from tests.integration.processes import READY_WITHIN_S, ServedNode
 from tests.integration.test_cluster import changed, to, voters_are
 from tests.polling import until
 
+pytestmark = pytest.mark.long
+
 EXAMPLE = Path(__file__).parents[2] / "examples" / "leader.py"
 SESSION_TIMEOUT_S = 4
 

@@ -20,6 +20,7 @@ from jepsen_lite.verdict import Verdict
 from jepsen_lite.workloads import WORKLOADS
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.timeout(120),
     pytest.mark.xdist_group("jepsen"),  # two runs at once would look for ports at the same place

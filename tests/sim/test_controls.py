@@ -19,6 +19,8 @@ from tests.sim.member import Member
 from tests.sim.plan import Plan
 from tests.sim.run import run_plan
 
+pytestmark = pytest.mark.long
+
 SEEDS: Final = range(1, 13)
 
 

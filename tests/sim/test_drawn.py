@@ -13,6 +13,8 @@ from tests.sim.plan import Plan, from_json, to_json
 from tests.sim.run import Result, run_plan
 from tests.sim.strategies import plans
 
+pytestmark = pytest.mark.long
+
 EXAMPLES: Final = 25
 """Each is a whole cluster; the search goes on in ``make sim`` (``drawn``)."""
 

@@ -14,6 +14,8 @@ from tests.sim.cluster import Cluster
 from tests.sim.kills import POINTS, Killer
 from tests.sim.plan import Knobs, Plan
 
+pytestmark = pytest.mark.long
+
 KILLS: Final = 320
 KILLS_PER_POINT_MIN: Final = 15
 LIMIT_US: Final = 600 * US_PER_S

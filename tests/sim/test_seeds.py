@@ -35,6 +35,7 @@ def _hold(plans: Iterable[Plan]) -> list[Result]:
     return results
 
 
+@pytest.mark.long
 @pytest.mark.corpus
 @pytest.mark.simulation
 @pytest.mark.parametrize("name", REGRESSIONS)

@@ -13,6 +13,8 @@ from tests.sim.cluster import Cluster
 from tests.sim.drawing import draw_wild
 from tests.sim.run import run_plan
 
+pytestmark = pytest.mark.long
+
 SEEDS: Final = range(1, 11)
 SEEDS_PER_TEST: Final = 5
 NEED_CLOCKS: Final = ("sessions/E3: ", "sessions/E6: ", "fencing/alone: ")

@@ -13,6 +13,7 @@ from tests.zookeeper_clients.lab import Lab
 from tests.zookeeper_clients.workers import Worker
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.needs("java"),
     pytest.mark.needs("javac"),
     pytest.mark.needs("zookeeper.jar"),

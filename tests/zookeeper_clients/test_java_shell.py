@@ -15,7 +15,7 @@ import pytest
 from tests.zookeeper_clients.ensembles import SESSION_MS
 from tests.zookeeper_clients.lab import PATIENCE_S, Lab, wait_until
 
-pytestmark = [pytest.mark.needs("java"), pytest.mark.needs("zookeeper.jar")]
+pytestmark = [pytest.mark.long, pytest.mark.needs("java"), pytest.mark.needs("zookeeper.jar")]
 
 JARS: Final = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-nop.jar"
 

@@ -12,7 +12,11 @@ from tests.conftest import NODE_MODULES
 from tests.zookeeper_clients.lab import Lab
 from tests.zookeeper_clients.workers import Worker
 
-pytestmark = [pytest.mark.needs("node"), pytest.mark.needs("node-zookeeper-client")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.needs("node"),
+    pytest.mark.needs("node-zookeeper-client"),
+]
 
 PROGRAM: Final = Path(__file__).parent / "node" / "worker.js"
 SCENARIOS: Final = (
