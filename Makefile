@@ -8,7 +8,7 @@
 #
 # Long tests:
 #
-#   make test-long        simulation sweeps, other languages' clients and fault tests
+#   make test-long        simulation sweeps, the browser, other languages' clients and fault tests
 #   make sim              SCHEDULES=6500 new simulated schedules, line coverage and planted bugs;
 #                         up to an hour. LEDGER=FILE records the results
 #   make sim SEED=17      replay one schedule; PLAN=FILE replays the plans in a file
@@ -118,7 +118,8 @@ $(VENV)/.has-$(NODE_CLIENT): $(MADE)
 run: $(VENV)/.has-server
 	@exec $(BIN)/coord dev --port $(PORT) --dir $(DIR)
 
-PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup
+# One worker runs a whole file, so that its cluster or other module fixtures are set up once.
+PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadfile
 UNIT := not integration and not slow and not simulation and not fuzz and not long
 
 # Many of these tests wait for server processes, so two cores can serve a third worker.
@@ -128,7 +129,7 @@ test: $(VENV)/.has-test
 	@$(PYTEST) -m 'not long'
 
 test-long: $(VENV)/.has-test $(if $(shell command -v npm),node-client)
-	@$(PYTEST) -m long
+	@$(PYTEST) --dist loadgroup -m long
 
 test-all: test test-long crash damage jepsen-ci
 	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1

@@ -8,6 +8,7 @@ and the session ends with a table of what to install; with ``COORD_REQUIRE=all``
 from __future__ import annotations
 
 import importlib.util
+import logging
 import os
 import shutil
 import sys
@@ -63,6 +64,16 @@ _PYTHON_PACKAGES: Final = frozenset({"kazoo", "aiozk", "kubernetes_validate", "p
 """What is no command: a file that the installation leaves, or a package of this interpreter."""
 
 _PREFIX: Final = "needs "
+
+
+@pytest.fixture(autouse=True)
+def _restore_client_log_level():
+    """The jepsen-lite command silences the client's logger, which later tests read."""
+    logger = logging.getLogger("coord_client")
+    level = logger.level
+    yield
+    if logger.level != level:
+        logger.setLevel(level)
 
 
 def _is_required(tool: str) -> bool:

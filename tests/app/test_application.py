@@ -157,6 +157,7 @@ def test_a_second_signal_ends_the_process_at_once(
 
 
 @pytest.mark.parametrize("role", [MemberRole.VOTER, MemberRole.JOINING])
+@pytest.mark.uncompiled
 def test_a_node_is_announced_once_the_others_count_on_it(
     application: tuple[Application, list[int]],
     role: MemberRole,

@@ -36,6 +36,7 @@ class _Wrong(Exception):  # noqa: N818 - what the control waits for
     """An answer that no check has stopped."""
 
 
+@pytest.mark.uncompiled
 def test_without_checks_the_trials_find_wrong_answers() -> None:
     """The control: a store that believes what it reads is caught."""
 

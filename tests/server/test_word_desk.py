@@ -101,6 +101,7 @@ def test_a_node_that_is_cut_off_is_not_serving(office: Office) -> None:
     assert "not currently serving" in office.ask("srvr")
 
 
+@pytest.mark.uncompiled
 def test_a_node_whose_disk_is_stuck_is_not_serving(
     office: Office, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -83,10 +83,10 @@ def _stuck(single: Single, patch: pytest.MonkeyPatch) -> None:
         (_cut_off, "quorum", "has not confirmed"),
         (_new_term, "caught-up", "no entry of term"),
         (_behind, "caught-up", "20000 committed entries"),
-        (_joining, "caught-up", "not a full member"),
-        (_wiped, "caught-up", "not a full member"),
+        pytest.param(_joining, "caught-up", "not a full member", marks=pytest.mark.uncompiled),
+        pytest.param(_wiped, "caught-up", "not a full member", marks=pytest.mark.uncompiled),
         (_alarm, "digest", "differ"),
-        (_stuck, "disk", "writes are stalled"),
+        pytest.param(_stuck, "disk", "writes are stalled", marks=pytest.mark.uncompiled),
     ],
 )
 def test_every_reason_is_named(

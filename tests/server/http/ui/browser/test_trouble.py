@@ -8,12 +8,8 @@ import json
 import re
 from typing import TYPE_CHECKING
 
-import pytest
-
 from coord_client.sync import SyncClient
 from tests.server.http.ui.browser.rows import set_hidden
-
-pytestmark = pytest.mark.long
 
 if TYPE_CHECKING:
     from playwright.sync_api import Route

@@ -5,12 +5,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-import pytest
-
 from coord_client.sync import SyncClient
 from tests.server.http.ui.browser.rows import row, rows, set_hidden
-
-pytestmark = pytest.mark.long
 
 if TYPE_CHECKING:
     from tests.server.http.ui.browser.conftest import Tab
