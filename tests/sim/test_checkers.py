@@ -187,6 +187,19 @@ def test_the_search_gives_up_in_time() -> None:
 # --- writes sent again ----------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    ("message", "is_same"),
+    [("/a has children", True), ("/a has 2 children", False), ("/b has children", False)],
+)
+def test_a_repeated_error_may_differ_only_by_redaction(message, is_same):
+    """The caller may have lost READ between the two replies."""
+    history, again = _sent_again()
+    again.op.code, again.op.body = -111, ("/a has 1 children", None)
+    history.repeats[:] = [Repeat(again.op, -111, again.revision, (message, None))]
+
+    assert (exactly_once.check(history) == []) is is_same
+
+
 def _sent_again() -> tuple[History, Repeat]:
     op = Op("c1", 1, 1, "set", ("/c", b"1", -1), outcome=Outcome.OK, revision=7, body=(b"stat",))
     again = Repeat(op, 0, 7, (b"stat",))

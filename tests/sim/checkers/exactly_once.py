@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import SimpleNamespace
 
+from coord.model.acl import Acl
+from coord.model.authorization import visible_error
 from jepsen_lite.replay.codes import RESULT_UNKNOWN
 from tests.sim.history import FINAL_READER, History, Op, Outcome
 from tests.sim.replay import replay_of
@@ -32,9 +35,22 @@ def _check_repeats(history: History) -> Iterator[str]:
         op = again.op
         if again.code == RESULT_UNKNOWN:
             yield f"exactly_once/forgotten: the answer to {op} was never acknowledged"
-        elif (again.code, again.revision, again.body) != (op.code, op.revision, op.body):
+        elif (again.code, again.revision) != (op.code, op.revision) or not _same_body(op, again):
             told = f"code {again.code} revision {again.revision} {again.body!r:.120}"
             yield f"exactly_once/repeat: {op}, sent again, was told {told}"
+
+
+def _same_body(op, again) -> bool:
+    """Error messages omit figures unless the caller has READ, which can change between replies."""
+    if op.body == again.body:
+        return True
+    if not (op.code and op.body and again.body):
+        return False
+    unreadable = SimpleNamespace(last_acl=lambda _: (Acl(0, "world", "anyone"),))
+    return any(
+        (visible_error(unreadable, full[0], ()), *full[1:]) == redacted
+        for full, redacted in ((op.body, again.body), (again.body, op.body))
+    )
 
 
 def _check_forgotten(history: History) -> Iterator[str]:
