@@ -1,4 +1,4 @@
-"""Atomic replacement of a local file."""
+"""Reading and atomic replacement of local files."""
 
 from __future__ import annotations
 
@@ -8,7 +8,22 @@ import stat
 from pathlib import Path
 from typing import Final
 
+from coord.model.errors import ConfigError
+from coord.model.user_input import decode_text
+
 TEMPORARY_PREFIX: Final = ".coord-tmp-"
+
+
+def read_text(path: Path, *, bytes_max: int = 16 * 1_024 * 1_024) -> str:
+    """Read a text file that a person wrote, as ``decode_text`` does. Raises ConfigError."""
+    try:
+        with path.open("rb") as stream:
+            data = stream.read(bytes_max + 1)
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    if len(data) > bytes_max:
+        raise ConfigError(f"{path} has more than {bytes_max} bytes")
+    return decode_text(data, os.fspath(path))
 
 
 def replace_file(path: Path, data: bytes, *, mode: int, dir_fd: int | None = None) -> None:

@@ -12,6 +12,7 @@ import click
 from coord.model import paths
 from coord.model.errors import BadArgumentsError
 from coord.model.types import ReadLevel
+from coord.model.user_input import parse_duration_s
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -47,6 +48,29 @@ class NumberType(click.ParamType[int]):
             self.fail(f"{value!r} is not a number", param, ctx)
 
 
+class DurationType(click.ParamType[float]):
+    """Seconds, given as a number or with a unit."""
+
+    name = "duration"
+
+    def __init__(self, *, allow_zero: bool = False) -> None:
+        self.allow_zero = allow_zero
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> float:
+        """The seconds, or a usage error."""
+        try:
+            seconds = parse_duration_s(value)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        if not seconds and not self.allow_zero:
+            self.fail("must be greater than zero", param, ctx)
+        return seconds
+
+
+DURATION: Final = DurationType()
+DURATION_OR_ZERO: Final = DurationType(allow_zero=True)
 PATH: Final = PathType()
 NUMBER: Final = NumberType()
 
