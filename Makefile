@@ -237,8 +237,10 @@ bench-deps:
 # Installs only what is missing, so that a machine which has everything needs no network.
 SYSTEM_TOOLS := gcc:gcc strace:strace curl:curl jq:jq java:default-jre-headless javac:default-jdk-headless \
 	go:golang-go node:nodejs npm:npm chromium:chromium promtool:prometheus \
-	systemd-analyze:systemd
-SYSTEM_FILES := /usr/share/java/zookeeper.jar:libzookeeper-java \
+	systemd-analyze:systemd haproxy:haproxy nginx:nginx-light keepalived:keepalived \
+	dig:bind9-dnsutils ip:iproute2 openssl:openssl
+SYSTEM_FILES := /usr/lib/ocf/resource.d/heartbeat/Dummy:resource-agents \
+	/usr/share/java/zookeeper.jar:libzookeeper-java \
 	/usr/share/java/curator-recipes.jar:libcurator-recipes-java \
 	/usr/include/zookeeper/zookeeper.h:libzookeeper-mt-dev \
 	/usr/share/gocode/src/github.com/samuel/go-zookeeper:golang-github-samuel-go-zookeeper-dev

@@ -47,6 +47,13 @@ INSTALLS: Final = {
     "aiozk": "pip install aiozk",
     "playwright": "pip install playwright",
     "chromium": "apt-get install chromium",
+    "haproxy": "apt-get install haproxy",
+    "nginx": "apt-get install nginx-light",
+    "keepalived": "apt-get install keepalived",
+    "dig": "apt-get install bind9-dnsutils",
+    "ip": "apt-get install iproute2",
+    "openssl": "apt-get install openssl",
+    "resource-agents": "apt-get install resource-agents",
 }
 """Every tool a suite may need, and the command that brings it."""
 
@@ -58,6 +65,7 @@ _FILES: Final = {
     "curator-recipes.jar": Path("/usr/share/java/curator-recipes.jar"),
     "zookeeper.h": Path("/usr/include/zookeeper/zookeeper.h"),
     "go-zookeeper": Path("/usr/share/gocode/src/github.com/samuel/go-zookeeper"),
+    "resource-agents": Path("/usr/lib/ocf/resource.d/heartbeat/Dummy"),
     "node-zookeeper-client": NODE_MODULES / "node-zookeeper-client",
 }
 _PYTHON_PACKAGES: Final = frozenset({"kazoo", "aiozk", "kubernetes_validate", "playwright"})

@@ -51,6 +51,23 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         "lock": Entry("locks.commands", "lock_command", "Run a command while holding a lock."),
         "why-session": Entry("data.history", "why_session_command", "Show why a session ended."),
     },
+    "High availability": {
+        "register": Entry(
+            "agent.register", "register_command", "Register a service instance while it is healthy."
+        ),
+        "services": Entry("agent.services", "services_group", "List and drain service instances."),
+        "dns": Entry("agent.dns", "dns_command", "Answer DNS queries for registered services."),
+        "render": Entry("agent.render", "render_command", "Keep a file rendered from a template."),
+        "vip": Entry("agent.vip", "vip_command", "Hold a virtual IP address as the leader."),
+        "cron": Entry("agent.cron", "cron_command", "Run a scheduled command on one host."),
+        "agent": Entry("agent.run", "agent_command", "Run several of these tasks from one file."),
+    },
+    "Security": {
+        "certs": Entry("security.certs", "certs_group", "Create a CA and issue certificates."),
+        "user": Entry("security.users", "user_group", "Manage users and their passwords."),
+        "role": Entry("security.roles", "role_group", "Manage roles and their grants."),
+        "token": Entry("security.tokens", "token_group", "Issue and revoke bearer tokens."),
+    },
     "Cluster": {
         "status": Entry(
             "cluster.status", "status_command", "Show cluster health and diagnose problems."
@@ -73,9 +90,13 @@ COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry 
 EXTRA_OF_MODULE: Final = {
     "aiohttp": "server",
     "click": "cli",
+    "cronsim": "agent",
+    "cryptography": "server",
+    "dns": "agent",
     "jinja2": "agent",
     "lmdb": "server",
     "prometheus_client": "server",
+    "pyroute2": "agent",
     "rich": "cli",
     "uvloop": "server",
 }

@@ -1,0 +1,1 @@
+"""Commands that run the agent's tasks: discovery, templates, failover and schedules."""
