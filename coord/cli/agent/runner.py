@@ -1,0 +1,100 @@
+"""Run an agent task as a command: connect, print its events and stop it on a signal."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from coord.agent.tasks import Event, Report, Task
+from coord.cli.common import context, output
+from coord.cli.common.signals import Signals, signals
+from coord.model.text import printable_json
+
+if TYPE_CHECKING:
+    from coord_client import Client
+
+
+class TaskCommand(click.Command):
+    """A command whose function turns its options into a Task, without running it.
+
+    The class adds the connection options and runs the task. ``coord agent`` calls the same
+    function, so the keys in its file are the command's options.
+    """
+
+    def __init__(
+        self, name: str, callback: Callable[..., Task], params: list[click.Parameter], **rest: Any
+    ) -> None:
+        @click.command()
+        @context.data_options
+        def run(target: context.Target, /, **options: Any) -> None:
+            run_task(target, callback(**options))
+
+        super().__init__(name, callback=run.callback, params=[*params, *run.params], **rest)
+        self.build = callback
+        self.task_params = params
+
+
+def run_task(target: context.Target, task: Task) -> None:
+    """Run ``task`` until it ends or a signal stops it, and exit with the code that it returns."""
+    open_client = context.opener()
+
+    async def main() -> int | None:
+        with signals() as arrived:
+            async with open_client(replace(target, background=True)) as client:
+                return await _supervise(client, task, printer(target.as_json), arrived)
+
+    if code := context.run(main()):
+        click.get_current_context().exit(code)
+
+
+async def _supervise(client: Client, task: Task, report: Report, arrived: Signals) -> int | None:
+    running = asyncio.create_task(task.run(client, task.settings, report))
+
+    async def cancel_on_signals() -> None:
+        while True:  # A second signal interrupts the task's cleanup.
+            _ = await arrived.get()
+            running.cancel()
+
+    def cancel_if_rejected(_state: object) -> None:
+        if client.failure is not None and not running.cancelling():
+            running.cancel()
+
+    listener = asyncio.create_task(cancel_on_signals())
+    unregister = client.on_state(cancel_if_rejected)
+    try:
+        await asyncio.wait([running])
+    finally:
+        unregister()
+        listener.cancel()
+    code = None if running.cancelled() else running.result()
+    if client.failure is not None:
+        raise client.failure
+    return code
+
+
+def printer(as_json: bool, task: str | None = None) -> Report:
+    """Print events as JSON lines on standard output, or as text on standard error."""
+
+    def show(event: Event) -> None:
+        now = output.moment(time.time_ns() // 1_000_000)
+        # A closed pipe or a full disk must not stop the task that is being logged.
+        with contextlib.suppress(OSError):
+            if as_json:
+                head = {"time": now.replace(" ", "T"), "level": event.level, "event": event.name}
+                head |= {"task": task} if task else {}
+                line = {**head, "message": event.message, **event.fields, **head}
+                click.echo(printable_json(line, separators=(",", ":")))
+                sys.stdout.flush()
+            else:
+                source = f"[{task}] " if task else ""
+                level = "warning: " if event.level == "warning" else ""
+                output.note(f"{now} {source}{level}{event.message}")
+
+    return Report(show)
