@@ -6,10 +6,11 @@ import asyncio
 import os
 import sys
 
+from coord.agent.jobs.holding import run_while_held
+from coord.agent.jobs.job import inherited_environment
 from coord.cli.common import exits
 from coord.cli.common import signals as waiting
-from coord.cli.locks.holding import run_while_held
-from coord.cli.locks.job import Command, SignalState, inherited_environment
+from coord.cli.locks.job import Command, SignalState
 
 
 async def main():

@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from coord.agent.jobs.holding import hold_environment, run_while_held
+from coord.agent.jobs.job import inherited_environment
 from coord.cli.common import context, exits, output, report, signals
 from coord.cli.common.arguments import path_argument
 from coord.cli.common.context import Target
-from coord.cli.locks.holding import run_while_held
-from coord.cli.locks.job import Command, SignalState, inherited_environment
+from coord.cli.locks.job import Command, SignalState
 from coord.model.errors import CoordError, OperationTimeoutError
 
 if TYPE_CHECKING:
@@ -247,10 +248,7 @@ def environment_of(hold: Hold, target: Target, job: Job) -> dict[str, str]:
     """The command's environment."""
     return {
         **inherited_environment(),
-        "COORD_TOKEN": str(hold.token),
-        "COORD_ROLE": job.role,
-        "COORD_PATH": job.path,
-        "COORD_GUARD": hold.path,
+        **hold_environment(hold, job.path, job.role),
         "COORD_HOSTS": target.hosts,
     }
 

@@ -1,26 +1,22 @@
-"""Run a job under a guardian process, and relay signals and shell job control to it."""
+"""Relay signals and shell job control to the job of ``coord lock`` or ``coord elect``."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import os
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from coord.agent.jobs import descendants, guardian, terminal
+from coord.agent.jobs.job import Job, start_helpers
 from coord.cli.common import output
 from coord.cli.common.signals import STOP_SIGNALS
-from coord.cli.locks import descendants, guardian, terminal
 
-_GUARDIAN: Final = (
-    "import sys; sys.path.append(sys.argv[2]); from coord.cli.locks.guardian import main; main()"
-)
 _IGNORED_BY_PYTHON: Final = frozenset({signal.SIGPIPE, signal.SIGXFSZ})
 _NOT_FORWARDED: Final = _IGNORED_BY_PYTHON | {
     signal.Signals[f"SIG{name}"]
@@ -48,23 +44,8 @@ class SignalState(NamedTuple):
         )
 
 
-def inherited_environment() -> dict[str, str]:
-    """This process's environment, without the LC_CTYPE that Python sets in the C locale."""
-    environment = dict(os.environ)
-    with contextlib.suppress(OSError):
-        original = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
-        environment.pop("LC_CTYPE", None)
-        for each in original:
-            if each.startswith("LC_CTYPE="):
-                environment["LC_CTYPE"] = each.removeprefix("LC_CTYPE=")
-    return environment
-
-
-class Command:
-    """A user's command and all its descendants. It runs in its own process group.
-
-    ``remaining_s`` returns for how long the lock is certain to be held.
-    """
+class Command(Job):
+    """The only job of this process. It shares the terminal and inherits open descriptors."""
 
     def __init__(
         self,
@@ -74,73 +55,29 @@ class Command:
         remaining_s: Callable[[], float],
         grace_s: float,
     ) -> None:
-        self._remaining_s = remaining_s
-        self._launch = guardian.Launch(
-            argv=list(argv),
-            environment=dict(environment),
+        super().__init__(
+            argv,
+            environment,
+            grace_s=grace_s,
+            remaining_s=remaining_s,
+            on_survivors=_note_survivors,
+        )
+        self._launch = self._launch._replace(
             ignored=signals.ignored,
             blocked=signals.blocked,
             caller_group=os.getpgrp(),
             foreground=os.isatty(0) and not terminal.in_pipeline(),
-            expiry=self._expiry(),
-            grace_s=grace_s,
         )
-        self._group = 0
-        self.helper_died = False
         self._forwarded_stop = False
         self._resuming: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
-        """Start the guardian, which starts the command. Call :meth:`wait` next."""
-        self._socket, theirs = socket.socketpair()
-        with theirs, contextlib.ExitStack() as stack:
-            stack.enter_context(self._socket).setblocking(False)
+        """Start the job and handle signals until :meth:`wait` returns."""
+        with contextlib.ExitStack() as stack:
             self._is_subreaper = stack.enter_context(_adopting_orphans())
-            try:
-                self._backup = _start_helpers(theirs)
-            except OSError as error:
-                raise OSError(f"the guardian process failed to start: {error}") from error
-            theirs.close()
-            with contextlib.suppress(ConnectionError):  # wait() reports a guardian that died.
-                launch = guardian.encode(*self._launch)
-                await asyncio.get_running_loop().sock_sendall(self._socket, launch)
+            await super().start()
             stack.enter_context(_handling_signals(self.signal))
-            self._cleanup = stack.pop_all()
-
-    async def wait(self) -> int | None:
-        """Wait until all descendants are gone. Raises OSError if the command did not start.
-
-        Returns the command's return code (negative for a signal), or None if it was ended because
-        the lease expired, :meth:`kill` was called or a helper process died.
-        """
-        with self._cleanup:
-            reports = await self._read_reports()
-            self._backup.wait()
-            if self._is_subreaper and descendants.has_child():
-                await asyncio.to_thread(descendants.kill_and_wait)
-            elif sys.platform != "linux" and "done" not in reports and self._group:
-                with contextlib.suppress(ProcessLookupError, PermissionError):
-                    os.killpg(self._group, signal.SIGKILL)
-            self._cancel_resume()
-            terminal.reclaim(os.getpgrp())
-        if "failed" in reports:
-            raise OSError(reports["failed"], os.strerror(reports["failed"]))
-        if not self._group and "done" not in reports:
-            raise OSError("the guardian process failed to start")
-        self.helper_died = "done" not in reports or self._backup.returncode != 0
-        return reports.get("done")
-
-    def renew(self) -> None:
-        """Extend the guardian's lease."""
-        self._send("renew", self._expiry())
-        # A stopped helper enforces nothing. The backup in turn resumes the guardian.
-        self._backup.send_signal(signal.SIGCONT)
-
-    def kill(self) -> None:
-        """Have all descendants killed at once."""
-        with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_WR)
-        self._backup.send_signal(signal.SIGCONT)
+            self._cleanup.enter_context(stack.pop_all())
 
     def signal(self, number: int) -> None:
         """Forward a signal to the command."""
@@ -153,35 +90,21 @@ class Command:
             self._forwarded_stop = True
         self._send("signal", number)
 
-    def _expiry(self) -> float:
-        # The clock is read first, so that a pause between the two calls shortens the lease.
-        return guardian.now() + self._remaining_s()
+    def _start_helpers(self, channel: socket.socket) -> subprocess.Popen[bytes]:
+        channel.set_inheritable(True)
+        return start_helpers(channel, close_fds=False)
 
-    def _send(self, *fields: object) -> None:
-        # Messages this short are sent whole or not at all, and a lost renewal is safe.
-        with contextlib.suppress(OSError):
-            self._socket.send(guardian.encode(*fields))
-
-    async def _read_reports(self) -> dict[str, Any]:
-        reports: dict[str, Any] = {}
-        loop, buffer = asyncio.get_running_loop(), b""
-        with contextlib.suppress(ConnectionError):
-            while data := await loop.sock_recv(self._socket, 65_536):
-                *lines, buffer = (buffer + data).split(b"\n")
-                for kind, value in map(json.loads, lines):
-                    reports[kind] = value
-                    self._on_report(kind, value)
-        return reports
+    async def _clean_up(self, *, is_done: bool) -> None:
+        if self._is_subreaper and descendants.has_child():
+            await asyncio.to_thread(descendants.kill_and_wait)
+        await super()._clean_up(is_done=is_done)
+        self._cancel_resume()
+        terminal.reclaim(os.getpgrp())
 
     def _on_report(self, kind: str, value: Any) -> None:
-        if kind == "started":
-            self._group = value
-        elif kind == "stopped":
+        super()._on_report(kind, value)
+        if kind == "stopped":
             self._on_stop(value)
-        elif kind == "waiting":
-            pids = ", ".join(map(str, value))
-            with contextlib.suppress(OSError):
-                output.note(f"coord: waiting for processes that could not be killed: {pids}")
 
     def _on_stop(self, number: int) -> None:
         """The shell sees only this process, so it must stop when job control stops the command."""
@@ -226,20 +149,10 @@ class Command:
             self._resuming = None
 
 
-def _block_signals() -> None:
-    signal.pthread_sigmask(signal.SIG_BLOCK, guardian.CATCHABLE)
-
-
-def _start_helpers(channel: socket.socket) -> subprocess.Popen[bytes]:
-    channel.set_inheritable(True)
-    # The same UTF-8 mode makes the guardian encode arguments as they were decoded here.
-    python = [sys.executable, "-S", "-P", "-X", f"utf8={sys.flags.utf8_mode}"]
-    # preexec_fn also rules out posix_spawn(3), which leaves glibc's internal signals ignored.
-    return subprocess.Popen(
-        [*python, "-c", _GUARDIAN, str(channel.fileno()), str(Path(__file__).parents[3])],
-        close_fds=False,
-        preexec_fn=_block_signals,  # noqa: PLW1509
-    )
+def _note_survivors(pids: list[int]) -> None:
+    listed = ", ".join(map(str, pids))
+    with contextlib.suppress(OSError):
+        output.note(f"coord: waiting for processes that could not be killed: {listed}")
 
 
 @contextlib.contextmanager

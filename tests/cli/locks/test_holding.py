@@ -7,8 +7,8 @@ import signal
 
 import pytest
 
-from coord.cli.locks.guardian import KILL_MARGIN_S, Lease
-from coord.cli.locks.holding import run_while_held
+from coord.agent.jobs.guardian import KILL_MARGIN_S, Lease
+from coord.agent.jobs.holding import run_while_held
 
 
 def test_sigterm_then_sigkill_before_the_lease_expires():
@@ -37,7 +37,7 @@ def test_renewal_counts_only_before_sigterm():
 def test_loss_cuts_the_grace_period_short():
     """Another client may already hold the lock."""
     lease = Lease(expiry=10, grace_s=3)
-    assert lease.due(1, has_exited=True) == signal.SIGTERM
+    assert lease.due(1, must_end=True) == signal.SIGTERM
     lease.revoke(2)
     assert lease.due(2) == signal.SIGKILL
 

@@ -182,7 +182,7 @@ def test_process_group_is_killed_on_other_systems(start, tmp_path):
     """The helpers run as they would without subreapers."""
     runner = tmp_path / "runner.py"
     runner.write_text(
-        "import runpy, sys; from coord.cli.locks import job\n"
+        "import runpy, sys; from coord.agent.jobs import job\n"
         "job._GUARDIAN = job._GUARDIAN.replace('main()', 'sys.platform = \"other\"; main()')\n"
         "sys.platform = 'other'; del sys.argv[:2]; runpy.run_path(sys.argv[0], None, '__main__')"
     )

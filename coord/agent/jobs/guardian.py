@@ -9,8 +9,8 @@ process group and blocks signals.
 
 ``coord`` and the guardian exchange JSON arrays, one per line, over a socket:
 
-- to the guardian: a Launch, then ``["renew", expiry]`` and ``["signal", number]``. End of file
-  kills the job.
+- to the guardian: a Launch, then ``["renew", expiry]``, ``["signal", number]`` and
+  ``["terminate", null]``. End of file kills the job.
 - to ``coord``: ``["started", pid]``, ``["failed", errno]``, ``["stopped", signal]``,
   ``["waiting", pids]`` and ``["done", return code]``, with null if the guardian ended the job.
   End of file means that both helpers have exited.
@@ -31,9 +31,10 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
-from coord.cli.locks import descendants, terminal
+from coord.agent.jobs import descendants, terminal
 
 KILL_MARGIN_S: Final = 0.25
 """SIGKILL is sent this long before the lease expires, to give it time to take effect."""
@@ -57,12 +58,12 @@ class Launch(NamedTuple):
 
     argv: list[str]
     environment: dict[str, str]
-    ignored: list[int]
-    blocked: list[int]
-    caller_group: int
-    foreground: bool
     expiry: float
     grace_s: float
+    ignored: Sequence[int] = ()
+    blocked: Sequence[int] = ()
+    caller_group: int = 0
+    foreground: bool = False
 
 
 def now() -> float:
@@ -97,12 +98,12 @@ class Lease:
         """Make SIGKILL due, with no grace period."""
         self._grace_end = min(self._grace_end, at)
 
-    def due(self, at: float, *, has_exited: bool = False) -> signal.Signals | None:
+    def due(self, at: float, *, must_end: bool = False) -> signal.Signals | None:
         """The signal to send now: SIGTERM once, then SIGKILL at every call."""
         if at >= self.kill_at:
             self.revoke(at)
             return signal.SIGKILL
-        if not self.is_ending and (has_exited or at >= self.expiry - self._grace_s):
+        if not self.is_ending and (must_end or at >= self.expiry - self._grace_s):
             self._grace_end = at + self._grace_s
             return signal.SIGTERM
         return None
@@ -143,6 +144,7 @@ class _Guardian:
         self._pid, self._probe = _start_job(channel, launch)
         self._code: int | None = None
         self._has_exited = False
+        self._must_end = False
         self._is_stopped = False
         self._group_got_sigterm = False
         self._sent_sigkill = False
@@ -175,9 +177,11 @@ class _Guardian:
         for kind, value in messages:
             if kind == "renew":
                 self._lease.expiry = value
+            elif kind == "terminate":
+                self._must_end = True
             elif now() < self._lease.kill_at:
                 self._signal(value, to_group=value in _TO_GROUP)
-        due = self._lease.due(now(), has_exited=self._has_exited)
+        due = self._lease.due(now(), must_end=self._has_exited or self._must_end)
         if due == signal.SIGTERM:
             self._terminate()
         elif due == signal.SIGKILL:
@@ -345,7 +349,8 @@ def main() -> None:
         os.close(writable)
         _guard(channel, readable)
     else:
-        os.setsid()
+        if os.getsid(0) != os.getpid():
+            os.setsid()
         while os.WIFSTOPPED(os.waitpid(guardian, os.WUNTRACED)[1]):
             os.kill(guardian, signal.SIGCONT)
         if is_subreaper:

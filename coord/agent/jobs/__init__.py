@@ -1,0 +1,1 @@
+"""Supervised commands. A job and all its descendants are gone before its lock can pass on."""

@@ -1,0 +1,118 @@
+"""Tie a running command to a lock: renew its lease, and kill it when the lock is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from coord.agent.jobs.job import Job
+
+if TYPE_CHECKING:
+    from coord_client.recipes import Hold
+
+T = TypeVar("T")
+
+RENEW_INTERVAL_S: Final = 0.2
+
+
+class Supervised(Protocol):
+    """A command that is terminated unless its lease is renewed."""
+
+    async def wait(self) -> int | None:
+        """The return code (negative for a signal), or None if the command was terminated."""
+        ...
+
+    def signal(self, number: int) -> None:
+        """Forward a signal."""
+        ...
+
+    def renew(self) -> None:
+        """Extend the lease."""
+        ...
+
+    def kill(self) -> None:
+        """Kill the command and its descendants."""
+        ...
+
+
+async def run_while_held(
+    command: Supervised, *, lost: Awaitable[object], signals: asyncio.Queue[int]
+) -> int | None:
+    """Wait for ``command``, forwarding ``signals`` to it. Kill it when ``lost`` completes.
+
+    Returns its exit code, or None if it was terminated.
+    """
+    ended = asyncio.ensure_future(command.wait())
+    gone = asyncio.ensure_future(lost)
+    asked = asyncio.ensure_future(signals.get())
+    try:
+        while not ended.done() and not gone.done():
+            command.renew()
+            await asyncio.wait(
+                {ended, gone, asked}, timeout=RENEW_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
+            )
+            if asked.done():
+                command.signal(asked.result())
+                asked = asyncio.ensure_future(signals.get())
+    finally:
+        if not ended.done():
+            command.kill()
+        for task in (gone, asked):
+            task.cancel()
+        code = await ended
+    return code if code is None or code >= 0 else 128 - code
+
+
+def hold_environment(hold: Hold, path: str, role: str) -> dict[str, str]:
+    """The variables that tell a command which lock it runs under."""
+    return {
+        "COORD_TOKEN": str(hold.token),
+        "COORD_ROLE": role,
+        "COORD_PATH": path,
+        "COORD_GUARD": hold.path,
+    }
+
+
+async def run_job(
+    argv: Sequence[str],
+    environment: Mapping[str, str],
+    *,
+    grace_s: float,
+    hold: Hold | None = None,
+    on_survivors: Callable[[list[int]], None] = lambda _pids: None,
+) -> int | None:
+    """Run a command to its end. However this call ends, no process of the command is left.
+
+    Returns the exit code (128 + N for signal N), or None if the command was ended because ``hold``
+    was lost or about to expire, or a guardian died. Raises OSError if it could not be started.
+    Cancellation sends SIGTERM, and SIGKILL after ``grace_s``.
+
+    With a ``hold``, ``grace_s`` must not exceed half the session timeout.
+    """
+    job = Job(
+        argv,
+        environment,
+        grace_s=grace_s,
+        remaining_s=lambda: math.inf if hold is None else hold.remaining_s,
+        on_survivors=on_survivors,
+    )
+    await job.start()
+    lost = asyncio.Event().wait() if hold is None else hold.wait_lost()
+    running = asyncio.create_task(run_while_held(job, lost=lost, signals=asyncio.Queue()))
+    return await finish(running, on_cancel=job.terminate)
+
+
+async def finish(task: asyncio.Future[T], on_cancel: Callable[[], object] = lambda: None) -> T:
+    """Wait for ``task``. Cancellation of the caller takes effect only when ``task`` is done."""
+    cancelled: asyncio.CancelledError | None = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancelled = error
+            on_cancel()
+    if cancelled is not None:
+        raise cancelled from (None if task.cancelled() else task.exception())
+    return task.result()
