@@ -1,0 +1,138 @@
+"""The server's side of SASL DIGEST-MD5 (RFC 2831), as ZooKeeper's clients use it. No I/O.
+
+    client                                  server
+    empty token                       →
+                                      ←     challenge: realm, nonce
+    response: user, nonces, proof     →
+                                      ←     rspauth: the server's proof
+
+Only authentication is offered (``qop=auth``): ZooKeeper's clients implement no security layer.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from coord.model.errors import AuthFailedError
+
+REALM: Final = b"zk-sasl-md5"
+"""Hard-coded in ZooKeeper's clients, which also use it as the server's name."""
+TOKEN_BYTES_MAX: Final = 4_096
+"""RFC 2831, section 2.1.2."""
+
+_FIRST_USE: Final = b"00000001"
+_REQUIRED: Final = (b"username", b"nonce", b"cnonce", b"nc", b"digest-uri", b"response")
+_GSSAPI_TAG: Final = b"\x60"
+"""The first byte of a GSS-API initial context token (RFC 2743, section 3.1)."""
+_DIRECTIVE: Final = re.compile(
+    rb'[\s,]*+([\w-]++)\s*+=\s*+(?:"((?:[^"\\]|\\.)*+)"|([^\s",]*+))\s*+(?:,[\s,]*+|\Z)', re.DOTALL
+)
+_ESCAPED: Final = re.compile(rb"\\(.)", re.DOTALL)
+
+
+class Response(NamedTuple):
+    """A client's answer to the challenge. ``authzid``: None if it sent none."""
+
+    user: str
+    nonce: bytes
+    cnonce: bytes
+    uri: bytes
+    authzid: bytes | None
+    proof: bytes
+
+
+def password_hashes(user: str, password: str) -> tuple[bytes, ...]:
+    """What a server must store to verify this password: one or two MD5 hashes.
+
+    The RFC converts the name and the password to ISO 8859-1 where possible. Java does so and
+    pure-sasl does not, so text such as "é" has two forms.
+    """
+    forms = [(user.encode(), password.encode()), (_narrowed(user), _narrowed(password))]
+    return tuple(_md5(name, REALM, word) for name, word in dict.fromkeys(forms))
+
+
+def _narrowed(text: str) -> bytes:
+    try:
+        return text.encode("latin-1")
+    except UnicodeEncodeError:
+        return text.encode()
+
+
+def challenge(first_token: bytes, nonce: bytes) -> bytes:
+    """Answer a client's first token. Raises AuthFailedError if it is of another mechanism.
+
+    ZooKeeper's protocol does not name the mechanism. A DIGEST-MD5 client sends nothing, or tries
+    to reuse an earlier nonce, which a new challenge declines (RFC 2831, section 2.2.2).
+    """
+    if first_token.startswith(_GSSAPI_TAG):
+        raise AuthFailedError("SASL mechanism GSSAPI (Kerberos) is not supported; use DIGEST-MD5")
+    if first_token and not _DIRECTIVE.match(first_token[:TOKEN_BYTES_MAX]):
+        raise AuthFailedError("unsupported SASL mechanism; use DIGEST-MD5")
+    return b'realm="%b",nonce="%b",qop="auth",charset=utf-8,algorithm=md5-sess' % (REALM, nonce)
+
+
+def parse_response(token: bytes, nonce: bytes) -> Response:
+    """Decode the answer to the challenge with ``nonce``. Raises AuthFailedError."""
+    found = _directives(token)
+    for name in _REQUIRED:
+        if name not in found:
+            raise AuthFailedError(f"the SASL response has no {name.decode()}")
+    if found[b"nonce"] != nonce or found[b"nc"] != _FIRST_USE:
+        raise AuthFailedError("the SASL response does not answer this connection's challenge")
+    if found.get(b"realm") != REALM:
+        raise AuthFailedError(f"the SASL realm must be {REALM.decode()}")
+    if found.get(b"qop", b"auth") != b"auth":
+        raise AuthFailedError("SASL integrity and privacy layers are not supported; use TLS")
+    user, authzid = _text(found[b"username"]), found.get(b"authzid")
+    if authzid and _text(authzid) != user:
+        raise AuthFailedError("the SASL authorization id must equal the user name")
+    return Response(
+        user, nonce, found[b"cnonce"], found[b"digest-uri"], authzid, found[b"response"]
+    )
+
+
+def verify(response: Response, hashes: Iterable[bytes]) -> bytes | None:
+    """The server's last token if the client knows the password behind ``hashes``, else None."""
+    for stored in hashes:
+        if hmac.compare_digest(response.proof, _proof(response, stored, b"AUTHENTICATE")):
+            return b"rspauth=" + _proof(response, stored, b"")
+    return None
+
+
+def _directives(token: bytes) -> dict[bytes, bytes]:
+    if len(token) > TOKEN_BYTES_MAX:
+        raise AuthFailedError(f"the SASL response is longer than {TOKEN_BYTES_MAX} bytes")
+    found: dict[bytes, bytes] = {}
+    at = 0
+    while at < len(token):
+        match = _DIRECTIVE.match(token, at)
+        if match is None or match[1].lower() in found:
+            raise AuthFailedError(f"the SASL response is malformed at byte {at}")
+        quoted = match[2]
+        found[match[1].lower()] = match[3] if quoted is None else _ESCAPED.sub(rb"\1", quoted)
+        at = match.end()
+    return found
+
+
+def _text(raw: bytes) -> str:
+    """The ``charset`` directive cannot be relied on: pure-sasl sends UTF-8 without it."""
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return raw.decode("latin-1")
+
+
+def _proof(response: Response, stored: bytes, method: bytes) -> bytes:
+    """RFC 2831, section 2.1.2.1."""
+    _, nonce, cnonce, uri, authzid, _ = response
+    a1 = _md5(stored, nonce, cnonce, *(() if authzid is None else (authzid,))).hex().encode()
+    a2 = _md5(method, uri).hex().encode()
+    return _md5(a1, nonce, _FIRST_USE, cnonce, b"auth", a2).hex().encode()
+
+
+def _md5(*parts: bytes) -> bytes:
+    return hashlib.md5(b":".join(parts), usedforsecurity=False).digest()
