@@ -1,0 +1,57 @@
+"""Records HTTP requests in the audit log. The gateway also records the writes that they cause."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from aiohttp import web
+
+from coord.node.gateway.audit import TEXT_CHARS_MAX, Audit, Record, who
+from coord.server.http.common.params import address_of
+
+if TYPE_CHECKING:
+    from coord.model.acl import Identity
+
+_DENIED: Final = frozenset({401, 403, 421, 429})
+_READS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+_HEARTBEATS: Final = re.compile(r"/livez|/readyz|/v1/sessions/\w+/keep-alive")
+_BACKUP: Final = "/v1/backup"
+_CALLER: Final[Any] = web.AppKey("caller", tuple)
+"""Not a RequestKey, which older versions of aiohttp lack."""
+
+
+def note_caller(request: web.Request, identities: Sequence[Identity] = (), user: str = "") -> None:
+    """Say who made the request. ``user``: the name given with a password, right or wrong."""
+    request[_CALLER] = (identities, user)
+
+
+def add_audit(app: web.Application, audit: Audit | None) -> None:
+    """Record each request when its status is known, which for a stream is at its start.
+
+    Queries, headers and bodies are not recorded.
+    """
+    if audit is None:
+        return
+
+    async def record(request: web.Request, answer: web.StreamResponse) -> None:
+        is_denied = answer.status in _DENIED
+        is_read = request.method in _READS and request.path != _BACKUP
+        if not is_denied and (_HEARTBEATS.fullmatch(request.path) or (is_read and not audit.reads)):
+            return
+        identities, user = request.get(_CALLER, ((), ""))
+        line: Record = {
+            "protocol": "http",
+            "address": address_of(request),
+            "who": who(identities),
+            "op": "request",
+            "method": request.method,
+            "url": request.path[:TEXT_CHARS_MAX],
+        }
+        if user:
+            line["user"] = user[:TEXT_CHARS_MAX]
+        line |= {"result": "denied" if is_denied else "allowed", "status": answer.status}
+        audit.sink.write(line)
+
+    app.on_response_prepare.append(record)
