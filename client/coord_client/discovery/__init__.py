@@ -1,0 +1,22 @@
+"""Service discovery: registration, live views of instances, and client-side load balancing.
+
+A service is a group under ``/services``. ``coord.model.instances`` defines its members' data.
+"""
+
+from __future__ import annotations
+
+from coord.model.instances import SERVICES_ROOT, Instance
+from coord_client.discovery.service import Service, drain, undrain
+from coord_client.discovery.state import ServiceState
+from coord_client.discovery.views import Catalog, ServiceView
+
+__all__ = [
+    "SERVICES_ROOT",
+    "Catalog",
+    "Instance",
+    "Service",
+    "ServiceState",
+    "ServiceView",
+    "drain",
+    "undrain",
+]

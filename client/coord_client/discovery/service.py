@@ -1,0 +1,212 @@
+"""Registers an instance, and drains instances on behalf of an operator."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any, Self
+
+from coord.model.acl import Acl
+from coord.model.errors import (
+    ConnectionLostError,
+    CoordError,
+    MisuseError,
+    NodeExistsError,
+    NoNodeError,
+    OperationTimeoutError,
+)
+from coord.model.instances import DRAIN_PREFIX, SERVICES_ROOT, Instance, checked_name
+from coord.model.paths import join
+from coord_client.client import Client
+from coord_client.discovery.views import service_path
+from coord_client.log import log
+from coord_client.recipes.group import Group, Membership
+from coord_client.recipes.hold import give_back, release_on_exit
+from coord_client.retry import TRANSIENT
+from coord_client.session import ConnectionState
+
+
+class Service:
+    """Keeps one instance of a service registered. Use ``async with``.
+
+    The instance is registered again after a session expiry. A change that times out is still
+    published when the cluster returns.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        name: str,
+        *,
+        address: str,
+        port: int,
+        id: str = "",
+        weight: int = 1,
+        tags: Sequence[str] = (),
+        backup: bool = False,
+        healthy: bool = True,
+        root: str = SERVICES_ROOT,
+        acl: Iterable[Acl] | None = None,
+    ) -> None:
+        """Raises BadArgumentsError; see :class:`Instance` for the fields and Group for ``acl``."""
+        self._group = Group(client, service_path(root, name), acl=acl)
+        self._client = client
+        self._instance = Instance(
+            service=name, address=address, port=port, id=id, weight=weight, backup=backup
+        )
+        self._membership: Membership | None = None
+        self._publisher: asyncio.Task[None] | None = None
+        self._change(tags=tags, healthy=healthy)
+
+    @property
+    def instance(self) -> Instance:
+        """What this object publishes. An operator's drain shows only in views."""
+        return self._instance
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the instance is registered, according to the client's latest information."""
+        return self._membership is not None and self._membership.is_member
+
+    async def start(self, timeout_s: float | None = None, *, wait: bool = True) -> Self:
+        """Register. If the id is taken, as after a crash, wait until that session has expired.
+
+        Raises NoAuthError, ForeignPathError, or OperationTimeoutError if ``timeout_s`` is given.
+        With ``wait=False`` it returns at once; refusals are then logged and retried.
+        """
+        if self._membership is not None:
+            raise MisuseError(f"instance {self._instance.id} is already registered")
+        name, data = self._instance.id, self._instance.encode()
+        try:
+            async with asyncio.timeout(timeout_s):
+                try:
+                    membership = await self._group.join(name, data, background=not wait)
+                except NodeExistsError:
+                    log.warning("instance %s is registered by another session; waiting", name)
+                    membership = await self._group.join(name, data, wait=True)
+        except TimeoutError:
+            raise self._client.timed_out(f"registering instance {name}", timeout_s) from None
+        self._membership = membership
+        if self._instance.encode() != data:
+            self._publish_soon()
+        return self
+
+    async def set_health(
+        self, healthy: bool, failure: str = "", *, timeout_s: float | None = None
+    ) -> None:
+        """Publish the result of a health check. The last ``failure`` stays in the record."""
+        if failure:
+            self._change(healthy=healthy, failure=failure, failure_ms=time.time_ns() // 1_000_000)
+        else:
+            self._change(healthy=healthy)
+        await self._wait_published(timeout_s)
+
+    async def update(
+        self,
+        *,
+        weight: int | None = None,
+        tags: Sequence[str] | None = None,
+        backup: bool | None = None,
+        timeout_s: float | None = None,
+    ) -> None:
+        """Change the given fields."""
+        given = {"weight": weight, "tags": tags, "backup": backup}
+        self._change(**{name: value for name, value in given.items() if value is not None})
+        await self._wait_published(timeout_s)
+
+    async def drain(self, timeout_s: float | None = None) -> None:
+        """Ask consumers to send no new requests. Keep serving until they have had time to react."""
+        self._change(draining=True)
+        await self._wait_published(timeout_s)
+
+    async def undrain(self, timeout_s: float | None = None) -> None:
+        """Undo :meth:`drain`. This does not undo an operator's drain."""
+        self._change(draining=False)
+        await self._wait_published(timeout_s)
+
+    async def close(self, timeout_s: float | None = None) -> None:
+        """Deregister. After an OperationTimeoutError, this continues in the background."""
+        membership, self._membership = self._membership, None
+        if self._publisher is not None:
+            self._publisher.cancel()
+            self._publisher = None
+        if membership is not None and self._client.state is not ConnectionState.CLOSED:
+            work = self._client.spawn(self._leave(membership), "coord-service-leave")
+            await give_back(self._client, work, f"deregistering {self._instance.id}", timeout_s)
+
+    async def __aenter__(self) -> Self:
+        return await self.start() if self._membership is None else self
+
+    async def __aexit__(self, *_: object) -> None:
+        await release_on_exit(self._client, self.close())
+
+    async def _leave(self, membership: Membership) -> None:
+        try:
+            # Views count an instance that disappears without draining as lost.
+            await self._write(membership, replace(self._instance, draining=True))
+        finally:
+            await membership.leave(math.inf)
+
+    def _change(self, **fields: Any) -> None:
+        changed = replace(self._instance, **fields)
+        changed.encode()
+        if changed != self._instance:
+            self._instance = changed
+            self._publish_soon()
+
+    def _publish_soon(self) -> None:
+        if self._membership is not None and (self._publisher is None or self._publisher.done()):
+            work = self._publish(self._membership)
+            self._publisher = self._client.spawn(work, "coord-service-publish")
+
+    async def _publish(self, membership: Membership) -> None:
+        published = None
+        while published is not self._instance:
+            published = self._instance
+            await self._write(membership, published)
+
+    async def _write(self, membership: Membership, instance: Instance) -> None:
+        for attempt in itertools.count(1):
+            try:
+                await membership.update(instance.encode())
+            except CoordError as error:
+                is_outage = isinstance(error, ConnectionLostError | OperationTimeoutError)
+                if not is_outage and error.code not in TRANSIENT:
+                    raise
+                await self._client.back_off(attempt)
+            else:
+                return
+
+    async def _wait_published(self, timeout_s: float | None) -> None:
+        if self._publisher is not None and not self._publisher.done():
+            what = f"updating instance {self._instance.id}"
+            await give_back(self._client, self._publisher, what, timeout_s)
+
+
+async def drain(client: Client, name: str, instance_id: str, *, root: str = SERVICES_ROOT) -> None:
+    """Drain an instance until :func:`undrain`, even if it restarts or has not registered yet.
+
+    Raises NoNodeError if the service does not exist.
+    """
+    with contextlib.suppress(NodeExistsError):
+        await client.create(_drain_path(root, name, instance_id))
+
+
+async def undrain(
+    client: Client, name: str, instance_id: str, *, root: str = SERVICES_ROOT
+) -> bool:
+    """Undo :func:`drain`. Returns False if the instance was not drained that way."""
+    try:
+        await client.delete(_drain_path(root, name, instance_id))
+    except NoNodeError:
+        return False
+    return True
+
+
+def _drain_path(root: str, name: str, instance_id: str) -> str:
+    return join(service_path(root, name), DRAIN_PREFIX + checked_name("instance id", instance_id))

@@ -1,0 +1,296 @@
+"""TCP, HTTP and command health checks. Needs only the standard library."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import functools
+import math
+import os
+import re
+import signal
+import socket
+import ssl
+import subprocess
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, Self
+from urllib.parse import quote, unquote, urlsplit
+
+from coord.model.errors import BadArgumentsError, ConfigError
+from coord.model.instances import parse_endpoint
+from coord.model.text import printable
+
+INTERVAL_S: Final = 2.0
+TIMEOUT_S: Final = 2.0
+RISE: Final = 2
+FALL: Final = 3
+_OUTPUT_BYTES_MAX: Final = 4_096
+_OUTPUT_CHARACTERS_SHOWN: Final = 200
+_BODY_BYTES_MAX: Final = 1 << 20
+_REPEAT_AFTER_CHECKS: Final = 5
+"""Limits how often a failure whose text keeps changing is reported, and so written to coord."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Check:
+    """A health check: exactly one of ``tcp``, ``http`` and ``cmd``. Raises ConfigError."""
+
+    tcp: str | None = None
+    """``HOST:PORT``, which must accept a connection."""
+    http: str | None = None
+    """A URL whose GET must return a status from 200 to 399. Redirects are not followed."""
+    cmd: str | None = None
+    """A shell command, which must exit with status 0."""
+    interval_s: float = INTERVAL_S
+    timeout_s: float = TIMEOUT_S
+    rise: int = RISE
+    """Consecutive passes that make the target healthy, also at the start."""
+    fall: int = FALL
+    """Consecutive failures that make it unhealthy."""
+
+    def __post_init__(self) -> None:
+        targets = [each for each in (self.tcp, self.http, self.cmd) if each is not None]
+        if len(targets) != 1:
+            raise ConfigError("a health check needs exactly one of tcp, http and cmd")
+        if not isinstance(targets[0], str) or not targets[0].strip() or "\0" in targets[0]:
+            raise ConfigError(f"invalid health check target {targets[0]!r}")
+        for name, seconds in (("interval", self.interval_s), ("timeout", self.timeout_s)):
+            if type(seconds) not in {int, float} or not 0 < seconds < math.inf:
+                raise ConfigError(f"the check's {name} must be a duration greater than zero")
+        for name, count in (("rise", self.rise), ("fall", self.fall)):
+            if type(count) is not int or count < 1:
+                raise ConfigError(f"the check's {name} must be a whole number of at least 1")
+        try:
+            if self.tcp is not None:
+                parse_endpoint(self.tcp)
+            elif self.http is not None:
+                _parse_url(self.http)
+        except (BadArgumentsError, ValueError) as error:
+            raise ConfigError(f"invalid {'TCP' if self.tcp else 'HTTP'} check: {error}") from None
+
+
+def _parse_url(url: str) -> tuple[str, int, bool, bytes]:
+    """Return the host, the port, whether to use TLS, and the request. Raises ValueError."""
+    parts = urlsplit(url)
+    if parts.scheme not in {"http", "https"} or not parts.hostname or parts.port == 0:
+        raise ValueError("give a URL such as http://127.0.0.1:8080/health")
+    is_tls = parts.scheme == "https"
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    lines = [
+        f"GET {quote(target, safe='%/:=&?~+!$,;@()*[]')} HTTP/1.1",
+        f"Host: {parts.netloc.rpartition('@')[2].encode('idna').decode()}",
+        "User-Agent: coord-check",
+        "Accept: */*",
+        "Connection: close",
+    ]
+    if parts.username is not None:
+        login = unquote(f"{parts.username}:{parts.password or ''}").encode()
+        lines.append(f"Authorization: Basic {base64.b64encode(login).decode()}")
+    request = "\r\n".join([*lines, "", ""]).encode()
+    return parts.hostname, parts.port or (443 if is_tls else 80), is_tls, request
+
+
+async def probe(check: Check) -> str | None:
+    """Run the check once. Return None if it passed, otherwise the reason on one line."""
+    kind = "TCP" if check.tcp else "HTTP" if check.http else "command"
+    deadline = asyncio.get_running_loop().time() + check.timeout_s
+    failure: str | None
+    try:
+        if check.http is not None:
+            failure = await _probe_http(check.http, deadline)
+        else:
+            async with asyncio.timeout_at(deadline):
+                failure = await (
+                    _probe_tcp(check.tcp) if check.tcp else _probe_cmd(check.cmd or "")
+                )
+    except TimeoutError:
+        failure = f"timed out after {check.timeout_s:g} s"
+    except (ssl.SSLError, socket.gaierror, ValueError) as error:
+        failure = str(error)
+    except OSError as error:
+        failure = os.strerror(error.errno) if error.errno else str(error)
+    return None if failure is None else printable(f"{kind} check: {failure}")
+
+
+async def _probe_tcp(endpoint: str) -> None:
+    loop = asyncio.get_running_loop()
+    transport, _ = await loop.create_connection(asyncio.Protocol, *parse_endpoint(endpoint))
+    transport.close()
+
+
+@functools.cache
+def _tls_context() -> ssl.SSLContext:
+    return ssl.create_default_context()
+
+
+async def _probe_http(url: str, deadline: float) -> str | None:
+    host, port, is_tls, request = _parse_url(url)
+    async with asyncio.timeout_at(deadline):
+        context = _tls_context() if is_tls else None
+        reader, writer = await asyncio.open_connection(host, port, ssl=context)
+    try:
+        async with asyncio.timeout_at(deadline):
+            writer.write(request)
+            status = await _read_status(reader)
+        if status is None:
+            return "the server sent no HTTP response"
+        # Closing with unread data resets the connection, which servers log as an error.
+        with contextlib.suppress(OSError):
+            async with asyncio.timeout_at(deadline):
+                unread = _BODY_BYTES_MAX
+                while unread > 0 and (data := await reader.read(unread)):
+                    unread -= len(data)
+        return None if status < 400 else f"status {status}"
+    finally:
+        writer.transport.abort()
+
+
+async def _read_status(reader: asyncio.StreamReader) -> int | None:
+    """Return the final status, skipping informational responses."""
+    while found := re.match(rb"HTTP/1\.\d (\d{3})\b", await reader.readline()):
+        if int(found[1]) >= 200:
+            return int(found[1])
+        while (await reader.readline()).strip():
+            pass
+    return None
+
+
+class _Command(asyncio.SubprocessProtocol):
+    """Keeps the end of a command's output."""
+
+    def __init__(self) -> None:
+        self.output = b""
+        self.exited = asyncio.Event()
+        self.closed = asyncio.Event()
+
+    def pipe_data_received(self, fd: int, data: bytes) -> None:  # noqa: ARG002
+        self.output = (self.output + data)[-_OUTPUT_BYTES_MAX:]
+
+    def process_exited(self) -> None:
+        self.exited.set()
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
+        self.closed.set()
+
+
+async def _probe_cmd(command: str) -> str | None:
+    transport, process = await asyncio.get_running_loop().subprocess_shell(
+        _Command,
+        command,
+        stdin=subprocess.DEVNULL,
+        stderr=subprocess.STDOUT,
+        start_new_session=True,
+    )
+    try:
+        await process.exited.wait()
+    finally:
+        # Also after a normal exit: each check would otherwise leave its children behind.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(transport.get_pid(), signal.SIGKILL)
+        # A child that left the process group can keep the pipe open for ever.
+        with contextlib.closing(transport), contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(process.closed.wait(), 0.5)
+    status = transport.get_returncode()
+    if status == 0:
+        return None
+    reason = f"killed by signal {-status}" if status and status < 0 else f"exit status {status}"
+    last_line = process.output.decode(errors="replace").strip().rpartition("\n")[2]
+    return f"{reason}: {last_line[:_OUTPUT_CHARACTERS_SHOWN]}" if last_line else reason
+
+
+class Health:
+    """Turns check results into a state, with ``rise`` and ``fall``. Starts unhealthy. No I/O."""
+
+    def __init__(self, rise: int, fall: int) -> None:
+        self._rise, self._fall = rise, fall
+        self.healthy = False
+        self.failure = ""
+        """The most recent failure."""
+        self._contrary = 0
+        """Consecutive results that contradict ``healthy``."""
+        self._reported = ""
+        self._unreported = 0
+
+    def record(self, failure: str | None) -> bool:
+        """Add a result. Return whether the state, or the reason for being unhealthy, is new."""
+        self.failure = failure or self.failure
+        self._contrary = 0 if (failure is None) == self.healthy else self._contrary + 1
+        self._unreported += 1
+        if self._contrary >= (self._fall if self.healthy else self._rise):
+            self.healthy, self._contrary = not self.healthy, 0
+        elif (
+            self.healthy
+            or failure in {None, self._reported}
+            or (self._reported and self._unreported < _REPEAT_AFTER_CHECKS)
+        ):
+            return False
+        self._reported, self._unreported = self.failure, 0
+        return True
+
+
+class Monitor:
+    """Runs a check periodically inside ``async with``. Without a check it is always healthy.
+
+    ``on_change(healthy, failure)`` is called when the state or the reason for being unhealthy
+    changes. ``failure`` is empty when ``healthy`` is true.
+    """
+
+    def __init__(
+        self, check: Check | None, on_change: Callable[[bool, str], object] | None = None
+    ) -> None:
+        self._check = check
+        self._on_change = on_change
+        self._health = Health(check.rise, check.fall) if check else None
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def healthy(self) -> bool:
+        """False until the check has passed ``rise`` times."""
+        return self._health is None or self._health.healthy
+
+    @property
+    def failure(self) -> str:
+        """The most recent failure; empty if there has been none."""
+        return self._health.failure if self._health else ""
+
+    async def wait_healthy(self) -> None:
+        """Return once the target is healthy."""
+        while not self.healthy:
+            await self.wait_changed()
+
+    async def wait_unhealthy(self) -> None:
+        """Return once the target is unhealthy."""
+        while self.healthy:
+            await self.wait_changed()
+
+    async def wait_changed(self) -> None:
+        """Wait for the next change. Raises the exception of a failed ``on_change``."""
+        if self._task is None or not self._task.done():
+            await self._changed.wait()
+        if self._task is not None and self._task.done():
+            self._task.result()
+
+    async def __aenter__(self) -> Self:
+        if self._check is not None and self._health is not None:
+            self._task = asyncio.create_task(self._run(self._check, self._health))
+            self._task.add_done_callback(lambda _: self._changed.set())
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _run(self, check: Check, health: Health) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            due = loop.time() + check.interval_s
+            if health.record(await probe(check)):
+                self._changed.set()
+                self._changed.clear()
+                if self._on_change is not None:
+                    self._on_change(health.healthy, "" if health.healthy else health.failure)
+            await asyncio.sleep(due - loop.time())

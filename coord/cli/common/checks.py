@@ -1,0 +1,78 @@
+"""The health check options of ``register``, ``elect`` and ``vip``."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any, Final
+
+import click
+from click.core import ParameterSource
+
+from coord.agent import checks
+from coord.cli.common.arguments import DURATION
+from coord.model.errors import ConfigError
+
+Command = Callable[..., None]
+
+_TARGETS: Final = ("tcp", "http", "cmd")
+_TUNING: Final = (
+    ("--interval", "interval_s", DURATION, f"{checks.INTERVAL_S:g}s", "Time between checks."),
+    ("--check-timeout", "timeout_s", DURATION, f"{checks.TIMEOUT_S:g}s", "Time limit of a check."),
+    ("--rise", "rise", click.INT, checks.RISE, "Consecutive passes needed to become healthy."),
+    ("--fall", "fall", click.INT, checks.FALL, "Consecutive failures needed to become unhealthy."),
+)
+
+
+def check_options(
+    function: Command, *, own_endpoint: Callable[[dict[str, Any]], str] | None = None
+) -> Command:
+    """Add the options, and pass them to the command as ``check``: a Check or None.
+
+    With ``own_endpoint``, which gets the command's arguments, ``--check-tcp`` needs no value.
+    """
+
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> None:
+        names = (*_TARGETS, *(name for _, name, *_ in _TUNING))
+        fields = {name: kwargs.pop(f"check_{name}") for name in names}
+        if fields["tcp"] == "" and own_endpoint is not None:
+            fields["tcp"] = own_endpoint(kwargs)
+        function(*args, check=_check_of(fields), **kwargs)
+
+    tcp: dict[str, Any] = {"metavar": "HOST:PORT", "help": "Check that a TCP connection succeeds."}
+    if own_endpoint is not None:
+        tcp["help"] += " The default is the instance's address and port."
+        tcp |= {"metavar": "[HOST:PORT]", "is_flag": False, "flag_value": ""}
+    http = "Check that GET returns a status from 200 to 399."
+    options = [
+        click.option("--check-tcp", **tcp),
+        click.option("--check-http", metavar="URL", help=http),
+        click.option("--check-cmd", metavar="CMD", help="Check that a shell command exits with 0."),
+        *(
+            click.option(
+                flag, f"check_{name}", type=kind, default=default, show_default=True, help=text
+            )
+            for flag, name, kind, default, text in _TUNING
+        ),
+    ]
+    command: Command = wrapper
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def _check_of(fields: dict[str, Any]) -> checks.Check | None:
+    given = sum(fields[name] is not None for name in _TARGETS)
+    if given > 1:
+        raise click.UsageError("give only one of --check-tcp, --check-http and --check-cmd")
+    if not given:
+        context = click.get_current_context()
+        for flag, name, *_ in _TUNING:
+            if context.get_parameter_source(f"check_{name}") is ParameterSource.COMMANDLINE:
+                raise click.UsageError(f"{flag} needs --check-tcp, --check-http or --check-cmd")
+        return None
+    try:
+        return checks.Check(**fields)
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from None

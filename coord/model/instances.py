@@ -1,0 +1,174 @@
+"""The record of a service instance: a group member whose data is JSON.
+
+Anyone who may write to a service's path can store anything there, and consumers copy instances into
+configuration files and DNS replies. An Instance therefore cannot be built from unsafe text.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from coord.model.errors import BadArgumentsError
+from coord.model.text import printable
+
+SERVICES_ROOT: Final = "/services"
+DRAIN_PREFIX: Final = ".drain-"
+"""With an instance's id, names the persistent child of a service that drains that instance."""
+WEIGHT_MAX: Final = 256
+"""HAProxy's limit, the lowest of the supported load balancers."""
+TAGS_MAX: Final = 256
+FAILURE_CHARACTERS_MAX: Final = 500
+RECORD_BYTES_MAX: Final = 65_536
+
+Status = Literal["healthy", "unhealthy", "draining"]
+
+_NAMES: Final = {
+    what: (re.compile(rf"\w[\w{others}]{{0,{length - 1}}}", re.ASCII), others, length)
+    for what, others, length in (
+        ("service name", "-", 63),
+        ("instance id", ".:-", 300),
+        ("tag", ".:=-", 255),
+    )
+}
+_LABEL: Final = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
+# Resolvers read a name whose last label is a number as an IPv4 address in some other notation.
+_HOST: Final = re.compile(rf"(?:{_LABEL}\.)*(?!(?:[0-9]+|0x[0-9a-f]*)$){_LABEL}")
+_HOST_CHARACTERS_MAX: Final = 253
+_TIME_MS_MAX: Final = 253_402_300_799_999
+"""The end of the year 9999, after which ``datetime`` fails."""
+_STORED: Final = (
+    "address", "port", "weight", "tags", "backup", "healthy", "draining", "failure", "failure_ms",
+)  # fmt: skip
+
+
+def _invalid(what: str, value: object, rule: str) -> BadArgumentsError:
+    return BadArgumentsError(f"invalid {what} {value!r:.80}: {rule}")
+
+
+def checked_name(what: Literal["service name", "instance id", "tag"], name: object) -> str:
+    """Return ``name`` if it is safe in configuration files and shells. Raises BadArgumentsError."""
+    pattern, others, length = _NAMES[what]
+    if not isinstance(name, str) or not pattern.fullmatch(name):
+        rule = f"use 1 to {length} ASCII letters, digits and _, and after the first also"
+        raise _invalid(what, name, f"{rule} {' '.join(others)}")
+    return name
+
+
+def checked_address(address: object) -> str:
+    """Return an IP address or host name in its canonical form. Raises BadArgumentsError."""
+    # ipaddress accepts any text as an IPv6 zone, and a zone means nothing on another host.
+    if isinstance(address, str) and address.isascii() and "%" not in address:
+        try:
+            ip = ipaddress.ip_address(address.removeprefix("[").removesuffix("]"))
+        except ValueError:
+            host = address.lower().removesuffix(".")
+            if len(host) <= _HOST_CHARACTERS_MAX and _HOST.fullmatch(host):
+                return host
+        else:
+            if ip.is_unspecified:
+                raise _invalid("address", address, "give the address that clients connect to")
+            return str(ip)
+    raise _invalid("address", address, "give an IP address or a host name, without a port")
+
+
+def _check_number(what: str, value: object, least: int, most: int) -> None:
+    if type(value) is not int or not least <= value <= most:
+        raise _invalid(what, value, f"give a whole number from {least} to {most}")
+
+
+def parse_endpoint(text: str) -> tuple[str, int]:
+    """Split ``host:port`` or ``[IPv6]:port``. Raises BadArgumentsError."""
+    found = re.fullmatch(r"(\[[^\]]+\]|[^:]+):([0-9]{1,5})", text)
+    if found is None:
+        raise _invalid("endpoint", text, "give HOST:PORT, with an IPv6 address in brackets")
+    _check_number("port", int(found[2]), 1, 65_535)
+    return checked_address(found[1]), int(found[2])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Instance:
+    """One instance of a service. Construction validates each field or raises BadArgumentsError."""
+
+    service: str
+    address: str
+    port: int
+    id: str = ""
+    """Unique within the service. The default is made from the address and the port."""
+    weight: int = 1
+    tags: tuple[str, ...] = ()
+    backup: bool = False
+    healthy: bool = True
+    draining: bool = False
+    failure: str = ""
+    """Why a check last failed. This is free text on one line, so quote or escape it."""
+    failure_ms: int = 0
+    """When that check failed, by the instance's wall clock; 0 if none has."""
+
+    def __post_init__(self) -> None:
+        checked_name("service name", self.service)
+        address = checked_address(self.address)
+        _check_number("port", self.port, 1, 65_535)
+        _check_number("weight", self.weight, 1, WEIGHT_MAX)
+        _check_number("failure_ms", self.failure_ms, 0, _TIME_MS_MAX)
+        for flag in ("backup", "healthy", "draining"):
+            if not isinstance(getattr(self, flag), bool):
+                raise _invalid(flag, getattr(self, flag), "give true or false")
+        if not isinstance(self.tags, list | tuple | set | frozenset) or len(self.tags) > TAGS_MAX:
+            raise _invalid("tags", self.tags, f"give a list of at most {TAGS_MAX} strings")
+        if not isinstance(self.failure, str):
+            raise _invalid("failure", self.failure, "give a string")
+        default_id = f"{address.replace(':', '_')}:{self.port}"
+        canonical = {
+            "address": address,
+            "id": checked_name("instance id", default_id if self.id == "" else self.id),
+            "tags": tuple(sorted({checked_name("tag", tag) for tag in self.tags})),
+            "failure": printable(self.failure[:FAILURE_CHARACTERS_MAX])[:FAILURE_CHARACTERS_MAX],
+        }
+        for name, value in canonical.items():
+            object.__setattr__(self, name, value)
+
+    @property
+    def endpoint(self) -> str:
+        """``address:port``, with an IPv6 address in brackets."""
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{host}:{self.port}"
+
+    @property
+    def status(self) -> Status:
+        """Only a "healthy" instance should get new requests. "draining" overrides the others."""
+        return "draining" if self.draining else "healthy" if self.healthy else "unhealthy"
+
+    def fields(self) -> dict[str, Any]:
+        """The fields that the znode stores; its path holds the service and the id."""
+        return {name: getattr(self, name) for name in _STORED}
+
+    def encode(self) -> bytes:
+        """The znode's data. Raises BadArgumentsError if readers would reject its size."""
+        return _checked_size(json.dumps(self.fields(), separators=(",", ":")).encode())
+
+
+def _checked_size(data: bytes) -> bytes:
+    if len(data) > RECORD_BYTES_MAX:
+        raise BadArgumentsError(f"the instance record is longer than {RECORD_BYTES_MAX} bytes")
+    return data
+
+
+def decode_instance(service: str, name: str, data: bytes) -> Instance:
+    """Read a member whose data is a JSON record or ``host:port``. Raises BadArgumentsError.
+
+    Unknown keys are ignored, so that later releases can add some.
+    """
+    try:
+        text = _checked_size(data).decode("utf-8-sig").strip()
+        record = json.loads(text) if text.startswith("{") else None
+    except (ValueError, RecursionError) as error:
+        raise BadArgumentsError(f"invalid instance record: {error}") from None
+    if record is None:
+        address, port = parse_endpoint(text)
+        return Instance(service=service, id=name, address=address, port=port)
+    known = {key: record[key] for key in _STORED if key in record}
+    return Instance(service=service, id=name, **{"address": None, "port": None, **known})
