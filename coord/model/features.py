@@ -4,5 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-FEATURE_LEVEL: Final = 1
+FEATURE_LEVEL: Final = 2
 """The highest feature level that this version supports."""
+ACCOUNTS_LEVEL: Final = 2
+"""Users, roles and tokens."""

@@ -29,6 +29,7 @@ CHECK_WATCHES: Final = 17
 REMOVE_WATCHES: Final = 18
 MULTI_READ: Final = 22
 AUTH: Final = 100
+SASL: Final = 102
 EPHEMERALS: Final = 103
 COUNT_DESCENDANTS: Final = 104
 SET_WATCHES: Final = 105
@@ -53,6 +54,8 @@ TRANSFER: Final = 224
 SNAPSHOT: Final = 225
 LOG_TAIL: Final = 226
 SESSIONS: Final = 227
+ACCOUNTS: Final = 228
+ACCOUNT_CHANGE: Final = 229
 CONNECT: Final = 300
 
 
@@ -205,7 +208,7 @@ class WhoAmI(NamedTuple):
 class Auth(NamedTuple):
     """Authenticate the connection. Replies () or AuthFailed.
 
-    For scheme "digest", ``credential`` is b"user:password".
+    For scheme "digest", ``credential`` is b"user:password"; for "token", a bearer token.
     """
 
     scheme: str
@@ -214,6 +217,16 @@ class Auth(NamedTuple):
     def __repr__(self) -> str:
         """Without the credential: requests are printed in logs and errors."""
         return f"Auth(scheme={self.scheme!r})"
+
+
+class Sasl(NamedTuple):
+    """One step of ZooKeeper's SASL exchange. Replies (token,) or AuthFailed."""
+
+    token: bytes
+
+    def __repr__(self) -> str:
+        """Without the token, from which a password can be guessed offline."""
+        return "Sasl()"
 
 
 class Sync(NamedTuple):
@@ -331,7 +344,7 @@ class Admin(NamedTuple):
 
 
 Read = Get | Exists | Children | GetAcl
-Question = MultiRead | Ephemerals | CountDescendants | WhoAmI | Auth
+Question = MultiRead | Ephemerals | CountDescendants | WhoAmI | Auth | Sasl
 WatchRequest = AddWatch | RemoveWatches | CheckWatches | SetWatches
 Stream = Watch | ListWatch | Unwatch
 Request = (

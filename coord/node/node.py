@@ -43,7 +43,7 @@ from coord.watch.registry import WatchRegistry
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.ports import Clock, Scheduler, Transport
+    from coord.node.ports import Clock, Offload, Scheduler, Transport
     from coord.node.settings import NodeSettings
     from coord.raft.types import NodeId, SnapshotMeta, Term
     from coord.store.apply.applied import AppliedBatch
@@ -72,7 +72,9 @@ class Node:
         random_bytes: Callable[[int], bytes],
         jitter: Callable[[int], int],
         on_fatal: Callable[[BaseException], None],
+        offload: Offload | None = None,
     ) -> None:
+        self._offload = offload
         self.settings = settings
         self.store = store
         self.clock = clock

@@ -44,6 +44,14 @@ class Scheduler(Protocol):
         ...
 
 
+class Offload(Protocol):
+    """Runs slow computations, such as password hashing, outside the node's thread."""
+
+    def __call__(self, work: Callable[[], Any], done: Callable[[Any], None], /) -> None:
+        """Run ``work``, then pass its result to ``done`` on the node's thread."""
+        ...
+
+
 class PeerHandler(Protocol):
     """What a transport reports."""
 

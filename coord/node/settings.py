@@ -34,6 +34,8 @@ class NodeSettings:
     """Version and build as ``status`` shows them."""
     super_digest: str = field(default="", repr=False)
     """``user:base64`` digest of the identity that no ACL binds; "" without one."""
+    auth_required: bool = False
+    """Clients that have not logged in are denied everything but health probes."""
     reconfig: bool = False
     """ZooKeeper clients may change the membership."""
     read_only: bool = False

@@ -1,0 +1,13 @@
+"""Implements the node's ``Offload`` port with the event loop's thread pool."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+
+def in_thread(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
+    """Run ``work`` in a thread and pass its result to ``done`` on the running loop."""
+    future = asyncio.get_running_loop().run_in_executor(None, work)
+    future.add_done_callback(lambda _: future.cancelled() or done(future.result()))
