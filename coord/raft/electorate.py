@@ -58,8 +58,11 @@ class Electorate:
         return min(first, agreed([value_of(node) if node else 0 for node in self.outgoing]))
 
     def is_decided_by(self, one: NodeId, other: NodeId) -> bool:
-        """These two alone are a majority (while joint: of each configuration)."""
-        return bool(self.agreed(lambda node: int(node in (one, other))))
+        """These two different nodes alone are a majority (while joint: of each configuration)."""
+        incoming, outgoing = self.incoming, self.outgoing
+        if 2 * ((one in incoming) + (other in incoming)) <= len(incoming):
+            return False
+        return not outgoing or 2 * ((one in outgoing) + (other in outgoing)) > len(outgoing)
 
     def verdict(self, votes: Mapping[NodeId, bool]) -> Verdict:
         """Outcome of an election."""

@@ -7,6 +7,9 @@ so the index noted is current for them. Lost rounds are retried under a new numb
 heartbeats. A follower sends its batch to the leader under a context number of its own, also fresh
 at every retry; contexts start at a random number so that an answer to a former life of this process
 is never taken for one to this.
+
+A follower's request also shows that it was in the leader's term after its reads arrived. If the two
+servers are a majority, that is all that a round would prove, so the leader answers at once.
 """
 
 from __future__ import annotations
@@ -55,8 +58,7 @@ def flush(raft: Raft) -> None:
 def _open_round(raft: Raft) -> None:
     reads = raft.reads
     reads.round += 1
-    index = max(raft.log.commit, raft.vouched)
-    reads.rounds.append(Round(reads.round, index, reads.local, reads.remote))
+    reads.rounds.append(Round(reads.round, _read_index(raft), reads.local, reads.remote))
     reads.local = []
     reads.remote = []
     for node in raft.electorate.voters:
@@ -64,6 +66,10 @@ def _open_round(raft: Raft) -> None:
             progress = raft.progress[node]
             send_heartbeat(raft, progress, reads.round, progress.match)
     confirm(raft)
+
+
+def _read_index(raft: Raft) -> Index:
+    return max(raft.log.commit, raft.vouched)
 
 
 def confirm(raft: Raft) -> None:
@@ -97,10 +103,17 @@ def on_heartbeat_round(raft: Raft, message: HeartbeatResponse) -> None:
 
 def on_read_request(raft: Raft, message: ReadRequest) -> None:
     """A follower asks. Refused by all but the leader."""
-    if raft.is_leader:
-        raft.reads.remote.append((message.frm, message.context))
+    sender, electorate = message.frm, raft.electorate
+    if not raft.is_leader:
+        _answer(raft, sender, message.context, Index(0), accepted=False)
+    elif (
+        raft.has_committed_in_term
+        and electorate.lists(sender, message.incarnation)
+        and electorate.is_decided_by(raft.id, sender)
+    ):
+        _answer(raft, sender, message.context, _read_index(raft), accepted=True)
     else:
-        _answer(raft, message.frm, message.context, Index(0), accepted=False)
+        raft.reads.remote.append((sender, message.context))
 
 
 def on_read_response(raft: Raft, message: ReadResponse) -> None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import pytest
+
 from coord.raft import Role
 from coord.raft import messages as m
 from tests.raft.lab import Lab, log_of, say, voters
@@ -151,6 +155,51 @@ def test_6_4_a_follower_asks_the_leader() -> None:
     assert len(lab.sent(m.ReadRequest)) == 1
     lab.settle(2)
     assert lab.peers[3].reads == {7: 3, 8: 3, 9: 3}
+
+
+def _answers_without_a_round(lab, request):
+    lab.drop()
+    lab.feed(request)
+    return [answer.index for answer in lab.sent(m.ReadResponse) if answer.accepted]
+
+
+def test_leader_and_follower_confirm_a_read_if_they_are_a_majority():
+    """The request shows the follower's term, so three voters need no heartbeats."""
+    lab = Lab(3)
+    lab.elect(1)
+
+    assert _answers_without_a_round(lab, say(m.ReadRequest, 3, 1, 2, 5)) == [2]
+    assert lab.sent(m.Heartbeat) == []
+
+
+@pytest.mark.parametrize(
+    ("membership", "sender", "changes"),
+    [
+        pytest.param(voters(1, 2, 3, 4, 5), 3, {}, id="five voters"),
+        pytest.param(voters(1, 2, 3, learners=(4,)), 4, {}, id="learner"),
+        pytest.param(voters(1, 2, 3), 3, {"incarnation": 999}, id="wiped follower"),
+        pytest.param(voters(1, 2, 3), 3, {"term": 1}, id="earlier term"),
+        pytest.param(voters(1, 2, 3), 3, {"term": 3}, id="later term"),
+    ],
+)
+def test_other_requests_do_not_confirm_a_read(membership, sender, changes):
+    """A majority that excludes both servers could have elected another leader."""
+    lab = Lab(membership=membership)
+    lab.elect(1)
+    request = replace(say(m.ReadRequest, sender, 1, 2, 5), **changes)
+
+    assert _answers_without_a_round(lab, request) == []
+
+
+def test_a_forwarded_read_waits_for_an_entry_of_the_term():
+    """The new leader's commit index may lag behind what its predecessor acknowledged."""
+    lab = Lab(3, pre_vote=False)
+    lab.start(1, term=2, log=log_of(2))
+    lab.tick(1, count=20)
+    lab.feed(say(m.VoteResponse, 2, 1, 3, True))
+
+    assert lab[1].role is Role.LEADER
+    assert _answers_without_a_round(lab, say(m.ReadRequest, 2, 1, 3, 5)) == []
 
 
 def test_a_follower_retries_under_a_fresh_context() -> None:
