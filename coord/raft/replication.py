@@ -115,7 +115,8 @@ def on_append_accepted(raft: Raft, message: AppendAccepted) -> None:
     if message.match > raft.log.last:
         detail = f"{message.frm} acknowledges {message.match}, the log ends at {raft.log.last}"
         raise InvariantViolation("acknowledged-was-sent", detail)
-    raft.must_replicate = True
+    if not _is_up_to_date(raft, progress):
+        raft.must_replicate = True
     news = progress.acknowledged(message.match)
     if progress.state is ProgressState.PROBE:
         progress.become_replicate()
@@ -126,6 +127,13 @@ def on_append_accepted(raft: Raft, message: AppendAccepted) -> None:
             advance_commit(raft)
         if raft.is_leader and raft.transferee == progress.id:
             transfer.continue_to(raft, progress)
+
+
+def _is_up_to_date(raft: Raft, progress: Progress) -> bool:
+    """Every entry and the commit index have been sent to the follower."""
+    log = raft.log
+    is_streaming = progress.state is ProgressState.REPLICATE
+    return is_streaming and progress.next > log.last and progress.commit_sent >= log.commit
 
 
 def on_append_rejected(raft: Raft, message: AppendRejected) -> None:

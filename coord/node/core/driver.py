@@ -199,11 +199,11 @@ class Driver:
 
     def flush(self) -> None:
         """Turn queued input into one batch of output."""
-        self._flush_due = False
         if self.stopped:
             return
         self.flushes += 1
         self._events.on_flush()
+        self._flush_due = False  # Only now: this flush handles whatever on_flush has queued.
         if self._proposals:
             self._propose_queued()
         raft, outbox = self.raft, self.outbox
