@@ -159,6 +159,11 @@ class Session:
         return self._phase is _Phase.ATTACHED
 
     @property
+    def has_output(self) -> bool:
+        """Whether :meth:`take_output` may have frames to return."""
+        return bool(self._urgent or self._queue)
+
+    @property
     def hold_until_ms(self) -> int:
         """Until when the service cannot give away what this session holds; 0 if it might already.
 
