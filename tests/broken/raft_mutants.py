@@ -78,7 +78,7 @@ ELECTIONS = (
         "        if term >= self.term:\n            self.term = term",
         "only a higher term clears the vote",
         ("one-vote-per-term", "vote-durable", "election-safety"),
-        Run(19),
+        Run(4),
     ),
     Mutant(
         "all-votes-count",
@@ -88,7 +88,7 @@ ELECTIONS = (
         "granted = sum(votes.values())",
         "a vote counts in the configuration its voter belongs to",
         ("elected-by-majority", "election-safety"),
-        Run(11, 3, membership=True),
+        Run(5, 3, membership=True),
     ),
     Mutant(
         "stale-votes-count",
@@ -98,7 +98,7 @@ ELECTIONS = (
         "elif isinstance(message, _FROM_LEADER) and message.term < raft.term:",
         "an answer from an older term is ignored",
         ("elected-by-majority", "election-safety", "committed-on-durable-majority"),
-        Run(9),
+        Run(8),
     ),
     Mutant(
         "second-vote-in-a-term",
@@ -138,7 +138,7 @@ ELECTIONS = (
         "return raft.installing is None and not raft.disk_is_stuck",
         "only voters campaign",
         ("only-voters-campaign", "only-voters-lead"),
-        Run(1, 3, membership=True),
+        Run(19, 3, membership=True),
     ),
     Mutant(
         "wiped-disk-votes",
@@ -171,7 +171,7 @@ LOGS = (
         "or log.term(index) is None:",
         "a follower too counts only entries of the own term",
         ("commit-of-own-term", "committed-for-ever"),
-        Run(1),
+        Run(9),
     ),
     Mutant(
         "delayed-append-truncates",
@@ -207,7 +207,7 @@ LOGS = (
         "if previous > log.last:",
         "the entry before must match in term",
         ("log-matching", "committed-for-ever", "acknowledged-is-equal"),
-        Run(7),
+        Run(9),
     ),
     Mutant(
         "commit-of-unverified-tail",
@@ -237,7 +237,7 @@ LOGS = (
         "if index == self.commit:\n            return False",
         "the commit index never decreases",
         ("commit-monotonic", "applied-within-commit"),
-        Run(0),
+        Run(1),
     ),
     Mutant(
         "match-moves-back",
@@ -277,7 +277,7 @@ LOGS = (
         "index = Index(min(log.last, raft.leader_match))",
         "a follower counts itself once its own disk has the entry",
         ("committed-on-durable-majority",),
-        Run(1),
+        Run(2),
     ),
     Mutant(
         "overtaken-write-counts",
@@ -373,7 +373,7 @@ READS = (
         "return self.is_leader",
         "no read before an entry of the term is committed",
         ("read-is-fresh", "change-after-term-commit"),
-        Run(14),
+        Run(8),
     ),
     Mutant(
         "old-confirmation-accepted",
@@ -446,7 +446,7 @@ MEMBERSHIPS = (
         "        if self.incoming:\n            return first\n",
         "while joint both majorities decide",
         ("committed-on-durable-majority", "leader-completeness"),
-        Run(13, membership=True),
+        Run(5, membership=True),
     ),
     Mutant(
         "voters-replaced-at-once",
