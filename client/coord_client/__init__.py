@@ -62,13 +62,25 @@ if TYPE_CHECKING:
         Snapshot,
         TreeCache,
     )
+    from coord_client.discovery import (
+        Balancer,
+        Catalog,
+        Instance,
+        NoInstanceError,
+        Service,
+        ServiceState,
+        ServiceView,
+    )
 else:
 
     def __getattr__(name: str) -> object:
-        """Import the caches on first use, which keeps ``import coord_client`` fast."""
+        """Import caches and discovery on first use, which keeps ``import coord_client`` fast."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(importlib.import_module("coord_client.caches"), name)
+        caches = importlib.import_module("coord_client.caches")
+        if name in caches.__all__:
+            return getattr(caches, name)
+        return getattr(importlib.import_module("coord_client.discovery"), name)
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *__all__})
@@ -78,10 +90,12 @@ __all__ = [
     "OPEN",
     "READ_ONLY",
     "Acl",
+    "Balancer",
     "Barrier",
     "CacheChange",
     "CacheUpdate",
     "CachedNode",
+    "Catalog",
     "ChangeKind",
     "ChildrenCache",
     "Client",
@@ -94,6 +108,7 @@ __all__ = [
     "ForeignPathError",
     "Group",
     "Hold",
+    "Instance",
     "Job",
     "LeaderElection",
     "ListedNode",
@@ -102,6 +117,7 @@ __all__ = [
     "Lock",
     "MultiHold",
     "MultiLock",
+    "NoInstanceError",
     "Node",
     "NodeCache",
     "Partition",
@@ -109,6 +125,9 @@ __all__ = [
     "ReadLevel",
     "ReadWriteLock",
     "Semaphore",
+    "Service",
+    "ServiceState",
+    "ServiceView",
     "Snapshot",
     "Stat",
     "Transaction",

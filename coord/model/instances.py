@@ -16,13 +16,11 @@ from coord.model.errors import BadArgumentsError
 from coord.model.text import printable
 
 SERVICES_ROOT: Final = "/services"
-DRAIN_PREFIX: Final = ".drain-"
-"""With an instance's id, names the persistent child of a service that drains that instance."""
 WEIGHT_MAX: Final = 256
 """HAProxy's limit, the lowest of the supported load balancers."""
 TAGS_MAX: Final = 256
 FAILURE_CHARACTERS_MAX: Final = 500
-RECORD_BYTES_MAX: Final = 65_536
+RECORD_BYTES_MAX: Final = 16_384
 
 Status = Literal["healthy", "unhealthy", "draining"]
 
@@ -56,6 +54,13 @@ def checked_name(what: Literal["service name", "instance id", "tag"], name: obje
         rule = f"use 1 to {length} ASCII letters, digits and _, and after the first also"
         raise _invalid(what, name, f"{rule} {' '.join(others)}")
     return name
+
+
+def checked_tags(tags: object) -> tuple[str, ...]:
+    """Return the tags sorted and without repeats. Raises BadArgumentsError."""
+    if not isinstance(tags, list | tuple | set | frozenset) or len(tags) > TAGS_MAX:
+        raise _invalid("tags", tags, f"give a list of at most {TAGS_MAX} strings")
+    return tuple(sorted({checked_name("tag", tag) for tag in tags}))
 
 
 def checked_address(address: object) -> str:
@@ -117,15 +122,13 @@ class Instance:
         for flag in ("backup", "healthy", "draining"):
             if not isinstance(getattr(self, flag), bool):
                 raise _invalid(flag, getattr(self, flag), "give true or false")
-        if not isinstance(self.tags, list | tuple | set | frozenset) or len(self.tags) > TAGS_MAX:
-            raise _invalid("tags", self.tags, f"give a list of at most {TAGS_MAX} strings")
         if not isinstance(self.failure, str):
             raise _invalid("failure", self.failure, "give a string")
         default_id = f"{address.replace(':', '_')}:{self.port}"
         canonical = {
             "address": address,
             "id": checked_name("instance id", default_id if self.id == "" else self.id),
-            "tags": tuple(sorted({checked_name("tag", tag) for tag in self.tags})),
+            "tags": checked_tags(self.tags),
             "failure": printable(self.failure[:FAILURE_CHARACTERS_MAX])[:FAILURE_CHARACTERS_MAX],
         }
         for name, value in canonical.items():

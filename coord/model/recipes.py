@@ -13,6 +13,7 @@ from typing import Final
 from coord.model.errors import MisuseError
 from coord.model.limits import TTL_MS_MAX
 from coord.model.paths import SEQUENCE_WIDTH
+from coord.model.znode import Stat
 
 CONTENDER: Final = "c-"
 READER: Final = "r-"
@@ -27,6 +28,9 @@ LOCK_PATH_TTL_MS: Final = TTL_MS_MAX
 
 A container or a short TTL would also be deleted after a user has stored data or an ACL in it.
 """
+
+DRAIN_PREFIX: Final = ".drain-"
+"""With an instance's id, names the persistent child of a service that drains that instance."""
 
 _NUMBER: Final = rf"-?\d{{{SEQUENCE_WIDTH - 1},}}"
 _CONTENDER: Final = re.compile(rf"({CONTENDER}|{READER}){_NUMBER}")
@@ -66,6 +70,11 @@ def queue_of(names: Iterable[str]) -> list[str]:
 def is_reserved(name: str) -> bool:
     """Whether locks use this name for a child of their path."""
     return name == HOLDER or _CONTENDER.fullmatch(name) is not None
+
+
+def is_drain_marker(name: str, stat: Stat) -> bool:
+    """Whether a child of a group is an operator's drain marker. Members are ephemeral."""
+    return name.startswith(DRAIN_PREFIX) and not stat.ephemeral_owner
 
 
 def may_be_foreign_contender(name: str) -> bool:

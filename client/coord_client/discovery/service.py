@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import math
 import time
 from collections.abc import Iterable, Sequence
@@ -20,8 +19,9 @@ from coord.model.errors import (
     NoNodeError,
     OperationTimeoutError,
 )
-from coord.model.instances import DRAIN_PREFIX, SERVICES_ROOT, Instance, checked_name
+from coord.model.instances import SERVICES_ROOT, Instance, checked_name
 from coord.model.paths import join
+from coord.model.recipes import DRAIN_PREFIX
 from coord_client.client import Client
 from coord_client.discovery.views import service_path
 from coord_client.log import log
@@ -31,11 +31,15 @@ from coord_client.retry import TRANSIENT
 from coord_client.session import ConnectionState
 
 
+class _Instances(Group):
+    _RESTORES_MEMBERS = True
+
+
 class Service:
     """Keeps one instance of a service registered. Use ``async with``.
 
-    The instance is registered again after a session expiry. A change that times out is still
-    published when the cluster returns.
+    The instance is registered again after a session expiry, or if its znode is deleted. A change
+    that times out is still published when the cluster returns.
     """
 
     def __init__(
@@ -54,13 +58,15 @@ class Service:
         acl: Iterable[Acl] | None = None,
     ) -> None:
         """Raises BadArgumentsError; see :class:`Instance` for the fields and Group for ``acl``."""
-        self._group = Group(client, service_path(root, name), acl=acl)
+        self._group = _Instances(client, service_path(root, name), acl=acl)
         self._client = client
         self._instance = Instance(
             service=name, address=address, port=port, id=id, weight=weight, backup=backup
         )
         self._membership: Membership | None = None
         self._publisher: asyncio.Task[None] | None = None
+        self._leaving: asyncio.Task[None] | None = None
+        self._published: bytes | None = None
         self._change(tags=tags, healthy=healthy)
 
     @property
@@ -81,9 +87,11 @@ class Service:
         """
         if self._membership is not None:
             raise MisuseError(f"instance {self._instance.id} is already registered")
-        name, data = self._instance.id, self._instance.encode()
+        name, data = self._instance.id, self._data
         try:
             async with asyncio.timeout(timeout_s):
+                if self._leaving is not None:
+                    await asyncio.wait([self._leaving])
                 try:
                     membership = await self._group.join(name, data, background=not wait)
                 except NodeExistsError:
@@ -92,8 +100,8 @@ class Service:
         except TimeoutError:
             raise self._client.timed_out(f"registering instance {name}", timeout_s) from None
         self._membership = membership
-        if self._instance.encode() != data:
-            self._publish_soon()
+        self._published = data
+        self._change()  # The record may have changed during the wait.
         return self
 
     async def set_health(
@@ -132,11 +140,10 @@ class Service:
     async def close(self, timeout_s: float | None = None) -> None:
         """Deregister. After an OperationTimeoutError, this continues in the background."""
         membership, self._membership = self._membership, None
-        if self._publisher is not None:
-            self._publisher.cancel()
-            self._publisher = None
+        publisher, self._publisher = self._publisher, None
         if membership is not None and self._client.state is not ConnectionState.CLOSED:
-            work = self._client.spawn(self._leave(membership), "coord-service-leave")
+            work = self._client.spawn(self._leave(membership, publisher), "coord-service-leave")
+            self._leaving = work
             await give_back(self._client, work, f"deregistering {self._instance.id}", timeout_s)
 
     async def __aenter__(self) -> Self:
@@ -145,42 +152,41 @@ class Service:
     async def __aexit__(self, *_: object) -> None:
         await release_on_exit(self._client, self.close())
 
-    async def _leave(self, membership: Membership) -> None:
+    async def _leave(self, membership: Membership, publisher: asyncio.Task[None] | None) -> None:
         try:
-            # Views count an instance that disappears without draining as lost.
-            await self._write(membership, replace(self._instance, draining=True))
+            if publisher is not None:
+                await asyncio.wait([publisher])
+            await self._publish(membership, leaving=True)
         finally:
             await membership.leave(math.inf)
 
     def _change(self, **fields: Any) -> None:
         changed = replace(self._instance, **fields)
-        changed.encode()
-        if changed != self._instance:
-            self._instance = changed
-            self._publish_soon()
-
-    def _publish_soon(self) -> None:
-        if self._membership is not None and (self._publisher is None or self._publisher.done()):
+        self._data, self._instance = changed.encode(), changed
+        is_idle = self._publisher is None or self._publisher.done()
+        if self._membership is not None and is_idle and self._data != self._published:
             work = self._publish(self._membership)
             self._publisher = self._client.spawn(work, "coord-service-publish")
 
-    async def _publish(self, membership: Membership) -> None:
-        published = None
-        while published is not self._instance:
-            published = self._instance
-            await self._write(membership, published)
-
-    async def _write(self, membership: Membership, instance: Instance) -> None:
-        for attempt in itertools.count(1):
+    async def _publish(self, membership: Membership, *, leaving: bool = False) -> None:
+        """Write the latest record, through outages."""
+        failures = 0
+        while True:
+            # Views count an instance that disappears without draining as lost.
+            data = replace(self._instance, draining=True).encode() if leaving else self._data
+            if data == self._published:
+                return
+            self._published = None
             try:
-                await membership.update(instance.encode())
+                await membership.update(data)
             except CoordError as error:
                 is_outage = isinstance(error, ConnectionLostError | OperationTimeoutError)
                 if not is_outage and error.code not in TRANSIENT:
                     raise
-                await self._client.back_off(attempt)
+                failures += 1
+                await self._client.back_off(failures)
             else:
-                return
+                self._published = data
 
     async def _wait_published(self, timeout_s: float | None) -> None:
         if self._publisher is not None and not self._publisher.done():

@@ -9,7 +9,8 @@ from types import MappingProxyType
 from typing import Final
 
 from coord.model.errors import BadArgumentsError
-from coord.model.instances import DRAIN_PREFIX, Instance, decode_instance
+from coord.model.instances import Instance, decode_instance
+from coord.model.recipes import DRAIN_PREFIX
 
 LOST_TOGETHER_MS: Final = 60_000
 """Sessions that one outage ends expire at different times, but within about this long."""
@@ -35,16 +36,20 @@ class ServiceState:
         return self.select()
 
     def select(self, *tags: str) -> tuple[Instance, ...]:
-        """Return the instances with all ``tags`` that should get new requests.
+        """Like :meth:`healthy`, but with backups only if there is no other instance."""
+        healthy = self.healthy(*tags)
+        return tuple(each for each in healthy if not each.backup) or healthy
 
-        These are the healthy ones, and backups only if there are no others. If no such instance is
-        registered at all, the lost ones are used: they may only have been cut off from coord.
+    def healthy(self, *tags: str) -> tuple[Instance, ...]:
+        """Return the instances that have all ``tags`` and the status "healthy".
+
+        If no instance with these tags is registered at all, return the lost ones: they may only
+        have been cut off from coord.
         """
         wanted = set(tags)
         found = [each for each in self.instances if wanted.issubset(each.tags)]
         found = found or [each for each in self.lost if wanted.issubset(each.tags)]
-        healthy = tuple(each for each in found if each.status == "healthy")
-        return tuple(each for each in healthy if not each.backup) or healthy
+        return tuple(each for each in found if each.status == "healthy")
 
 
 class Roster:
@@ -74,8 +79,7 @@ class Roster:
                 self._instances[child] = decode_instance(self._name, child, data)
             except BadArgumentsError as error:
                 self._invalid[child] = str(error)
-            else:
-                self._lost.pop(child, None)
+            self._lost.pop(child, None)
         elif old is not None and old.status == "healthy" and child not in self._drained:
             self._lost[child] = (now_ms, old)
 

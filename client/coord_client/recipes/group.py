@@ -22,13 +22,13 @@ from coord.model.errors import (
 from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
 from coord.model.recipe_steps import checked_member_name
-from coord.model.recipes import ForeignPathError, kind_of, refuse_beside_members
+from coord.model.recipes import ForeignPathError, is_drain_marker, kind_of, refuse_beside_members
 from coord.model.znode import Stat
 from coord_client.arguments import check_async_client, checked_acl, checked_data, checked_path
 from coord_client.client import Client
 from coord_client.log import log
 from coord_client.recipes.hold import give_back, outcome_of, release_on_exit
-from coord_client.recipes.sequence import claim, steps_of, wait_gone, wait_session_end
+from coord_client.recipes.sequence import claim, first_of, steps_of, wait_gone, wait_session_end
 from coord_client.session import ConnectionState
 from coord_client.values import WatchBatch
 from coord_client.watches import WatchStream
@@ -38,6 +38,8 @@ class Group:
     """A set of named members with data, stored as ephemeral znodes under ``path``."""
 
     KIND = "group"
+    _RESTORES_MEMBERS = False
+    """Whether a member rejoins when another client deletes its znode."""
 
     def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
         """``acl``: as for :class:`Lock`. It must grant WRITE for :meth:`Membership.update`."""
@@ -58,7 +60,9 @@ class Group:
         available. Refusals are logged and retried; see :attr:`Membership.is_member`.
         """
         path = checked_path(join(self._path, checked_member_name(name)))
-        membership = Membership(self._client, path, checked_data(data), self._acl)
+        membership = Membership(
+            self._client, path, checked_data(data), self._acl, restore=self._RESTORES_MEMBERS
+        )
         if background:
             membership.keep_joined()
         else:
@@ -79,7 +83,7 @@ class Group:
         found = {
             name_of(node.path): node.data or b""
             for node in listing.nodes
-            if node.path != self._path
+            if node.path != self._path and not is_drain_marker(name_of(node.path), node.stat)
         }
         refuse_beside_members(self._path, found)
         return found
@@ -102,8 +106,15 @@ class Membership:
     """One member, until :meth:`leave` (or the end of ``async with``)."""
 
     def __init__(
-        self, client: Client, path: str, data: bytes, acl: tuple[Acl, ...] | None = None
+        self,
+        client: Client,
+        path: str,
+        data: bytes,
+        acl: tuple[Acl, ...] | None = None,
+        *,
+        restore: bool = False,
     ) -> None:
+        self._restores = restore
         self._acl = acl
         self._client = client
         self._path = path
@@ -177,12 +188,23 @@ class Membership:
         if self._stat is not None and self.is_member:
             if self._told is not self._data:  # Updated while it joined.
                 await self._tell(self._stat)
-            await wait_session_end(self._client, self._stat.ephemeral_owner)
+            await self._wait_removed(self._stat)
         if self._stat is None:
             await _prepare(self._client, parent_of(self._path), self._acl)
         elif is_refused:  # Perhaps because the group's own node is gone.
             await claim(self._client, parent_of(self._path), Group.KIND, self._acl)
         await self._create(wait=True)
+
+    async def _wait_removed(self, stat: Stat) -> None:
+        if not self._restores:
+            await wait_session_end(self._client, stat.ephemeral_owner)
+            return
+        with contextlib.suppress(SessionExpiredError):
+            await first_of(
+                wait_session_end(self._client, stat.ephemeral_owner),
+                wait_gone(self._client, self._path),
+            )
+        self._stat = None
 
     async def update(self, data: bytes) -> None:
         """Change the member's data. If the session has ended, the member rejoins with this data."""
@@ -347,7 +369,9 @@ class GroupView:
             self._members = {
                 name_of(node.path): node.data or b""
                 for node in batch.listing
-                if parent_of(node.path) == self._path and node.path != self._path
+                if parent_of(node.path) == self._path
+                and node.path != self._path
+                and not is_drain_marker(name_of(node.path), node.stat)
             }
             self._foreign = {name for name in self._members if kind_of(name)}
         for change in batch.changes:
@@ -357,7 +381,7 @@ class GroupView:
             if change.kind is ChangeKind.DELETED:
                 self._members.pop(name, None)
                 self._foreign.discard(name)
-            else:
+            elif change.stat is None or not is_drain_marker(name, change.stat):
                 self._members[name] = change.data or b""
                 if kind_of(name):
                     self._foreign.add(name)

@@ -13,7 +13,7 @@ from coord.agent import checks
 from coord.cli.common.arguments import DURATION
 from coord.model.errors import ConfigError
 
-Command = Callable[..., None]
+Command = Callable[..., Any]
 
 _TARGETS: Final = ("tcp", "http", "cmd")
 _TUNING: Final = (
@@ -33,12 +33,12 @@ def check_options(
     """
 
     @functools.wraps(function)
-    def wrapper(*args: Any, **kwargs: Any) -> None:
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
         names = (*_TARGETS, *(name for _, name, *_ in _TUNING))
         fields = {name: kwargs.pop(f"check_{name}") for name in names}
         if fields["tcp"] == "" and own_endpoint is not None:
             fields["tcp"] = own_endpoint(kwargs)
-        function(*args, check=_check_of(fields), **kwargs)
+        return function(*args, check=_check_of(fields), **kwargs)
 
     tcp: dict[str, Any] = {"metavar": "HOST:PORT", "help": "Check that a TCP connection succeeds."}
     if own_endpoint is not None:
