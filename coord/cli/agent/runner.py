@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -46,9 +47,10 @@ def run_task(target: context.Target, task: Task) -> None:
     open_client = context.opener()
 
     async def main() -> int | None:
-        with signals() as arrived:
+        report = printer(target.as_json)
+        with signals() as arrived, client_warnings(report):
             async with open_client(replace(target, background=True)) as client:
-                return await _supervise(client, task, printer(target.as_json), arrived)
+                return await _supervise(client, task, report, arrived)
 
     if code := context.run(main()):
         click.get_current_context().exit(code)
@@ -77,6 +79,22 @@ async def _supervise(client: Client, task: Task, report: Report, arrived: Signal
     if client.failure is not None:
         raise client.failure
     return code
+
+
+@contextlib.contextmanager
+def client_warnings(report: Report) -> Iterator[None]:
+    """Report the client library's warnings, such as an unreachable cluster, as events."""
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            report.warning("client", self.format(record))
+
+    log, handler = logging.getLogger("coord_client"), Handler(logging.WARNING)
+    log.addHandler(handler)
+    try:
+        yield
+    finally:
+        log.removeHandler(handler)
 
 
 def printer(as_json: bool, task: str | None = None) -> Report:

@@ -1,0 +1,90 @@
+"""Parse a TOML file, and find the line of a key for error messages."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from coord.model.errors import ConfigError
+from coord_client.files import read_text
+
+Key = tuple[str | int, ...]
+"""The names and array indexes that lead to a value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """A parsed TOML file."""
+
+    path: Path
+    text: str
+    values: dict[str, Any]
+
+    @classmethod
+    def read(cls, path: Path) -> Document:
+        """Raises ConfigError."""
+        text = read_text(path)
+        try:
+            return cls(path, text, tomllib.loads(text))
+        except RecursionError:
+            raise ConfigError(f"{path}: values are nested too deeply") from None
+        except ValueError as error:
+            reason, _, place = str(error).partition(" (at ")
+            found = re.match(r"line (\d+)", place)
+            # tomllib notices an unclosed string or array only at the end of the file.
+            line = found[1] if found else [line for line, _ in _statements(text)][-1]
+            raise ConfigError(f"{path}, line {line}: invalid TOML: {reason}") from None
+
+    def error(self, key: Key, message: str) -> ConfigError:
+        """An error that names the line of ``key``, or of the nearest table that contains it."""
+        lines = _lines(self.text)
+        while key and key not in lines:
+            key = key[:-1]
+        return ConfigError(f"{self.path}{f', line {lines[key]}' if key else ''}: {message}")
+
+
+def _statements(text: str) -> Iterator[tuple[int, str]]:
+    """Each header or assignment with its first line. tomllib reports no positions.
+
+    A statement is the shortest sequence of lines that parses on its own. The last may be invalid.
+    """
+    pending: list[str] = []
+    lines = text.split("\n")
+    for number, line in enumerate(lines, 1):
+        pending.append(line)
+        if len(pending) == 1 or re.search(r"[\]}]|'''|\"\"\"", line):
+            statement = "\n".join(pending)
+            try:
+                _ = tomllib.loads(statement)
+            except ValueError:
+                continue
+            yield number - len(pending) + 1, statement
+            pending = []
+    if pending:
+        yield len(lines) - len(pending) + 1, ""
+
+
+def _lines(text: str) -> dict[Key, int]:
+    lines: dict[Key, int] = {}
+    last_index: dict[Key, int] = {}
+    table: Key = ()
+    for number, statement in _statements(text):
+        value: Any = tomllib.loads(statement)
+        is_header = statement.lstrip().startswith("[")
+        key: Key = () if is_header else table
+        while isinstance(value, dict) and len(value) == 1:
+            ((name, value),) = value.items()
+            key = (*key, name)
+            lines.setdefault(key, number)
+            if is_header and isinstance(value, list):
+                last_index[key] = last_index.get(key, -1) + 1
+            if key in last_index:
+                key = (*key, last_index[key])
+                lines.setdefault(key, number)
+        if is_header:
+            table = key
+    return lines

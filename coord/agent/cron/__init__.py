@@ -1,0 +1,1 @@
+"""Run a scheduled command on at most one host, and record the results."""

@@ -1,0 +1,144 @@
+"""A job's stored state, and the rules for what happens to each due time. No I/O or clock."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Collection
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Any, Final, Self
+
+from coord.agent.cron.schedule import Schedule
+from coord.model.errors import ConfigError
+
+COUNT_MAX: Final = 1_000
+"""Counting the runs of a gap stops here, because it blocks the event loop."""
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One run, or consecutive runs that did not start for the same reason."""
+
+    scheduled: int
+    status: str
+    """running, succeeded, failed, timed_out, stopped, lost, skipped or missed."""
+    host: str | None = None
+    started: float | None = None
+    duration_s: float | None = None
+    exit_code: int | None = None
+    detail: str | None = None
+    until: int | None = None
+    """The last due time, if ``count`` is above 1."""
+    count: int = 1
+    count_is_exact: bool = True
+
+    def describe(self, schedule: Schedule) -> str:
+        """What the status does not say. May be empty."""
+        parts = [self.detail] if self.detail else []
+        if self.exit_code:
+            parts.append(f"exit code {self.exit_code}")
+        if self.status == "skipped":
+            parts.append("an earlier run was still active")
+        if self.until is not None:
+            more = "" if self.count_is_exact else "more than "
+            parts.append(f"{more}{self.count} runs, the last due {schedule.show(self.until)}")
+        return "; ".join(parts)
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The contents of a job's ``history`` znode."""
+
+    schedule: str = ""
+    timezone: str = ""
+    since: float = 0
+    """When the schedule took effect. Earlier times do not count as missed."""
+    last: int = 0
+    """Invariant: never decreases, and no host starts a run that was due at or before it."""
+    runs: tuple[Run, ...] = ()
+
+    @classmethod
+    def decode(cls, data: bytes, path: str) -> Self:
+        """Raises ConfigError. Ignores unknown keys, which a later version may add."""
+        try:
+            stored = json.loads(data or b"{}")
+            runs = tuple(Run(**_known(Run, run)) for run in stored.get("runs", ()))
+            return cls(**_known(cls, stored) | {"runs": runs})
+        except (ValueError, TypeError, AttributeError, RecursionError):
+            raise ConfigError(f"{path} does not hold a cron history; delete it to reset") from None
+
+    def encode(self) -> bytes:
+        """JSON, without the keys that have no value."""
+        stored = asdict(self, dict_factory=lambda items: {k: v for k, v in items if v is not None})
+        return json.dumps(stored, separators=(",", ":")).encode()
+
+    @property
+    def settled(self) -> float:
+        """The time up to which every run is accounted for."""
+        return max(self.last, self.since)
+
+    def uses(self, schedule: Schedule) -> bool:
+        """Whether ``schedule`` is the stored one."""
+        return (self.schedule, self.timezone) == (schedule.expression, schedule.timezone)
+
+    def adopt(self, schedule: Schedule, since: float) -> Self:
+        """Change to ``schedule``, unless it is the stored one."""
+        if self.uses(schedule):
+            return self
+        return replace(self, schedule=schedule.expression, timezone=schedule.timezone, since=since)
+
+    def mark_lost(self, active: Collection[int]) -> Self:
+        """Mark the unfinished runs whose due time is not in ``active``."""
+        runs = (
+            replace(run, status="lost", detail="the host's session ended without a result")
+            if run.status == "running" and run.scheduled not in active
+            else run
+            for run in self.runs
+        )
+        return replace(self, runs=tuple(runs))
+
+    def missed(self, schedule: Schedule, end: float) -> Run | None:
+        """The runs due up to ``end`` that are not accounted for."""
+        last = schedule.latest(self.settled, end)
+        if last is None:
+            return None
+        due = itertools.takewhile(lambda time: time <= last, schedule.after(self.settled))
+        times = list(itertools.islice(due, COUNT_MAX))
+        until = last if len(times) > 1 else None
+        return Run(
+            times[0], "missed", until=until, count=len(times), count_is_exact=times[-1] == last
+        )
+
+    def plan(
+        self, schedule: Schedule, now: float, max_delay_s: float, *, is_blocked: bool
+    ) -> list[Run]:
+        """Account for every run due up to ``now``. Only the last entry can be "running"."""
+        due = schedule.latest(max(self.settled, now - max_delay_s), now)
+        missed = self.missed(schedule, now if due is None else due - 1)
+        runs = [missed] if missed else []
+        if due is not None:
+            runs.append(Run(due, "skipped" if is_blocked else "running"))
+        return runs
+
+    def add(self, new: Collection[Run], keep: int) -> Self:
+        """Append entries. Keeps the last ``keep``, and older ones that are still running."""
+        runs, last = list(self.runs), self.last
+        for run in new:
+            last = max(last, run.until or run.scheduled)
+            if runs and runs[-1].status == run.status and run.status in {"skipped", "missed"}:
+                is_exact = runs[-1].count_is_exact and run.count_is_exact
+                count = runs[-1].count + run.count
+                runs[-1] = replace(runs[-1], until=last, count=count, count_is_exact=is_exact)
+            else:
+                runs.append(run)
+        kept = [run for run in runs[:-keep] if run.status == "running"] + runs[-keep:]
+        return replace(self, last=last, runs=tuple(kept))
+
+    def finish(self, result: Run) -> Self:
+        """Replace a run's entry with its result, even if the run was considered lost."""
+        runs = (result if run.scheduled == result.scheduled else run for run in self.runs)
+        return replace(self, runs=tuple(runs))
+
+
+def _known(kind: type[Run | History], stored: dict[str, Any]) -> dict[str, Any]:
+    return {field.name: stored[field.name] for field in fields(kind) if field.name in stored}

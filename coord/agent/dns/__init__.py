@@ -1,0 +1,1 @@
+"""An authoritative DNS server for registered services. It forwards nothing."""

@@ -1,0 +1,99 @@
+"""Receive DNS messages over UDP and TCP on one address."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import sys
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+TCP_IDLE_S: Final = 10.0
+TCP_CONNECTIONS_MAX: Final = 256
+"""Well below the usual limit of 1,024 descriptors, which the agent's other tasks share."""
+
+_IP_PKTINFO: Final = 8
+"""Linux's value. The socket module has it only from Python 3.12."""
+
+Answer = Callable[[bytes, bool], bytes | None]
+"""Takes a query and whether it came over TCP; returns the reply, if any. Thread-safe."""
+
+
+@contextlib.asynccontextmanager
+async def listening(address: str, port: int, answer: Answer) -> AsyncIterator[None]:
+    """Serve until the block ends. Raises OSError if the address cannot be bound."""
+    loop = asyncio.get_running_loop()
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    connections = _Connections(answer)
+    with socket.socket(family, socket.SOCK_DGRAM) as udp:
+        # On a wildcard address, a reply must come from the address that the query was sent to.
+        if family == socket.AF_INET6:
+            udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        if sys.platform == "linux":
+            v6 = (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO)
+            udp.setsockopt(*(v6 if ":" in address else (socket.IPPROTO_IP, _IP_PKTINFO)), 1)
+        udp.setblocking(False)
+        udp.bind((address, port))
+        server = await asyncio.start_server(connections.accept, address, port)
+        loop.add_reader(udp, _on_datagram, udp, answer)
+        try:
+            yield
+        finally:
+            loop.remove_reader(udp)
+            server.close()
+            await connections.close()
+
+
+def _on_datagram(udp: socket.socket, answer: Answer) -> None:
+    with contextlib.suppress(OSError):  # The client retries a lost query or reply.
+        query, destination, _, client = udp.recvmsg(65_535, 256)
+        if reply := answer(query, False):
+            udp.sendmsg([reply], destination, 0, client)
+
+
+class _Connections:
+    """The open TCP connections, least recently used first."""
+
+    def __init__(self, answer: Answer) -> None:
+        self._answer = answer
+        self._open: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}
+        self._turn = asyncio.Lock()
+        self._is_closed = False
+
+    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._is_closed:
+            writer.transport.abort()
+            return
+        if len(self._open) >= TCP_CONNECTIONS_MAX:
+            # Refusing the new connection would let idle ones lock every client out.
+            self._drop(next(iter(self._open)))
+        self._open[writer] = asyncio.create_task(self._serve(reader, writer))
+
+    async def close(self) -> None:
+        self._is_closed = True
+        tasks = list(self._open.values())
+        for writer in list(self._open):
+            self._drop(writer)
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _drop(self, writer: asyncio.StreamWriter) -> None:
+        self._open.pop(writer).cancel()
+        writer.transport.abort()
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.transport.set_write_buffer_limits(0)  # So that nothing is unsent when it closes.
+        try:
+            with contextlib.suppress(OSError, asyncio.IncompleteReadError):
+                while True:
+                    async with asyncio.timeout(TCP_IDLE_S):
+                        size = int.from_bytes(await reader.readexactly(2))
+                        reply = self._answer(await reader.readexactly(size), True)
+                        if reply is None:
+                            return
+                        self._open[writer] = self._open.pop(writer)
+                        writer.write(len(reply).to_bytes(2) + reply)
+                        await writer.drain()
+        finally:
+            self._open.pop(writer, None)
+            writer.transport.abort()

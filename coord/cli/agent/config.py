@@ -1,0 +1,204 @@
+"""The agent's file. Each table becomes the arguments of a command, which validates them."""
+
+from __future__ import annotations
+
+import contextlib
+import difflib
+import importlib
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import click
+
+from coord.agent.config import Document, Key
+from coord.agent.supervisor import NamedTask
+from coord.cli.agent.runner import TaskCommand
+from coord.cli.common import context
+from coord.model.errors import CoordError
+from coord_client.hosts import join_hosts, parse_connect_string
+
+KINDS: Final = {
+    "register": "register_command",
+    "render": "render_command",
+    "dns": "dns_command",
+    "vip": "vip_command",
+    "elect": "elect_task_command",
+    "cron": "cron_command",
+}
+"""The command of each table. Its module has the table's name, and is imported only if needed."""
+
+_NAMING_KEYS: Final = ("name", "dest", "address", "path")
+_REPEATABLE_NAMES: Final = frozenset({"register", "dns"})
+_NOT_IN_FILE: Final = frozenset({"as_json", "auth_user"})
+
+
+@click.command()
+@context.data_options
+def _connection(target: context.Target) -> None:
+    click.get_current_context().meta["target"] = target
+
+
+CONNECTION_PARAMS: Final = _connection.params
+
+
+class Config(NamedTuple):
+    """A validated file. ``connection`` has the options that ``target`` was made from."""
+
+    target: context.Target
+    connection: Mapping[str, Any]
+    tasks: list[NamedTask]
+
+
+def load(path: Path, overrides: Mapping[str, Any]) -> Config:
+    """Validate the file without starting anything. Raises ConfigError.
+
+    ``overrides`` are connection options from the command line or the environment.
+    """
+    document = Document.read(path)
+    top = {key: value for key, value in document.values.items() if key not in KINDS}
+    params = [each for each in CONNECTION_PARAMS if each.name not in _NOT_IN_FILE]
+    table = _Table(document, (), params)
+    with table.parse(top) as parsed:
+        connection = {"as_json": False, "auth_user": None, **parsed.params, **overrides}
+        parsed.invoke(_connection, **connection)
+        target = parsed.meta["target"]
+        try:
+            _ = parse_connect_string(target.hosts)
+        except CoordError as error:
+            raise click.UsageError(f"--hosts: {error}") from None
+    tasks: list[NamedTask] = []
+    for kind, key, values in _task_tables(document):
+        name, task = _task(document, kind, key, values)
+        is_taken = any(each.name == name for each in tasks)
+        if any(each.task == task for each in tasks) or (is_taken and kind not in _REPEATABLE_NAMES):
+            raise document.error(key, f"an earlier table already defines {name}")
+        tasks.append(NamedTask(f"{name} #{len(tasks) + 1}" if is_taken else name, task))
+    if not tasks:
+        # An editor or a failed copy can leave the file empty. That must not stop every task.
+        tables = ", ".join(f"[[{kind}]]" for kind in KINDS)
+        raise document.error((), f"there are no tasks: add one of {tables}")
+    return Config(target, connection, tasks)
+
+
+def _task_tables(document: Document) -> Iterator[tuple[str, Key, dict[str, Any]]]:
+    for kind, found in document.values.items():
+        if kind not in KINDS:
+            continue
+        if isinstance(found, dict):
+            yield kind, (kind,), found
+        elif isinstance(found, list) and all(isinstance(each, dict) for each in found):
+            yield from ((kind, (kind, index), each) for index, each in enumerate(found))
+        else:
+            raise document.error((kind,), f"{kind} must be a table: write [[{kind}]]")
+
+
+def _task(document: Document, kind: str, key: Key, values: dict[str, Any]) -> NamedTask:
+    command = getattr(importlib.import_module(f"coord.cli.agent.{kind}"), KINDS[kind])
+    assert isinstance(command, TaskCommand)
+    with _Table(document, key, command.task_params).parse(values) as parsed:
+        task = command.build(**parsed.params)
+    subject = next((f" {values[each]}" for each in _NAMING_KEYS if each in values), "")
+    return NamedTask(kind + subject, task)
+
+
+def _key_of(param: click.Parameter) -> str:
+    return max(param.opts, key=len).lstrip("-").replace("-", "_")
+
+
+class _Table:
+    """One table of the file, read as the given command-line parameters."""
+
+    def __init__(self, document: Document, key: Key, params: Sequence[click.Parameter]) -> None:
+        self._document = document
+        self._key = key
+        self._params = {_key_of(param): param for param in params}
+        self._given: dict[str, tuple[Key, Any]] = {}
+
+    @contextlib.contextmanager
+    def parse(self, values: dict[str, Any]) -> Iterator[click.Context]:
+        """Yield the parsed context. Errors, also those of the block, get their line."""
+        self._collect(values, self._key, "")
+        options: list[str] = []
+        arguments: list[str] = []
+        for name, param in self._params.items():
+            if name in self._given:
+                words = self._words(name, param)
+                (arguments if isinstance(param, click.Argument) else options).extend(words)
+            elif param.required:
+                raise self._error(self._key, f"missing key {name}")
+        command = click.Command("", params=list(self._params.values()), add_help_option=False)
+        try:
+            with command.make_context("", [*options, "--", *arguments]) as parsed:
+                yield parsed
+        except (click.UsageError, CoordError) as error:
+            raise self._explain(error) from None
+
+    def _collect(self, values: dict[str, Any], key: Key, prefix: str) -> None:
+        for written, value in values.items():
+            name, place = prefix + written.replace("-", "_"), (*key, written)
+            if isinstance(value, dict) and any(n.startswith(f"{name}_") for n in self._params):
+                self._collect(value, place, f"{name}_")  # [tls] dir is tls_dir.
+                continue
+            singular = self._params.get(name.removesuffix("s"))
+            if name not in self._params and singular is not None and singular.multiple:
+                name = name.removesuffix("s")
+            if name not in self._params:
+                raise self._error(place, f"unknown key {name!r}; {self._hint(name)}")
+            if name in self._given:
+                raise self._error(place, f"{name} is set twice")
+            self._given[name] = place, value
+
+    def _hint(self, name: str) -> str:
+        if self._key and name in map(_key_of, CONNECTION_PARAMS):
+            return "connection settings go above the first table"
+        known = [*self._params, *(() if self._key else KINDS)]
+        close = difflib.get_close_matches(name.lower(), known, n=1)
+        return f"did you mean {close[0]!r}?" if close else f"the keys are {', '.join(known)}"
+
+    def _words(self, name: str, param: click.Parameter) -> list[str]:
+        place, value = self._given[name]
+        flag = max(param.opts, key=len)
+        if isinstance(param, click.Option) and param.is_flag:
+            if not isinstance(value, bool):
+                raise self._error(place, f"{name} must be true or false")
+            return [flag] if value else param.secondary_opts[:1]
+        if isinstance(value, bool) and getattr(param, "flag_value", None) == "":
+            return [f"{flag}="] if value else []  # The option's value is optional.
+        if name == "command" and isinstance(value, str):
+            value = ["/bin/sh", "-c", value] if value.strip() else []
+        is_list = param.multiple or param.nargs == -1 or name == "hosts"
+        items = value if is_list and isinstance(value, list) else [value]
+        if not all(type(each) in {str, int, float} and "\0" not in str(each) for each in items):
+            wanted = "a string or an array of strings" if is_list else "a string or a number"
+            raise self._error(place, f"{name} must be {wanted}")
+        words = [str(each) for each in items]
+        if not words and (param.required or name == "hosts"):
+            raise self._error(place, f"{name} must not be empty")
+        if name == "hosts":
+            try:
+                words = [join_hosts(words)]
+            except CoordError as error:
+                raise self._error(place, str(error)) from None
+        if isinstance(param.type, click.Path):
+            words = [str(self._document.path.absolute().parent / each) for each in words]
+        return words if isinstance(param, click.Argument) else [f"{flag}={each}" for each in words]
+
+    def _explain(self, error: click.UsageError | CoordError) -> CoordError:
+        """Restate a command's error in the file's terms, at the first key that it mentions."""
+        message = error.message if isinstance(error, click.UsageError) else str(error)
+        if isinstance(error, click.BadParameter) and error.param is not None:
+            message = f"{_key_of(error.param)}: {message}"
+        for name in self._params:
+            message = re.sub(rf"(?<![\w'\"-])--{name.replace('_', '-')}(?![\w-])", name, message)
+        mentions = []
+        for name, (place, value) in self._given.items():
+            texts = [each for each in (value,) if isinstance(each, str) and len(each) > 2]
+            pattern = "|".join(map(re.escape, (name, *texts)))
+            if found := re.search(rf"(?<!\w)(?:{pattern})(?!\w)", message, re.IGNORECASE):
+                mentions.append((found.start(), -found.end(), place))
+        return self._error(min(mentions)[2] if mentions else self._key, message)
+
+    def _error(self, place: Key, message: str) -> CoordError:
+        return self._document.error(place, f"[{self._key[0]}] {message}" if self._key else message)

@@ -1,0 +1,145 @@
+"""``coord cron``: run a scheduled command on one host, and show its history."""
+
+from __future__ import annotations
+
+import itertools
+import socket
+import time
+from dataclasses import asdict
+from typing import Any, Final
+
+import click
+
+from coord.agent.cron import task
+from coord.agent.cron.history import History
+from coord.agent.cron.schedule import Schedule
+from coord.agent.tasks import Task
+from coord.cli.agent.runner import TaskCommand
+from coord.cli.common import context, output
+from coord.cli.common.arguments import DURATION, path_argument
+from coord.model.errors import NoNodeError
+
+OVERDUE_S: Final = 60.0
+"""The history shows a run that no host has accounted for after this long as missed."""
+
+_COLOURS: Final = {"succeeded": output.GOOD, "running": None, "skipped": output.DOUBTFUL}
+
+
+@click.command("cron", options_metavar="--history [OPTIONS]")
+@click.option("--history", is_flag=True, expose_value=False, help="Show the history.")
+@path_argument
+@context.data_options
+def history_command(target: context.Target, path: str) -> None:
+    """Show the recorded runs of the job at PATH, oldest first."""
+    try:
+        history, _, _ = context.call(target, lambda client: task.read_history(client, path))
+    except NoNodeError:
+        history = History()
+    if not history.schedule:
+        raise NoNodeError(f"there is no cron job at {path}")
+    schedule, now = Schedule.parse(history.schedule, history.timezone), time.time()
+    # With every host down, nothing records the gap.
+    if overdue := history.missed(schedule, now - OVERDUE_S):
+        history = history.add([overdue], task.KEEP_MAX)
+    if target.as_json:
+        for run in history.runs:
+            output.json_line(asdict(run))
+        return
+    output.echo(f"Schedule: {schedule.expression} ({schedule.timezone})")
+    output.echo(f"Next run: {schedule.show(next(schedule.after(max(now, history.settled))))}")
+    output.echo("")
+    table = output.Table(("DUE", "STATUS", "HOST", "DURATION", "DETAILS"))
+    for run in history.runs:
+        status = output.Cell(run.status, _COLOURS.get(run.status, output.BAD))
+        duration = "" if run.duration_s is None else output.elapsed(run.duration_s * 1_000)
+        due = schedule.show(run.scheduled)
+        table.add(due, status, run.host or "", duration, run.describe(schedule))
+    if history.runs:
+        table.show()
+    else:
+        output.echo("No runs yet.")
+
+
+class CronCommand(TaskCommand):
+    """``--history`` selects a form that has other arguments."""
+
+    def make_context(
+        self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any
+    ) -> click.Context:
+        """Parse ``args`` for the form that they select."""
+        if "--history" in itertools.takewhile(lambda each: each != "--", args):
+            return history_command.make_context(info_name, args, parent, **extra)
+        return super().make_context(info_name, args, parent, **extra)
+
+
+@click.command("cron", cls=CronCommand)
+@click.argument("schedule")
+@path_argument
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.option(
+    "--timezone",
+    default="UTC",
+    show_default=True,
+    metavar="ZONE",
+    help="Time zone of SCHEDULE, such as Europe/Paris.",
+)
+@click.option(
+    "--overlap",
+    type=click.Choice(["skip", "allow"]),
+    default="skip",
+    show_default=True,
+    help="What to do with a run that is due while an earlier one is active on any host. With skip,"
+    " a run is terminated if its host's session is about to expire.",
+)
+@click.option(
+    "--max-delay",
+    "max_delay_s",
+    type=DURATION,
+    default="1m",
+    show_default=True,
+    help="How late a run may start, for example after an outage. A later one is missed.",
+)
+@click.option(
+    "--max-runtime",
+    "max_runtime_s",
+    type=DURATION,
+    help="Terminate a run after this long. Default: no limit.",
+)
+@click.option(
+    "--grace",
+    "grace_s",
+    type=DURATION,
+    default="3s",
+    show_default=True,
+    help="Time between SIGTERM and SIGKILL when a run is terminated.",
+)
+@click.option("--keep", default=50, show_default=True, metavar="N", help="History entries to keep.")
+@click.option(
+    "--identity",
+    default=socket.gethostname,
+    show_default="host name",
+    help="Name of this host in the history.",
+)
+def cron_command(schedule: str, timezone: str, overlap: str, **rest: Any) -> Task:
+    r"""Run COMMAND on SCHEDULE, on one of the hosts that use PATH.
+
+    Start the same command on several hosts. Each scheduled run starts on at most one of them and
+    is never retried. Results and missed runs are recorded below PATH.
+
+    SCHEDULE is 'MINUTE HOUR DAY MONTH WEEKDAY' as in crontab(5), optionally preceded by SECOND,
+    or @hourly, @daily, @weekly, @monthly or @yearly.
+
+    \b
+    Examples:
+      coord cron '30 2 * * *' /cron/backup -- backup.sh --full
+      coord cron --history /cron/backup     show the recorded runs
+
+    \b
+    Environment of COMMAND:
+      COORD_SCHEDULED  when the run was due, such as 2030-01-31T02:30:00Z
+      COORD_TOKEN      fencing token, greater for each run
+      COORD_GUARD      znode to guard transactions with, as for coord lock
+      COORD_PATH       PATH
+    """
+    parsed = Schedule.parse(schedule, timezone)
+    return Task(task.run, task.CronSettings(parsed, allow_overlap=overlap == "allow", **rest))

@@ -1,0 +1,54 @@
+"""``coord dns``: answer DNS queries for registered services."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from coord.agent.dns import task
+from coord.agent.tasks import Task
+from coord.cli.agent.runner import TaskCommand
+from coord.cli.common.arguments import DURATION_OR_ZERO, PATH
+
+_DEFAULTS = task.DnsSettings()
+
+
+@click.command("dns", cls=TaskCommand)
+@click.option(
+    "--listen",
+    multiple=True,
+    default=_DEFAULTS.listen,
+    show_default=True,
+    metavar="ADDRESS:PORT",
+    help="Where to listen, over UDP and TCP. Can be repeated.",
+)
+@click.option("--domain", default=_DEFAULTS.domain, show_default=True, help="The zone's name.")
+@click.option(
+    "--ttl",
+    "ttl_s",
+    type=DURATION_OR_ZERO,
+    default=f"{_DEFAULTS.ttl_s}s",
+    show_default=True,
+    help="How long resolvers may cache an answer, including a negative one.",
+)
+@click.option(
+    "--root", type=PATH, default=_DEFAULTS.root, show_default=True, help="Parent of the services."
+)
+def dns_command(**options: Any) -> Task:
+    r"""Answer DNS queries with the healthy instances of registered services.
+
+    Queries outside the domain are refused, not forwarded. While the cluster is unreachable, answers
+    come from the last known state.
+
+    \b
+    Names, each with A, AAAA and SRV records:
+      NAME.service.coord        the instances of service NAME
+      TAG.NAME.service.coord    those that have the tag
+      _NAME._tcp.service.coord  the same as NAME.service.coord
+
+    \b
+    Example:
+      dig @127.0.0.1 -p 8600 web.service.coord SRV
+    """
+    return Task(task.run, task.DnsSettings(**options))
