@@ -79,6 +79,11 @@ class Admission:
             )
         return None
 
+    @staticmethod
+    def queues(conn: Connection, refusal: CoordError) -> bool:
+        """Whether the write waits in line instead of being answered with ``refusal``."""
+        return conn.is_zookeeper and isinstance(refusal, OverloadedError)
+
     def forget(self, conn: Connection) -> None:
         """The connection has ended: nobody waits for its writes."""
         self.writes_in_flight -= len(conn.in_flight)

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from coord.node.gateway.interfaces import Responder
     from coord.node.gateway.listings import Listing
     from coord.node.gateway.reads import ReadServer
-    from coord.node.gateway.time_slices import Job, Turns
+    from coord.node.gateway.time_slices import Turns
+    from coord.node.time_slices import Job
 
     _Answer = Callable[[Connection, Any], tuple[Any, ...] | None]
     """The body of a reply; None: ask again in the next turn."""

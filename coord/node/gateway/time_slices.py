@@ -1,48 +1,74 @@
-"""Runs long requests round-robin, one slice per event loop iteration."""
+"""Runs a connection's long requests as jobs of ``coord.node.time_slices``, in session order."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 from coord.node.gateway.connection import Pause, Phase
+from coord.node.time_slices import TimeSlices
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
-    from coord.node.ports import Scheduler
+    from coord.node.ports import Cancellable
+    from coord.node.time_slices import Job
 
-Job = Callable[[], bool]
-"""Does one slice; True: that was the last."""
+LOGGED_PATH_CHARS_MAX: Final = 256
+
+
+class _NoClock:
+    def monotonic_ms(self) -> int:
+        return 0
+
+    def wall_ms(self) -> int:
+        return 0
 
 
 class Turns:
-    """The jobs of one node, in rotation.
+    """Pauses a connection while its job runs.
 
-    Invariant: every job's connection is held: it has one job at most, nothing overtakes the
-    answer, and there are no more jobs than connections.
+    A connection thus has at most one such job, and nothing overtakes the job's reply.
     """
 
-    def __init__(self, scheduler: Scheduler) -> None:
+    def __init__(self, slices: Any) -> None:
         self.gateway: Responder
-        self._scheduler = scheduler
-        self._jobs: deque[tuple[Connection, Job]] = deque()
+        self.slices: TimeSlices = (
+            slices if isinstance(slices, TimeSlices) else TimeSlices(slices, _NoClock())
+        )
 
-    def add(self, conn: Connection, job: Job) -> None:
-        """Begin in the next turn; the connection goes on when the job is done."""
+    def add(self, conn: Connection, job: Job, request: Any = None) -> None:
+        """Run a long job. ``request`` is named in the log if a slice is slow."""
         conn.pause(Pause.TIME_SLICES)
-        self._jobs.append((conn, job))
-        if len(self._jobs) == 1:
-            self._scheduler.call_soon(self._turn)
+        self.slices.add(partial(self._run, conn, job), partial(describe, conn, request))
 
-    def _turn(self) -> None:
-        conn, job = self._jobs[0]
-        is_done = conn.phase is Phase.CLOSED or job()
-        self._jobs.popleft()
-        if not is_done:
-            self._jobs.append((conn, job))
-        if self._jobs:
-            self._scheduler.call_soon(self._turn)
-        if is_done:
-            self.gateway.release(conn, Pause.TIME_SLICES)
+    def defer(self, conn: Connection, job: Job, request: Any) -> None:
+        """Run a short request that found the budget spent."""
+        conn.pause(Pause.TIME_SLICES)
+        self.slices.defer(partial(self._run, conn, job), partial(describe, conn, request))
+
+    def call_soon(self, call: Callable[[], None], /) -> object:
+        """Run a call in the next iteration."""
+        return self.slices.scheduler.call_soon(call)
+
+    def call_later(self, delay_ms: int, call: Callable[[], None]) -> Cancellable:
+        """Run a call after a delay."""
+        return self.slices.scheduler.call_later(delay_ms, call)
+
+    def _run(self, conn: Connection, job: Job) -> bool:
+        if conn.phase is not Phase.CLOSED and not job():
+            return False
+        self.gateway.release(conn, Pause.TIME_SLICES)
+        return True
+
+
+def describe(conn: Connection, request: Any) -> dict[str, object]:
+    """The log fields for a request. They include no values or credentials."""
+    fields: dict[str, object] = {"session": f"{conn.session:#x}", "address": conn.address}
+    if request is not None:
+        fields["request"] = type(request).__name__
+        if path := getattr(request, "path", ""):
+            fields["path"] = path[:LOGGED_PATH_CHARS_MAX]
+    return fields

@@ -40,6 +40,9 @@ class AppliedBatch:
     changes: list[Change]
     over_quota: dict[str, str]
     """Roots of subtrees that a write took, or would have taken, past a limit, and which."""
+    unread: dict[tuple[str, bytes], bytes]
+    """Blob keys, by (path, prev_stat), of the old values that ``changes`` leave out. They can be
+    read from the tree's file until the next step of a flush."""
 
     def __init__(self, first: int, last: int, term: int) -> None:
         self.first = first
@@ -48,6 +51,7 @@ class AppliedBatch:
         self.results = []
         self.changes = []
         self.over_quota = {}
+        self.unread = {}
 
     def absorb(self, later: AppliedBatch) -> None:
         """Take over the batch that followed."""
@@ -55,6 +59,7 @@ class AppliedBatch:
         self.results += later.results
         self.changes += later.changes
         self.over_quota |= later.over_quota
+        self.unread |= later.unread
 
 
 @dataclass(frozen=True, slots=True)

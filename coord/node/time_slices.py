@@ -1,0 +1,132 @@
+"""Shares the event loop between Raft and all work whose size depends on user data.
+
+Raft, apply and session expiry are not scheduled here: they run in every iteration of the loop.
+Everything else draws on a budget that is renewed once per iteration. Work that finds the budget
+spent, or that is known to be long, becomes a job, and jobs take turns one slice at a time.
+
+Work is counted in units of about a microsecond, estimated from items and bytes. Counting instead
+of timing keeps the simulator deterministic and lets tests assert the size of a slice.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from coord.model.histogram import Histogram
+from coord.model.limits import TICK_MS
+
+if TYPE_CHECKING:
+    from coord.node.ports import Clock, Scheduler
+
+log = logging.getLogger(__name__)
+
+INLINE_WORK: Final = 12_000
+"""Budget for the work that is done on arrival, in one iteration."""
+TURN_WORK: Final = 4_000
+"""Budget for each of the two queues, in one iteration."""
+FIRST_SLICE_WORK: Final = 200
+"""Budget for the first slice of deferred work: enough for a few small requests."""
+JOB_WORK: Final = 20
+"""The cost of running a job at all."""
+TURN_MS: Final = 10
+"""A turn also ends after this long, in case the estimates are too low for this machine."""
+SLOW_SLICE_MS: Final = 100
+SLOW_LOG_INTERVAL_MS: Final = 1_000
+LAG_BOUNDS_S: Final = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
+
+Job = Callable[[], bool]
+"""Runs one slice, and returns True if that was the last."""
+Describe = Callable[[], dict[str, object]]
+"""Returns the log fields that name a job's request. Called only after a slow slice."""
+
+
+class TimeSlices:
+    """The budget and the jobs of one server.
+
+    Deferred work first gets a short slice ahead of the long jobs, as in the FQ-CoDel packet
+    scheduler. A session that asks for little therefore never waits for those that ask for much.
+    """
+
+    def __init__(self, scheduler: Scheduler, clock: Clock) -> None:
+        self.left = INLINE_WORK
+        """The remaining budget. Start no work that can wait unless it is positive."""
+        self.lag_s = Histogram(LAG_BOUNDS_S)
+        """How late the event loop has run its ticks."""
+        self.slow_slices = 0
+        self.scheduler = scheduler
+        self._clock = clock
+        self._new: deque[tuple[Job, Describe]] = deque()
+        self._long: deque[tuple[Job, Describe]] = deque()
+        self._is_turn_due = False
+        self._is_in_turn = False
+        self._ticked_ms = -1
+        self._quiet_until_ms = 0
+
+    def charge(self, work: int) -> None:
+        """Count work that was done."""
+        self.left -= work
+        if self.left < INLINE_WORK // 2 and not self._is_turn_due:
+            self._request_turn()
+
+    def add(self, job: Job, describe: Describe) -> None:
+        """Queue a long job."""
+        self._long.append((job, describe))
+        self._request_turn()
+
+    def defer(self, job: Job, describe: Describe) -> None:
+        """Queue work that found the budget spent. What a job leaves over counts as long."""
+        (self._long if self._is_in_turn else self._new).append((job, describe))
+        self._request_turn()
+
+    def tick(self, now_ms: int) -> None:
+        """Measure the loop's lag. Called on every tick."""
+        if 0 <= self._ticked_ms < now_ms:
+            self.lag_s.observe(max(0, now_ms - self._ticked_ms - TICK_MS) / 1_000)
+        self._ticked_ms = now_ms
+        if not self._is_turn_due:
+            self.left = INLINE_WORK
+
+    def report(self, took_ms: int, describe: Describe) -> None:
+        """Count and log a slice that was slow."""
+        if took_ms < SLOW_SLICE_MS:
+            return
+        self.slow_slices += 1
+        now_ms = self._clock.monotonic_ms()
+        if now_ms >= self._quiet_until_ms:
+            self._quiet_until_ms = now_ms + SLOW_LOG_INTERVAL_MS
+            log.warning("slow time slice", extra={"duration_ms": took_ms, **describe()})
+
+    def _request_turn(self) -> None:
+        if not self._is_turn_due:
+            self._is_turn_due = True
+            self.scheduler.call_soon(self._turn)
+
+    def _turn(self) -> None:
+        self._is_in_turn = True
+        self._serve(self._new, FIRST_SLICE_WORK)
+        self._serve(self._long, TURN_WORK)
+        self._is_in_turn = self._is_turn_due = False
+        self.left = INLINE_WORK
+        if self._new or self._long:
+            self._request_turn()
+
+    def _serve(self, jobs: deque[tuple[Job, Describe]], slice_work: int) -> None:
+        """Give jobs one slice each until the queue's budget is spent."""
+        if not jobs:
+            return
+        room = TURN_WORK
+        began_ms = now_ms = self._clock.monotonic_ms()
+        for _ in range(len(jobs)):
+            job, describe = entry = jobs.popleft()
+            self.left = slice_work
+            if not job():
+                self._long.append(entry)
+                self.left = min(self.left, 0)  # An unfinished job has used its whole slice.
+            room -= JOB_WORK + slice_work - self.left
+            before_ms, now_ms = now_ms, self._clock.monotonic_ms()
+            self.report(now_ms - before_ms, describe)
+            if room <= 0 or now_ms - began_ms >= TURN_MS:
+                return

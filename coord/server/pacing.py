@@ -1,0 +1,205 @@
+"""Keeps socket input and output within the event loop's budget, and bounds unsent output.
+
+Once the budget is spent, bytes wait here for their connection's turn. To the gateway and to the
+client that is indistinguishable from a slow network, so no ordering rule is involved.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model.limits import KIB, MIB, REPLY_BURST_BYTES
+from coord.node.gateway.time_slices import describe
+from coord.node.time_slices import INLINE_WORK, TimeSlices
+from coord.server.connection import ClientConnection
+
+if TYPE_CHECKING:
+    from coord.node.gateway.gateway import Gateway
+    from coord.server.newcomers import Newcomers
+
+log = logging.getLogger(__name__)
+
+HEARTBEAT_BYTES_MAX: Final = 16
+"""A read this short, such as a heartbeat of either protocol, never waits."""
+PIECE_BYTES_MIN: Final = 1 * KIB
+HELD_WRITES_MAX: Final = 64
+HELD_WRITE_BYTES_MAX: Final = 16 * KIB
+READ_WORK: Final = 16
+WRITE_WORK: Final = 12
+UNSENT_BYTES_MAX: Final = 256 * MIB
+"""Output that the congested connections of one server may hold together."""
+
+
+class PacedConnection(ClientConnection):
+    """A client connection that takes turns with the others when the server is busy.
+
+    Invariant: the socket is not read while ``_input`` waits.
+    """
+
+    __slots__ = (
+        "_input",
+        "_is_congested",
+        "_is_paused",
+        "_output",
+        "_slices",
+        "_undecoded",
+        "_unsent",
+    )
+
+    def __init__(
+        self, gateway: Gateway, newcomers: Newcomers, unsent: UnsentOutput, **options: Any
+    ) -> None:
+        super().__init__(gateway, newcomers, **options)
+        self._unsent = unsent
+        self._slices: TimeSlices = gateway.slices
+        self._input = b""
+        self._undecoded = 0
+        """Bytes of the incomplete frame, which are charged when it is decoded."""
+        self._is_paused = False
+        """The gateway has asked not to read."""
+        self._output: list[bytes] | None = None
+        self._is_congested = False
+
+    # --- input ----------------------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        """Handle as many requests as the budget allows, and keep the rest."""
+        slices, size = self._slices, len(data)
+        if self._input:  # TLS may still deliver what it has decrypted.
+            self._input += data
+        elif size <= PIECE_BYTES_MIN and (slices.left > 0 or size <= HEARTBEAT_BYTES_MAX):
+            ClientConnection.data_received(self, data)
+            slices.charge(READ_WORK + (size + self._undecoded >> 2))
+            self._undecoded = 0
+        elif rest := self._feed(data):
+            self._input = rest
+            super().pause_reading()
+            slices.defer(self._feed_rest, self._describe)
+
+    def _feed(self, data: bytes) -> bytes:
+        slices, conn, at = self._slices, self._conn, 0
+        while at < len(data) and slices.left > 0 and self._is_open():
+            # The first read stays whole, because it decides which protocol gets the socket.
+            piece = data if conn is None else data[at : at + max(PIECE_BYTES_MIN, 2 * slices.left)]
+            at += len(piece)
+            received = -1 if conn is None else conn.traffic.received
+            ClientConnection.data_received(self, piece)
+            self._undecoded += len(piece)
+            if conn is not None and conn.traffic.received == received:
+                slices.charge(len(piece) >> 10)
+            else:
+                slices.charge(READ_WORK + min(self._undecoded >> 2, INLINE_WORK))
+                self._undecoded = 0
+        return data[at:] if self._is_open() else b""
+
+    def _feed_rest(self) -> bool:
+        data, self._input = self._input, b""
+        if self._conn is None:
+            self._read_again()
+            self._feed(data)
+        else:
+            self._input = self._feed(data)
+            self._read_again()
+        return not self._input
+
+    def _read_again(self) -> None:
+        if not self._input and not self._is_paused and self._is_open():
+            super().resume_reading()
+
+    def pause_reading(self) -> None:
+        """Stop reading until ``resume_reading``."""
+        self._is_paused = True
+        super().pause_reading()
+
+    def resume_reading(self) -> None:
+        """Read again, once the input that waits has been handled."""
+        self._is_paused = False
+        self._read_again()
+
+    # --- output ---------------------------------------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        """Send now, or in this connection's turn if the budget is spent."""
+        if self._output is not None:
+            self._output.append(data)
+            # The gateway stops only for a full socket, so much output must reach the socket.
+            if len(self._output) > HELD_WRITES_MAX or len(data) > HELD_WRITE_BYTES_MAX:
+                self._write_rest()
+        elif self._slices.left > 0 or len(data) > REPLY_BURST_BYTES:
+            self._write(data)
+        else:
+            self._output = [data]
+            self._slices.defer(self._write_rest, self._describe)
+
+    def _write(self, data: bytes) -> None:
+        ClientConnection.write(self, data)
+        self._slices.charge(WRITE_WORK + (len(data) >> 11))
+        if self._is_congested and self._transport is not None:
+            self._unsent.hold(self, self._transport.get_write_buffer_size())
+
+    def _write_rest(self) -> bool:
+        output, self._output = self._output, None
+        if output and self._is_open():
+            self._write(b"".join(output))
+        return True
+
+    def close(self) -> None:
+        """Send what waits, then close."""
+        self._write_rest()
+        super().close()
+
+    def pause_writing(self) -> None:
+        """The socket is full."""
+        self._is_congested = True
+        super().pause_writing()
+
+    def resume_writing(self) -> None:
+        """The socket has drained."""
+        self._release_unsent()
+        super().resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """The socket is closed."""
+        self._release_unsent()
+        super().connection_lost(exc)
+
+    def _release_unsent(self) -> None:
+        if self._is_congested:
+            self._is_congested = False
+            self._unsent.release(self)
+
+    def drop_slow_reader(self) -> None:
+        """Close at once. The client can reconnect and keeps its session."""
+        log.warning(
+            "closing connection: too much unsent output on this server", extra=self._describe()
+        )
+        if self._transport is not None:
+            self._transport.abort()
+
+    def _is_open(self) -> bool:
+        return self._transport is not None and not self._transport.is_closing()
+
+    def _describe(self) -> dict[str, object]:
+        return {"address": self._address} if self._conn is None else describe(self._conn, None)
+
+
+class UnsentOutput:
+    """The output held by one server's congested connections, the longest congested first."""
+
+    def __init__(self) -> None:
+        self._held: dict[PacedConnection, int] = {}
+        self._total = 0
+
+    def hold(self, connection: PacedConnection, size: int) -> None:
+        """Record a connection's unsent bytes. Above the limit, the slowest readers are closed."""
+        self._total += size - self._held.get(connection, 0)
+        self._held[connection] = size
+        while self._total > UNSENT_BYTES_MAX and len(self._held) > 1:
+            slowest = next(iter(self._held))
+            self.release(slowest)
+            slowest.drop_slow_reader()
+
+    def release(self, connection: PacedConnection) -> None:
+        """The connection has drained or closed."""
+        self._total -= self._held.pop(connection, 0)
