@@ -101,6 +101,11 @@ class BehindTable:
         if found is not None:
             self.dirty[found[0]] = found[1]
 
+    def is_flushed(self, key: bytes) -> bool:
+        """Whether only the engine holds the record."""
+        del key
+        return False
+
     def settle(self, folded: Changed) -> None:
         """These records are in the engine now; what has changed since stays dirty."""
         clean, dirty = self.clean, self.dirty
