@@ -32,6 +32,7 @@ from coord_client.background import Background
 from coord_client.caches import ChildrenCache, LiveConfig, NodeCache, TreeCache
 from coord_client.caches.config import NO_DEFAULT, Format
 from coord_client.client import REQUEST_TIMEOUT_S, Client
+from coord_client.discovery import SERVICES_ROOT, Catalog, Service, ServiceView
 from coord_client.recipes import (
     Barrier,
     Counter,
@@ -47,6 +48,7 @@ from coord_client.recipes import (
 )
 from coord_client.session import ConnectionState
 from coord_client.sync_caches import SyncChildrenCache, SyncLiveConfig, SyncNodeCache, SyncTreeCache
+from coord_client.sync_discovery import SyncCatalog, SyncService, SyncServiceView
 from coord_client.sync_locks import SyncMultiHold, SyncReadWriteLock
 from coord_client.sync_recipes import SyncBaseLock, SyncElection, SyncGroup, SyncHold, SyncLock
 from coord_client.sync_work import (
@@ -463,6 +465,47 @@ class SyncClient:
         """See coord_client.Group."""
         background, inner = self._started()
         return SyncGroup(background, inner, Group(inner, path, acl=acl))
+
+    def service(
+        self,
+        name: str,
+        *,
+        address: str,
+        port: int,
+        id: str = "",
+        weight: int = 1,
+        tags: Sequence[str] = (),
+        backup: bool = False,
+        healthy: bool = True,
+        root: str = SERVICES_ROOT,
+        acl: Iterable[Acl] | None = None,
+    ) -> SyncService:
+        """See coord_client.Service."""
+        background, inner = self._started()
+        service = Service(
+            inner,
+            name,
+            address=address,
+            port=port,
+            id=id,
+            weight=weight,
+            tags=tags,
+            backup=backup,
+            healthy=healthy,
+            root=root,
+            acl=acl,
+        )
+        return SyncService(background, inner, service)
+
+    def service_view(self, name: str, *, root: str = SERVICES_ROOT) -> SyncServiceView:
+        """See coord_client.ServiceView."""
+        background, inner = self._started()
+        return SyncServiceView(background, ServiceView(inner, name, root=root))
+
+    def catalog(self, *, root: str = SERVICES_ROOT) -> SyncCatalog:
+        """See coord_client.Catalog."""
+        background, inner = self._started()
+        return SyncCatalog(background, Catalog(inner, root=root))
 
     def barrier(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncBarrier:
         """See coord_client.Barrier."""
