@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any, Final, NoReturn
 
 import click
 
+from coord.agent.shell import RETRY_S, run_shell
 from coord.cli.common import context, exits, output
 from coord.cli.common.arguments import path_argument
 from coord.cli.common.context import Target
@@ -21,7 +21,6 @@ from coord.cli.mirror.transfer import Pull, Push, Transfer
 from coord.model.errors import BadArgumentsError, CoordError, OperationTimeoutError, StorageError
 from coord_client import Client, TreeCache
 
-RETRY_S: Final = 5.0
 STDERR: Final = 2
 
 
@@ -44,10 +43,7 @@ class _Mirror:
             raise StorageError(f"{error.filename}: {error.strerror}") from error
         if not (self.reload and self._needs_reload):
             return exits.OK
-        process = await asyncio.create_subprocess_shell(
-            self.reload, stdin=subprocess.DEVNULL, stdout=STDERR
-        )
-        code = exits.of_returncode(await process.wait())
+        code = exits.of_returncode(await run_shell(self.reload, STDERR))
         self._needs_reload = code != exits.OK
         if self._needs_reload:
             output.note(f"the reload command exited with {code}")

@@ -1,0 +1,121 @@
+"""Keep listing the instances that were lost together. No I/O.
+
+When most instances of a service lose their sessions at about the same time, a fault between them
+and coord is more likely than their death. Removing them would turn that fault into an outage, and
+sending all traffic to the first one that returns would overload it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
+
+from coord_client.discovery import Instance, ServiceState
+
+
+class Selection(NamedTuple):
+    """The instances of ``service`` that have all of ``tags``."""
+
+    service: str
+    tags: tuple[str, ...]
+
+    def __str__(self) -> str:
+        return f"{self.service} (tag {', '.join(self.tags)})" if self.tags else self.service
+
+
+class _Loss(NamedTuple):
+    instance: Instance
+    at_s: float
+    healthy_before: int
+
+
+@dataclass
+class Retention:
+    """The recent history of one selection. Times are on the wall clock, to outlast a restart."""
+
+    selection: Selection
+    release_at_s: float | None = None
+    """When the retained instances go. None while no registered instance could replace them."""
+    _registered: list[Instance] = field(default_factory=list)
+    _lost: dict[str, _Loss] = field(default_factory=dict)
+    _wanted: int = 0
+    """The number of healthy instances before a mass loss; 0 if nothing is retained."""
+
+    @property
+    def retained(self) -> list[Instance]:
+        """The instances that are listed although they are not registered."""
+        return [loss.instance for loss in self._lost.values()] if self._wanted else []
+
+    @property
+    def instances(self) -> list[Instance]:
+        """The registered and the retained instances, sorted by id."""
+        return sorted([*self._registered, *self.retained], key=lambda each: each.id)
+
+    def update(self, state: ServiceState, now_s: float, retain_s: float) -> None:
+        """Take in the service's state. Call it for each change, and at ``release_at_s``."""
+        before = _healthy(self._registered)
+        tags = set(self.selection.tags)
+        self._registered = [each for each in state.instances if tags.issubset(each.tags)]
+        healthy = len(_healthy(self._registered))
+        known = {each.id for each in state.instances} | state.drained
+        # An instance that leaves on purpose drains first, so it is not in ``before``.
+        new = {each.id: _Loss(each, now_s, len(before)) for each in before if each.id not in known}
+        if self._lost or new:
+            endpoints = {each.endpoint for each in state.instances}
+            self._lost = {
+                name: loss
+                for name, loss in (self._lost | new).items()
+                if name not in known
+                and loss.instance.endpoint not in endpoints
+                and (self._wanted or now_s - loss.at_s < retain_s)
+            }
+        if new.keys() & self._lost.keys():
+            peak = max(self._wanted, *(loss.healthy_before for loss in self._lost.values()))
+            if 2 * healthy < peak:
+                self._wanted, self.release_at_s = peak, None
+        if not self._wanted:
+            return
+        self.release_at_s = (self.release_at_s or now_s + retain_s) if healthy else None
+        is_due = not retain_s or (self.release_at_s is not None and now_s >= self.release_at_s)
+        if is_due or not self._lost or healthy >= self._wanted:
+            self._lost, self._wanted, self.release_at_s = {}, 0, None
+
+    def dump(self) -> dict[str, Any]:
+        """JSON values for :meth:`load`."""
+        return {
+            "service": self.selection.service,
+            "tags": self.selection.tags,
+            "release_at_s": self.release_at_s,
+            "wanted": self._wanted,
+            "healthy": [_dump(each) for each in _healthy(self._registered)],
+            "lost": [[_dump(each), at_s, before] for each, at_s, before in self._lost.values()],
+        }
+
+    @classmethod
+    def load(cls, saved: dict[str, Any]) -> Retention:
+        """Raises BadArgumentsError, LookupError, TypeError or ValueError."""
+        service, release_at_s = str(saved["service"]), saved["release_at_s"]
+        lost = [
+            _Loss(Instance(service=service, **each), float(at_s), int(before))
+            for each, at_s, before in saved["lost"]
+        ]
+        return cls(
+            Selection(service, tuple(map(str, saved["tags"]))),
+            None if release_at_s is None else float(release_at_s),
+            [Instance(service=service, **each) for each in saved["healthy"]],
+            {loss.instance.id: loss for loss in lost},
+            int(saved["wanted"]),
+        )
+
+
+def without_free_text(instance: Instance) -> Instance:
+    """The output of a failed check could inject configuration, so templates do not get it."""
+    return replace(instance, failure="") if instance.failure else instance
+
+
+def _healthy(instances: list[Instance]) -> list[Instance]:
+    return [each for each in instances if each.status == "healthy"]
+
+
+def _dump(instance: Instance) -> dict[str, Any]:
+    return {"id": instance.id, **without_free_text(instance).fields()}

@@ -1,0 +1,276 @@
+"""Follow the services, znodes and host names that a template reads.
+
+A template runs in a thread, on values that were taken before it started. When it asks for anything
+else, the thread waits while the event loop loads that and starts following it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import functools
+import ipaddress
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from coord.agent.render.addresses import Addresses
+from coord.agent.render.retention import Retention, Selection, without_free_text
+from coord.agent.render.template import Template
+from coord.agent.tasks import Report
+from coord.model.errors import ConnectionLostError, MisuseError, OperationTimeoutError
+from coord.model.instances import checked_address, checked_name
+from coord.model.paths import check_path, name_of, parent_of
+from coord.model.user_input import decode_text
+from coord_client import ChildrenCache, Client, ConnectionState, NodeCache
+from coord_client.discovery import Catalog, Instance, ServiceState, ServiceView
+
+Key = tuple[str, Any]
+"""The name of a template function and its argument."""
+Watch = NodeCache | ChildrenCache | ServiceView | Catalog
+
+_CATALOG: Final[Key] = ("services", None)
+_REQUIRED: Final = object()
+
+
+class Readers:
+    """The functions of one rendering. They run in its thread."""
+
+    def __init__(self, known: dict[Key, Any], load: Callable[[Key], Any]) -> None:
+        self._known = known
+        self._load = load
+        self.used: set[Key] = set()
+
+    def _read(self, *key: Any) -> Any:
+        self.used.add(key)
+        if key not in self._known:
+            self._known[key] = self._load(key)
+        return self._known[key]
+
+    def instances(self, name: str, *tags: str | None, unhealthy: bool = False) -> list[Instance]:
+        """The instances that have all ``tags``, including draining ones."""
+        wanted = {checked_name("tag", str(tag)) for tag in tags if tag is not None}
+        selection = Selection(checked_name("service name", str(name)), tuple(sorted(wanted)))
+        return [each for each in self._read("instances", selection) if each.healthy or unhealthy]
+
+    def services(self) -> list[str]:
+        """The names of all services."""
+        return list(self._read(*_CATALOG))
+
+    def get(self, path: str, default: object = _REQUIRED) -> object:
+        """A znode's value as text."""
+        check_path(str(path))
+        data = self._read("get", str(path))
+        if data is not None:
+            return decode_text(data, f"the value of {path}")
+        if default is _REQUIRED:
+            raise ValueError(f"the znode {path} does not exist; create it or give get() a default")
+        return default
+
+    def children(self, path: str) -> list[str]:
+        """The sorted names below a znode; none if it does not exist."""
+        check_path(str(path))
+        return list(self._read("children", str(path)))
+
+    def resolve(self, host: str, version: int = 4) -> str | None:
+        """An IP address of ``host``, preferably of this IP version; None if it has none."""
+        return host if _is_address(str(host)) else self._read("resolve", (str(host), version))
+
+
+@functools.lru_cache(maxsize=16_384)
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return "%" not in host
+
+
+class Sources:
+    """Renders a template, and sets ``changed`` when anything that it read has changed."""
+
+    def __init__(
+        self,
+        client: Client,
+        template: Template,
+        report: Report,
+        *,
+        root: str,
+        retain_s: float,
+    ) -> None:
+        self._client = client
+        self._template = template
+        self._report = report
+        self._root = root
+        self._retain_s = retain_s
+        self.changed = asyncio.Event()
+        self._retentions: dict[Selection, Retention] = {}
+        self._addresses = Addresses(report, self.changed.set)
+        self._refresher = asyncio.create_task(self._addresses.refresh_forever())
+        self._watches: dict[Key, Watch] = {}
+        self._states: dict[str, ServiceState] = {}
+        self._used: set[Key] = set()
+
+    async def aclose(self) -> None:
+        """Remove the watches."""
+        self._refresher.cancel()
+        await self._keep(set())
+        await asyncio.wait([self._refresher])
+
+    @property
+    def due_at_s(self) -> float | None:
+        """When the result will change even if nothing else does, on the wall clock."""
+        times_s = (each.release_at_s for each in self._retentions.values())
+        return min(filter(None, times_s), default=None)
+
+    def dump(self) -> dict[str, Any]:
+        """What a restart must not forget, as JSON values; empty if there is nothing."""
+        found = {
+            "selections": [each.dump() for each in self._retentions.values()],
+            "addresses": [[*query, ip] for query, ip in self._addresses.known.items() if ip],
+        }
+        return found if any(found.values()) else {}
+
+    def restore(self, saved: dict[str, Any]) -> None:
+        """Take back a :meth:`dump`. Raises as ``Retention.load`` does."""
+        if saved:
+            retentions = map(Retention.load, saved["selections"])
+            self._retentions = {each.selection: each for each in retentions}
+            self._addresses.saved = {
+                (host, version): checked_address(ip) for host, version, ip in saved["addresses"]
+            }
+
+    async def render(self) -> bytes:
+        """Raises ConfigError for the template, or another CoordError if a read fails."""
+        self.changed.clear()
+        current = {key for key, watch in self._watches.items() if not watch.is_stale}
+        known = {key: self._value(key) for key in self._used if self._watch_key(key) in current}
+        known |= {("resolve", query): ip for query, ip in self._addresses.known.items()}
+        loop = asyncio.get_running_loop()
+        abandoned: concurrent.futures.Future[Any] = concurrent.futures.Future()
+
+        async def load_unless_abandoned(key: Key) -> Any:
+            return None if abandoned.done() else await self._load(key)
+
+        def load(key: Key) -> Any:
+            loading = asyncio.run_coroutine_threadsafe(load_unless_abandoned(key), loop)
+            concurrent.futures.wait([loading, abandoned], return_when="FIRST_COMPLETED")
+            if abandoned.done():
+                loading.cancel()
+                raise MisuseError("the rendering was cancelled")
+            return loading.result()
+
+        readers = Readers(known, load)
+        try:
+            data = await asyncio.to_thread(self._template.render, readers)
+        finally:
+            abandoned.set_result(None)
+        await self._keep(readers.used)
+        return data
+
+    async def _keep(self, used: set[Key]) -> None:
+        """Stop following everything else."""
+        self._used = used
+        selections = {argument for kind, argument in used if kind == "instances"}
+        self._retentions = {k: each for k, each in self._retentions.items() if k in selections}
+        services = {selection.service for selection in selections}
+        self._states = {name: state for name, state in self._states.items() if name in services}
+        for query in list(self._addresses.known):
+            if ("resolve", query) not in used:
+                del self._addresses.known[query]
+        for key in self._watches.keys() - {self._watch_key(key) for key in used}:
+            await self._watches.pop(key).close()
+
+    def _watch_key(self, key: Key) -> Key:
+        """The watch that serves a read. A loop over services or children needs only one."""
+        kind, argument = key
+        if kind == "instances":
+            return _CATALOG if self._template.lists_services else (kind, argument.service)
+        if kind == "get" and argument != "/":
+            parent = self._watches.get(("children", parent_of(argument)))
+            if isinstance(parent, ChildrenCache) and parent.get(name_of(argument)):
+                return "children", parent.path
+        return key
+
+    async def _load(self, key: Key) -> Any:
+        if key[0] == "resolve":
+            return await self._addresses.add(key[1])
+        while True:  # The parent that serves a znode may lose it during the wait.
+            watch_key = self._watch_key(key)
+            await _wait_current(self._client, await self._watch(watch_key))
+            if watch_key == self._watch_key(key):
+                return self._value(key)
+
+    async def _watch(self, key: Key) -> Watch:
+        if key in self._watches:
+            return self._watches[key]
+        kind, argument = key
+        watch: Watch
+        if kind == "services":
+            watch = Catalog(self._client, root=self._root)
+            watch.on_change(self._observe)
+        elif kind == "instances":
+            watch = ServiceView(self._client, argument, root=self._root)
+            watch.on_change(lambda state: self._observe({state.name: state}))
+        else:
+            watch = (NodeCache if kind == "get" else ChildrenCache)(self._client, argument)
+        watch.on_change(lambda _: self.changed.set())
+        self._watches[key] = watch
+        await watch.start(wait=False)
+        return watch
+
+    def _value(self, key: Key) -> Any:
+        kind, argument = key
+        watch = self._watches[self._watch_key(key)]
+        if isinstance(watch, NodeCache):
+            return None if watch.node is None else watch.node.data
+        if isinstance(watch, ChildrenCache):
+            if kind == "children":
+                return watch.snapshot().children(argument)
+            child = watch.get(name_of(argument))
+            return None if child is None else child.data
+        if kind == "services":
+            assert isinstance(watch, Catalog)
+            for each in self._retentions.values():
+                self._update(each, watch.get(each.selection.service))
+            kept = {each.selection.service for each in self._retentions.values() if each.retained}
+            return sorted(kept.union(watch.services))
+        retention = self._retentions.setdefault(argument, Retention(argument))
+        state = watch.get(argument.service) if isinstance(watch, Catalog) else watch.state
+        self._update(retention, state)
+        return [without_free_text(each) for each in retention.instances]
+
+    def _observe(self, states: Mapping[str, ServiceState]) -> None:
+        """Coalescing must not hide that an instance drained before it left."""
+        changed = {name for name, state in states.items() if state is not self._states.get(name)}
+        for selection, retention in self._retentions.items():
+            if selection.service in changed:
+                self._update(retention, states[selection.service])
+
+    def _update(self, retention: Retention, state: ServiceState) -> None:
+        old, self._states[state.name] = self._states.get(state.name), state
+        for name in sorted(state.invalid.keys() - (old.invalid.keys() if old else set())):
+            message = f"ignoring {name!r} in service {state.name}: {state.invalid[name]}"
+            self._report.warning("ignored", message, service=state.name, id=name)
+        had = len(retention.retained) if old else 0
+        retention.update(state, time.time(), self._retain_s)
+        count, what = len(retention.retained), retention.selection
+        if count and not had:
+            message = f"most instances of {what} lost their sessions; keeping them listed"
+            self._report.warning("retaining", message, service=state.name)
+        elif had and not count:
+            self._report("released", f"no lost instance of {what} is listed", service=state.name)
+
+
+async def _wait_current(client: Client, watch: Watch) -> None:
+    """A large subtree may outlast the request timeout, so only an unreachable cluster fails."""
+    while watch.is_stale:
+        try:
+            await watch.wait_for()
+        except OperationTimeoutError as error:
+            with contextlib.suppress(OperationTimeoutError):
+                if client.state is ConnectionState.CONNECTED:
+                    await client.sync()
+                    continue
+            raise ConnectionLostError(str(error), definite=True) from error

@@ -1,0 +1,65 @@
+"""Run the shell commands that check or reload a file."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+import tempfile
+from typing import IO, Final, NamedTuple
+
+RETRY_S: Final = 5.0
+"""The time between the attempts of a reload that fails."""
+
+_OUTPUT_BYTES_MAX: Final = 2_000
+
+
+class Failure(NamedTuple):
+    """How a command failed."""
+
+    code: int
+    """The exit code, as a shell or timeout(1) would report it."""
+    text: str
+    """Such as "exited with 1", followed by the end of the output."""
+
+
+async def run_shell(command: str, output: int | IO[bytes], timeout_s: float | None = None) -> int:
+    """Run ``command`` with both of its streams sent to ``output``; return its return code.
+
+    With ``timeout_s``, a timeout or a cancellation kills the command's process group. Raises
+    TimeoutError or OSError.
+    """
+    has_group = timeout_s is not None
+    process = await asyncio.create_subprocess_shell(
+        command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=has_group
+    )
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await process.wait()
+    finally:
+        if has_group and process.returncode is None:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()
+
+
+async def failure_of(command: str, timeout_s: float) -> Failure | None:
+    """Run ``command``; return None if it succeeds."""
+    try:
+        # A daemon that the command starts would keep a pipe open.
+        with tempfile.TemporaryFile() as output:
+            try:
+                code = await run_shell(command, output, timeout_s)
+                how = f"exited with {code}" if code >= 0 else f"was killed by signal {-code}"
+            except TimeoutError:
+                code, how = 124, f"did not finish within {timeout_s:g} s"
+            output.seek(max(0, output.seek(0, os.SEEK_END) - _OUTPUT_BYTES_MAX))
+            lines = output.read(_OUTPUT_BYTES_MAX).decode(errors="replace").splitlines()
+    except OSError as error:
+        return Failure(126, f"could not be started: {error.strerror}")
+    if code == 0:
+        return None
+    text = " | ".join(line.strip() for line in lines if line.strip())
+    return Failure(code if code > 0 else 128 - code, f"{how}: {text}" if text else how)

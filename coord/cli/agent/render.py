@@ -1,0 +1,144 @@
+"""``coord render``: keep a file rendered from a template."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from pathlib import Path
+from typing import Any
+
+import click
+
+from coord.agent.render import task
+from coord.agent.render.sources import Sources
+from coord.agent.render.task import RenderSettings
+from coord.agent.render.template import SHIPPED, read_template
+from coord.agent.tasks import Report, Task
+from coord.cli.agent.runner import TaskCommand
+from coord.cli.common import output
+from coord.cli.common.arguments import DURATION, DURATION_OR_ZERO, PATH
+from coord.model.instances import SERVICES_ROOT
+from coord_client import Client
+
+
+class TemplatePath(click.Path):
+    """A file, or one of ``names``."""
+
+    names = SHIPPED
+
+
+def _show(context: click.Context, _: click.Parameter, name: str | None) -> None:
+    if name is not None:
+        click.echo(read_template(name), nl=False)
+        context.exit()
+
+
+def _variables(assignments: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
+    variables = {}
+    for assignment in assignments:
+        name, equals, value = assignment.partition("=")
+        if not equals or not name.strip().isidentifier():
+            raise click.UsageError(f"--var needs NAME=VALUE, not {assignment!r}")
+        variables[name.strip()] = value.strip()
+    return tuple(sorted(variables.items()))
+
+
+async def _print(client: Client, settings: RenderSettings, report: Report) -> None:
+    sources = Sources(client, settings.compile(), report, root=settings.root, retain_s=0)
+    async with contextlib.aclosing(sources):
+        output.raw_value(await sources.render())
+
+
+@click.command("render", cls=TaskCommand)
+@click.argument("template", type=TemplatePath(dir_okay=False))
+@click.argument("dest", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
+@click.option(
+    "--var", "variables", multiple=True, metavar="NAME=VALUE", help="Set a variable. Repeatable."
+)
+@click.option(
+    "--check",
+    metavar="CMD",
+    help="A shell command that must accept the new file, whose name replaces {}. Without {}, it"
+    " runs after DEST is replaced, and a failure restores the old DEST.",
+)
+@click.option(
+    "--reload", metavar="CMD", help="A shell command to run after each change; retried if it fails."
+)
+@click.option("--once", is_flag=True, help="Render once and exit.")
+@click.option(
+    "--coalesce",
+    "coalesce_s",
+    type=DURATION_OR_ZERO,
+    default="250ms",
+    show_default=True,
+    help="Wait until changes pause this long, but at most four times as long. 0 turns this off.",
+)
+@click.option(
+    "--retain",
+    "retain_s",
+    type=DURATION_OR_ZERO,
+    default="60s",
+    show_default=True,
+    help="If most instances lose their sessions, keep them listed until this long after the first"
+    " returns. 0 turns this off.",
+)
+@click.option(
+    "--command-timeout",
+    "command_timeout_s",
+    type=DURATION,
+    default="60s",
+    show_default=True,
+    help="Kill a check or reload command that runs longer.",
+)
+@click.option(
+    "--mode", default="644", show_default=True, metavar="OCTAL", help="Permissions of a new DEST."
+)
+@click.option(
+    "--root", type=PATH, default=SERVICES_ROOT, show_default=True, help="Parent of all services."
+)
+@click.option(
+    "--show",
+    type=click.Choice(SHIPPED),
+    is_eager=True,
+    expose_value=False,
+    callback=_show,
+    help="Print a shipped template, which lists its variables, and exit.",
+)
+def render_command(
+    template: str, dest: str, variables: tuple[str, ...], mode: str, **options: Any
+) -> Task:
+    r"""Keep DEST rendered from the Jinja TEMPLATE.
+
+    TEMPLATE is a file or a shipped template: haproxy, nginx, keepalived or prometheus. DEST is
+    replaced atomically whenever a service or znode that the template reads has changed. It stays
+    as it is if the template or the check fails, or the cluster is unreachable. If DEST is -, the
+    result is printed once.
+
+    \b
+    Functions in templates:
+      instances(NAME, TAG...)   healthy instances, including draining ones
+      services()                names of all services
+      get(PATH[, DEFAULT])      a znode's value
+      children(PATH)            names below a znode
+
+    \b
+    Example:
+      coord render haproxy /etc/haproxy/haproxy.cfg --var service=web \
+        --check 'haproxy -c -f {}' --reload 'systemctl reload haproxy'
+    """
+    if not re.fullmatch(r"(0o?)?[0-7]{3}", mode):
+        raise click.UsageError(f"--mode needs octal permissions such as 640, not {mode!r}")
+    if dest == "-" and (options["check"] or options["reload"]):
+        raise click.UsageError("--check and --reload need a file as DEST")
+    text = read_template(template)
+    if template not in SHIPPED and Path(dest).exists() and Path(dest).samefile(template):
+        raise click.UsageError("DEST must not be the template itself")
+    settings = RenderSettings(
+        template=template,
+        text=text,
+        dest=Path(dest),
+        variables=_variables(variables),
+        mode=int(mode, 8),
+        **options,
+    )
+    return Task(_print if dest == "-" else task.run, settings)

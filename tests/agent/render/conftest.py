@@ -1,0 +1,22 @@
+"""A one-server cluster and a client for the renderer's tests."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.testing import Cluster
+from coord_client import connect
+
+
+@pytest.fixture
+def cluster():
+    """A cluster of one server."""
+    with Cluster(1) as started:
+        yield started
+
+
+@pytest.fixture
+async def client(cluster):
+    """A client whose session outlasts any test."""
+    async with connect(cluster.hosts, session_timeout_s=40) as connected:
+        yield connected

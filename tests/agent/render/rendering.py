@@ -1,0 +1,58 @@
+"""A renderer that runs in the test's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from coord.agent.render.task import RenderSettings, run
+from coord.agent.tasks import Report
+
+
+async def wait_until(condition):
+    """Poll until ``condition`` returns a true value, and return that."""
+    async with asyncio.timeout(60):
+        while not (value := condition()):
+            await asyncio.sleep(0.005)
+    return value
+
+
+class Renderer:
+    """Use ``async with`` to keep ``dest`` rendered, or ``once``."""
+
+    def __init__(self, client, dest, text, **settings):
+        self.client, self.dest, self.events = client, dest, []
+        self.settings = {"template": "t.j2", "text": text, "dest": dest, "coalesce_s": 0} | settings
+
+    def _run(self, **more):
+        return run(self.client, RenderSettings(**self.settings, **more), Report(self.events.append))
+
+    async def once(self):
+        """Render once; return the exit code."""
+        return await self._run(once=True)
+
+    async def __aenter__(self):
+        self.task = asyncio.create_task(self._run())
+        return self
+
+    async def __aexit__(self, *_):
+        self.task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await self.task
+
+    def said(self, name):
+        """The messages of the events called ``name``."""
+        return [event.message for event in self.events if event.name == name]
+
+    async def wait_said(self, name, count=1):
+        """Wait for the ``count``-th event called ``name``; return its message."""
+        await wait_until(lambda: len(self.said(name)) >= count or self.task.done())
+        return self.said(name)[count - 1]
+
+    async def wait_text(self, text):
+        """Wait until the file holds ``text``."""
+        with contextlib.suppress(TimeoutError):
+            await wait_until(
+                lambda: self.task.done() or (self.dest.exists() and self.dest.read_text() == text)
+            )
+        assert self.dest.read_text() == text, self.events

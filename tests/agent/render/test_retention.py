@@ -1,0 +1,81 @@
+"""Which instances stay listed after they disappear, on a clock that the test sets."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from coord.agent.render.retention import Retention, Selection
+from coord_client.discovery import Instance, ServiceState
+
+
+def state(names, **more):
+    """One instance for each letter. A capital is draining; a to c have the tag "blue"."""
+    instances = [
+        Instance(
+            service="web",
+            id=name.lower(),
+            address="127.0.0.1",
+            port=ord(name.lower()),
+            draining=name.isupper(),
+            tags=["blue"] if name in "abc" else [],
+        )
+        for name in names
+    ]
+    return ServiceState("web", tuple(instances), **more)
+
+
+HISTORIES = {
+    "a minority is removed": "0 abcd abcd, 1 abc abc, 2 ab ab",
+    "all at once, for any time": "0 abc abc, 1 - abc, 9999 - abc",
+    "lost one by one": "0 abcd abcd, 1 abc abc, 2 ab ab, 3 a abcd, 4 - abcd",
+    "losses far apart": "0 abc abc, 1 ab ab, 100 a a",
+    "back one by one": "0 abc abc, 1 - abc, 500 a abc, 559 ab abc, 560 ab ab",
+    "the first lost returns first": "0 abc abc, 1 bc bc, 2 c abc, 3 - abc, 4 a abc, 5 ab abc",
+    "protection ends when all are back": "0 abc abc, 1 - abc, 2 abc abc, 3 ab ab",
+    "lost again": "0 ab ab, 1 - ab, 2 a ab, 50 - ab, 100 b ab, 159 b ab, 160 b b",
+    "replaced by as many others": "0 ab ab, 1 - ab, 2 x abx, 3 xy xy",
+    "the only instance": "0 a a, 1 - a, 2 b b",
+    "a planned stop empties the list": "0 ab ab, 1 AB ab, 2 - -",
+    "a planned stop revives nothing": "0 ab ab, 1 b b, 2 B b, 3 - -",
+}
+"""Steps of: the time, the registered instances and the listed ones."""
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("history", HISTORIES.values(), ids=HISTORIES)
+def test_histories(history, restarts):
+    """The lists are the same whether or not the renderer restarts between the steps."""
+    retention = Retention(Selection("web", ()))
+    for step in history.split(","):
+        now_s, registered, listed = step.split()
+        retention.update(state(registered.strip("-")), float(now_s), 60)
+        assert "".join(each.id for each in retention.instances) == listed.strip("-"), step
+        if restarts:
+            retention = Retention.load(json.loads(json.dumps(retention.dump())))
+
+
+def test_each_tag_is_protected():
+    """A backend of tagged instances is not emptied although most of the service remains."""
+    retention = Retention(Selection("web", ("blue",)))
+    retention.update(state("abwxyz"), 0, 60)
+    retention.update(state("wxyz"), 1, 60)
+    assert [each.id for each in retention.instances] == ["a", "b"]
+
+
+def test_an_operator_can_remove_a_retained_instance():
+    """By draining its id."""
+    retention = Retention(Selection("web", ()))
+    retention.update(state("ab"), 0, 60)
+    retention.update(state(""), 1, 60)
+    retention.update(state("", drained=frozenset("a")), 2, 60)
+    assert [each.id for each in retention.instances] == ["b"]
+
+
+def test_retention_can_be_turned_off():
+    """With a time of zero."""
+    retention = Retention(Selection("web", ()))
+    retention.update(state("ab"), 0, 0)
+    retention.update(state(""), 1, 0)
+    assert retention.instances == []

@@ -1,0 +1,250 @@
+"""The renderer against a cluster: what it follows, and when it leaves the file alone."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+
+import pytest
+
+from coord.agent.render import addresses
+from coord.model.errors import ConfigError, ConnectionLostError
+from coord_client import connect
+from coord_client.discovery import Service
+from tests.agent.render.rendering import Renderer, wait_until
+
+IDS = "{{ instances('web') | map(attribute='id') | join }}"
+VALUE = "{{ get('/value') }}"
+
+
+@pytest.fixture
+def dest(tmp_path):
+    """A path that a shell would split and expand."""
+    return tmp_path / "my $file.conf"
+
+
+def instance(client, name, service="web", **fields):
+    """An instance whose port depends on its one-letter id."""
+    fields.setdefault("address", "127.0.0.1")
+    return Service(client, service, id=name, port=ord(name), **fields)
+
+
+async def test_it_follows_what_the_template_reads(client, dest):
+    """Also paths that depend on other znodes, and znodes that do not exist yet."""
+    text = (
+        "{% set dir = get('/which', '/none') %}"
+        "{% for name in children(dir) %}{{ name }}={{ get(dir ~ '/' ~ name) }} {% endfor %}"
+    )
+    for path, data in {"/a": b"", "/a/x": b"1", "/b": b"", "/b/y": b"2"}.items():
+        await client.create(path, data)
+    async with Renderer(client, dest, text) as renderer:
+        await renderer.wait_said("rendered")
+        await client.create("/which", b"/a")
+        await renderer.wait_text("x=1 ")
+        await client.set("/which", b"/b")
+        await renderer.wait_text("y=2 ")
+        await client.transaction().set("/b/y", b"3").create("/b/z", b"4").commit()
+        await renderer.wait_text("y=3 z=4 ")
+        await client.delete("/b/y")
+        await renderer.wait_text("z=4 ")
+    assert not renderer.said("not_rendered")
+
+
+async def test_it_follows_all_services(client, dest):
+    """New services appear, unhealthy instances go, and a planned stop empties the list."""
+    text = "{% for s in services() %}{% for i in instances(s) %}{{ s }}.{{ i.id }} {% endfor %}"
+    async with Renderer(client, dest, text + "{% endfor %}", coalesce_s=0.02) as renderer:
+        async with instance(client, "a"), instance(client, "b", "db") as second:
+            await renderer.wait_text("db.b web.a ")
+            await second.set_health(False, "down")
+            await renderer.wait_text("web.a ")
+        await renderer.wait_text("")
+
+
+async def test_a_burst_causes_one_reload(client, dest):
+    """Coalescing waits for a pause, so the file goes straight to the last value."""
+    await client.create("/value", b"start")
+    async with Renderer(client, dest, VALUE, coalesce_s=1, reload="true") as renderer:
+        await renderer.wait_said("reloaded")
+        await asyncio.gather(*(client.set("/value", b"%d" % n) for n in range(20)))
+        await renderer.wait_text("19")
+        await renderer.wait_said("reloaded", 2)
+    assert len(renderer.said("rendered")) == 2
+
+
+async def test_constant_changes_do_not_starve_the_file(client, dest):
+    """Coalescing has an upper limit."""
+    await client.create("/value", b"0")
+    async with Renderer(client, dest, VALUE, coalesce_s=0.05) as renderer:
+        number = 0
+        while len(renderer.said("rendered")) < 2:
+            number += 1
+            await client.set("/value", b"%d" % number)
+    assert dest.read_text() != "0"
+
+
+@pytest.mark.parametrize("check", ["grep good {}", "grep good *.conf"], ids=["before", "in-place"])
+async def test_a_failed_check_keeps_the_last_good_file(client, dest, monkeypatch, check):
+    """Nothing is reloaded, the check's output is reported, and the next good value is used."""
+    monkeypatch.chdir(dest.parent)
+    await client.create("/value", b"bad")
+    settings = {"check": f"{check} || {{ echo no good; exit 3; }}", "reload": "cat *.conf >> log"}
+    with pytest.raises(ConfigError, match="the check command exited with 3: no good"):
+        await Renderer(client, dest, VALUE, **settings).once()
+    assert not list(dest.parent.iterdir())
+
+    await client.set("/value", b"good1")
+    assert await Renderer(client, dest, VALUE, **settings).once() == 0
+    await client.set("/value", b"bad")
+    async with Renderer(client, dest, VALUE, **settings) as renderer:
+        await renderer.wait_said("not_rendered")
+    assert dest.read_text() == "good1"
+    async with Renderer(client, dest, VALUE, **settings) as renderer:
+        await renderer.wait_said("not_rendered")
+        await client.set("/value", b"good2")
+        await renderer.wait_said("reloaded")
+    assert (dest.parent / "log").read_text() == "good1good2"
+
+
+async def test_an_interrupted_check_is_rolled_back(client, dest):
+    """Both after a cancellation and, at the next start, after a crash."""
+    dest.write_text("old")
+    async with Renderer(client, dest, "new", check="sleep 100") as renderer:
+        await renderer.wait_text("new")
+        left_by_crash = {path: path.read_bytes() for path in dest.parent.glob("*.conf*")}
+    assert dest.read_text() == "old"
+
+    for path, data in left_by_crash.items():
+        path.write_bytes(data)
+    with pytest.raises(ConfigError, match=r"did not finish within 0\.01 s"):
+        await Renderer(client, dest, "new", check="sleep 100", command_timeout_s=0.01).once()
+    assert dest.read_text() == "old"
+
+
+async def test_a_failed_reload_is_retried(client, dest, monkeypatch):
+    """Also after a restart, when the file is already current. It succeeds only once."""
+    monkeypatch.chdir(dest.parent)
+    reload = "test -e up || exit 7; echo x >> log"
+    assert await Renderer(client, dest, "text", reload=reload).once() == 7
+    async with Renderer(client, dest, "text", reload=reload) as renderer:
+        assert "exited with 7" in await renderer.wait_said("reload_failed")
+        (dest.parent / "up").touch()
+        await renderer.wait_said("reloaded")
+    assert await Renderer(client, dest, "text", reload=reload).once() == 0
+    assert (dest.parent / "log").read_text() == "x\n"
+
+
+async def test_a_template_error_keeps_the_file_until_the_data_is_fixed(client, dest):
+    """The report names the line."""
+    await client.create("/value", b'{"n": 1}')
+    async with Renderer(client, dest, "\n{{ (get('/value') | from_json).n }}") as renderer:
+        await renderer.wait_text("\n1")
+        await client.set("/value", b"{")
+        assert "t.j2, line 2: the value is not JSON" in await renderer.wait_said("not_rendered")
+        assert dest.read_text() == "\n1"
+        await client.set("/value", b'{"n": 2}')
+        await renderer.wait_text("\n2")
+
+
+async def test_an_outage_keeps_the_file(cluster, dest):
+    """A renderer that starts during the outage waits; a single run fails."""
+    dest.write_text("old")
+    cluster.kill_all()
+    async with connect(cluster.hosts, background=True, request_timeout_s=0.2) as client:
+        with pytest.raises(ConnectionLostError):
+            await Renderer(client, dest, IDS).once()
+        async with Renderer(client, dest, "new" + IDS) as renderer:
+            await renderer.wait_said("not_rendered")
+            assert dest.read_text() == "old"
+            cluster.heal()
+            await renderer.wait_text("new")
+
+
+@pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
+async def test_a_mass_loss_keeps_the_instances(cluster, client, dest, is_running):
+    """Whether or not the renderer saw the loss. Those that do not return go in the end."""
+    async with connect(cluster.hosts) as owner:
+        for name in "abc":
+            await instance(owner, name).start()
+        async with Renderer(client, dest, IDS) as renderer:
+            await renderer.wait_text("abc")
+            if is_running:
+                await owner.close()
+                await renderer.wait_said("retaining")
+    await Renderer(client, dest, IDS).once()
+    assert dest.read_text() == "abc"
+
+    async with instance(client, "a"), Renderer(client, dest, IDS, retain_s=0.2) as renderer:
+        await renderer.wait_said("retaining")
+        await renderer.wait_text("a")
+
+
+async def test_a_damaged_state_file_is_replaced(client, dest):
+    """It is reported, and does not stop the renderer."""
+    for junk in ("{", "[1]", '{"selections": [{"service": "a b"}]}'):
+        dest.with_name(f".{dest.name}.coord-state").write_text(junk)
+        renderer = Renderer(client, dest, "ok" + IDS)
+        assert await renderer.once() == 0
+        assert renderer.said("state_ignored")
+
+
+async def test_registered_text_cannot_inject(client, dest):
+    """Records with unsafe text are left out, and a check's output never reaches the template."""
+    bad = "x;\n}$(id)"
+    async with instance(client, "a") as good:
+        await good.set_health(True, bad)
+        for name, fields in {"b": {"address": bad}, "c": {"tags": [bad]}, "d;$(id)": {}}.items():
+            record = {"address": "127.0.0.1", "port": 1} | fields
+            await client.create(f"/services/web/{name}", json.dumps(record).encode())
+        await client.create("/services/e;$(id)")
+        renderer = Renderer(client, dest, IDS + "{{ services() }}{{ instances('web') }}")
+        await renderer.once()
+    assert dest.read_text().startswith("a['web']")
+    assert "$" not in dest.read_text()
+    assert len(renderer.said("ignored")) == 3
+
+
+async def test_host_names_follow_dns(client, dest, monkeypatch):
+    """A name that stops resolving keeps its address, also after a restart."""
+    zone = {"a.test": ["::1", "127.0.0.2"]}
+
+    def getaddrinfo(host, *_):
+        if host not in zone:
+            raise socket.gaierror
+        return [(0, 0, 0, "", (ip, 0)) for ip in zone[host]]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(addresses, "REFRESH_S", 0.01)
+    text = "{{ resolve('a.test') }} {{ resolve('a.test', 6) }} {{ resolve('b.test') }}"
+    async with Renderer(client, dest, text) as renderer:
+        await renderer.wait_text("127.0.0.2 ::1 None")
+        zone["b.test"] = ["127.0.0.3"]
+        del zone["a.test"]
+        await renderer.wait_text("127.0.0.2 ::1 127.0.0.3")
+    zone.clear()
+    await Renderer(client, dest, text).once()
+    assert dest.read_text() == "127.0.0.2 ::1 127.0.0.3"
+
+
+async def test_a_link_and_its_permissions_are_kept(client, dest):
+    """The file behind the link is replaced."""
+    real = dest.with_name("real")
+    real.touch(0o640)
+    dest.symlink_to(real)
+    await Renderer(client, dest, "text").once()
+    assert (dest.is_symlink(), real.read_text(), real.stat().st_mode & 0o777) == (
+        True, "text", 0o640,
+    )  # fmt: skip
+
+
+async def test_cancellation_leaves_nothing_running(cluster, client, dest):
+    """Even while the template's thread waits for an unreachable cluster."""
+    cluster.kill_all()
+    before = asyncio.all_tasks()
+    async with Renderer(client, dest, IDS):
+        await wait_until(lambda: any(t.get_name() == "coord-cache" for t in asyncio.all_tasks()))
+    await wait_until(lambda: asyncio.all_tasks() <= before)
+    await asyncio.get_running_loop().shutdown_default_executor()
+    cluster.heal()
+    assert not dest.exists()

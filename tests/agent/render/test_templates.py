@@ -1,0 +1,204 @@
+"""The shipped templates, given to the programs that they are for."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import socket
+import subprocess
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from coord.agent.render.template import Template, read_template
+from coord_client.discovery import Instance, Service, drain
+from tests.agent.render.rendering import Renderer
+from tests.integration.processes import free_port
+
+NGINX_MAIN = """
+daemon off; pid nginx.pid; error_log error.log; events {}
+http {
+    access_log off; client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .;
+    uwsgi_temp_path .; scgi_temp_path .;
+    include *.cfg;
+}
+"""
+NGINX = "nginx -p . -e error.log -c nginx.conf"
+START = {"haproxy": "haproxy -W -db -p haproxy.pid -f out.cfg", "nginx": NGINX}
+CHECK = {
+    "haproxy": "haproxy -c -dW -f {}",
+    "nginx": f"{NGINX} -t",
+    "keepalived": "keepalived -t -f {}",
+}
+BALANCES = {
+    "haproxy": ["roundrobin", "leastconn", "source"],
+    "nginx": ["round_robin", "least_conn", "ip_hash"],
+    "keepalived": ["rr", "wrr", "lc", "wlc", "sh"],
+}
+
+
+def instance(address="127.0.0.2", port=81, **fields):
+    """An instance of the service "web"."""
+    return Instance(service="web", address=address, port=port, **fields)
+
+
+FLEETS = {
+    "none": [],
+    "only a backup": [instance(backup=True)],
+    "only draining": [instance(draining=True), instance("::1", draining=True, backup=True)],
+    "mixed": [
+        instance(weight=256),
+        instance(id="_same.endpoint:" + "x" * 280),
+        instance("::1", weight=3),
+        instance("::1", 82, backup=True),
+        instance("127.0.0.3", draining=True),
+        instance("127.0.0.4", backup=True),
+        instance("unknown.test"),
+    ],
+}
+
+
+def rendered(name, fleet, **variables):
+    """The text of a shipped template for these instances."""
+    readers = SimpleNamespace(
+        instances=lambda *_, **__: fleet,
+        services=lambda: ["web"],
+        resolve=lambda host, *_: None if host.endswith(".test") else host,
+        get=None,
+        children=None,
+    )
+    return Template(name, read_template(name), variables).render(readers).decode()
+
+
+def needs(*tools):
+    """One parameter for each tool."""
+    return [pytest.param(tool, marks=pytest.mark.needs(tool)) for tool in tools]
+
+
+@pytest.fixture(autouse=True)
+def _directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "nginx.conf").write_text(NGINX_MAIN)
+
+
+@pytest.mark.parametrize("tool", needs(*BALANCES))
+def test_every_file_is_valid(tool, tmp_path):
+    """With each method, without instances, and with IPv6 and awkward ones."""
+    listen = f"127.0.0.1:{free_port()}"
+    first, second = {
+        "haproxy": (
+            {"bind": listen, "mode": "tcp"},
+            {"bind": listen, "health": "/", "stats": "[::1]:1", "user": "nobody"},
+        ),
+        "nginx": ({"listen": listen}, {"listen": listen, "server_name": "a", "upstream": "b"}),
+        "keepalived": ({"vip": "192.0.2.1"}, {"vip": "2001:db8::1", "protocol": "udp"}),
+    }[tool]
+    cases = [("mixed", first | {"balance": each}) for each in BALANCES[tool]]
+    cases += [(fleet, first | {"balance": BALANCES[tool][-1]}) for fleet in list(FLEETS)[:-1]]
+    cases += [(fleet, second) for fleet in FLEETS]
+    if tool == "keepalived":
+        cases += [("mixed", first | {"forward": each, "port": "81"}) for each in ("DR", "TUN")]
+    for fleet, variables in cases:
+        text = rendered(tool, FLEETS[fleet], service="web", **variables)
+        (tmp_path / "out.cfg").write_text(text)
+        command = CHECK[tool].format(tmp_path / "out.cfg").split()
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, text + done.stdout + done.stderr
+
+
+def test_keepalived_lists_one_family_with_its_weights():
+    """A draining server has weight 0, and a backup is the sorry server."""
+    words = " ".join(
+        rendered("keepalived", FLEETS["mixed"], service="web", vip="192.0.2.1").split()
+    )
+    assert "real_server 127.0.0.2 81 { weight 256 " in words
+    assert "real_server 127.0.0.3 81 { weight 0 " in words
+    assert "sorry_server 127.0.0.4 81 " in words
+    assert words.count("real_server") == 2
+
+
+def test_prometheus_gets_its_target_groups():
+    """An empty list without instances."""
+    assert json.loads(rendered("prometheus", [])) == []
+    assert json.loads(rendered("prometheus", [instance("::1", id="a", tags=["x", "y"])])) == [
+        {
+            "targets": ["[::1]:81"],
+            "labels": {"service": "web", "__meta_coord_id": "a", "__meta_coord_tags": ",x,y,"},
+        }
+    ]
+
+
+def _second_loopback():
+    with contextlib.suppress(OSError), socket.create_server(("::1", 0), family=socket.AF_INET6):
+        return "::1"
+    return "localhost"
+
+
+async def _backend(stack, client, name, address="127.0.0.1", **fields):
+    """Serve ``name`` over HTTP and register it."""
+
+    async def answer(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.0 200 OK\r\nContent-Length: 1\r\n\r\n" + name.encode())
+
+    port = free_port()
+    await stack.enter_async_context(await asyncio.start_server(answer, address, port))
+    service = Service(client, "web", id=name, address=address, port=port, **fields)
+    return await stack.enter_async_context(service)
+
+
+async def _wait_answers(port, expected):
+    """Wait until twelve requests in a row are spread as ``expected``."""
+    found = Counter()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(60):
+            while found != expected:
+                await asyncio.sleep(0.02)
+                with contextlib.suppress(ConnectionRefusedError):
+                    found = Counter([await _ask(port) for _ in range(12)])
+    assert found == expected
+
+
+async def _ask(port):
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    with contextlib.closing(writer):
+        writer.write(b"GET / HTTP/1.0\r\nHost: test\r\n\r\n")
+        reply = (await reader.read()).decode()
+    return reply[-1] if reply[9:12] == "200" else reply[9:12]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("tool", needs("haproxy", "nginx"))
+async def test_traffic_follows_the_instances(tool, client, tmp_path):
+    """From none, through weights, a drain and a failed check, to the backup."""
+    port = free_port()
+    reload = {
+        "haproxy": "kill -USR2 $(cat haproxy.pid) && sleep 0.3",
+        "nginx": f"{NGINX} -s reload",
+    }[tool]
+    variables = (
+        ("service", "web"),
+        ("bind" if tool == "haproxy" else "listen", f"127.0.0.1:{port}"),
+    )
+    file = (client, tmp_path / "out.cfg", read_template(tool))
+    await Renderer(*file, variables=variables).once()
+    async with contextlib.AsyncExitStack() as stack:
+        balancer = await asyncio.create_subprocess_exec(*START[tool].split())
+        stack.push_async_callback(balancer.wait)
+        stack.callback(balancer.terminate)
+        await _wait_answers(port, {"503" if tool == "haproxy" else "502": 12})
+
+        await _backend(stack, client, "a", weight=3)
+        second = await _backend(stack, client, "b", _second_loopback())
+        await _backend(stack, client, "c", backup=True)
+        renderer = Renderer(*file, variables=variables, check=CHECK[tool], reload=reload)
+        await stack.enter_async_context(renderer)
+        await _wait_answers(port, {"a": 9, "b": 3})
+        await drain(client, "web", "a")
+        await _wait_answers(port, {"b": 12})
+        await second.set_health(False)
+        await _wait_answers(port, {"c": 12})
+    assert not renderer.said("not_rendered")
