@@ -19,6 +19,7 @@ from typing import Any, BinaryIO, Final
 
 import msgpack
 
+from coord.model.decoding import checked_fields, first_value_bytes, unpack
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
 from coord.raft.types import SnapshotMeta
 from coord.store.tables.tree_metadata import TreeFacts
@@ -164,17 +165,17 @@ def open_sealed(name: str, data: bytes) -> tuple[bytes, TreeFacts, bytes]:
 
 
 def _decode_descriptor(name: str, block: bytes, image_bytes: int) -> TreeFacts:
-    unpacker = msgpack.Unpacker(max_buffer_size=max(len(block), 1))
-    unpacker.feed(block)
     try:
-        version, described_bytes, parts = unpacker.unpack()
+        version, described_bytes, parts = checked_fields(
+            unpack(block[: first_value_bytes(block)]), int, int, object
+        )
         if version > SNAPSHOT_FORMAT:
             raise NewerFormatError(
                 f"{name}: format {version} was written by a newer version; this one reads up to"
                 f" {SNAPSHOT_FORMAT}"
             )
         facts = TreeFacts.from_list(parts)
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
+    except ValueError as error:
         raise CorruptionError(f"{name}: cannot decode the snapshot metadata: {error}") from error
     if described_bytes != image_bytes:
         raise CorruptionError(f"{name}: the snapshot metadata does not match the file")

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from coord.model.errors import NewerFormatError
+from coord.model.decoding import checked_fields, unpack
+from coord.model.errors import CorruptionError, NewerFormatError
 from coord.store.engine.kv import ReadTxn
 from coord.store.tables.schema import FORMAT_VERSION, STATE, Tables, seal, unseal
+
+_FIELD_TYPES: Final[tuple[Any, ...]] = (*[int] * 8, (int, type(None)), (int, type(None)))
 
 
 class State(NamedTuple):
@@ -45,9 +48,13 @@ def load_state(txn: ReadTxn, tables: Tables) -> State | None:
     record = txn.get(STATE, None, tables.meta)
     if record is None:
         return None
-    fields = msgpack.unpackb(unseal("meta", STATE, record))
-    if fields[0] > FORMAT_VERSION:
-        raise NewerFormatError(
-            f"the tree has format {fields[0]}, this version knows {FORMAT_VERSION}: upgrade coord"
-        )
-    return State(*fields)
+    try:
+        fields = unpack(unseal("meta", STATE, record))
+        version = fields[0] if type(fields) is list and fields else None
+        if type(version) is int and version > FORMAT_VERSION:
+            raise NewerFormatError(
+                f"the tree has format {version}, this version knows {FORMAT_VERSION}: upgrade coord"
+            )
+        return State(*checked_fields(fields, *_FIELD_TYPES, signed=True))
+    except ValueError as error:
+        raise CorruptionError(f"table meta, state: cannot decode the record: {error}") from error

@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Any, Final, Self
 
-import msgpack
-
+from coord.model.decoding import checked_fields, unpack
 from coord.model.errors import CorruptionError
 from coord.raft.types import Index, Membership, Term
 from coord.store.engine.kv import Environment, ReadTxn
@@ -54,7 +53,8 @@ class TreeFacts:
 
     @classmethod
     def from_list(cls, parts: list[Any]) -> Self:
-        """Inverse of ``to_list``. Raises TypeError, ValueError."""
+        """Inverse of ``to_list``. Raises ValueError."""
+        checked_fields(parts, int, bytes, int, int, int, bytes, int)
         layout, cluster_id, history_id, index, term, membership, digest = parts
         members = Membership.decode(membership)
         return cls(layout, cluster_id, history_id, index, term, members, digest)
@@ -71,12 +71,17 @@ def read_facts(env: Environment, txn: ReadTxn) -> TreeFacts:
         raise CorruptionError(f"{env.name}: table meta, state: missing; not a coord tree")
     cluster = txn.get(CLUSTER, None, tables.facts)
     members = txn.get(MEMBERSHIP, None, tables.facts)
-    cluster_id, history_id = (
-        (b"", 0) if cluster is None else msgpack.unpackb(unseal("facts", CLUSTER, cluster))
-    )
-    membership = (
-        Membership() if members is None else Membership.decode(unseal("facts", MEMBERSHIP, members))
-    )
+    cluster_id, history_id, membership = b"", 0, Membership()
+    try:
+        if cluster is not None:
+            body = unseal("facts", CLUSTER, cluster)
+            cluster_id, history_id = checked_fields(unpack(body), bytes, int)
+        if members is not None:
+            membership = Membership.decode(unseal("facts", MEMBERSHIP, members))
+    except ValueError as error:
+        raise CorruptionError(
+            f"{env.name}: table facts: cannot decode a record: {error}"
+        ) from error
     return TreeFacts(
         FORMAT_VERSION,
         cluster_id,

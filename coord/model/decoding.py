@@ -1,0 +1,53 @@
+"""Decodes msgpack that may be malformed, at a cost proportional to its size."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgpack
+
+SHORT_ARRAY_MAX: Final = 32
+"""msgpack allocates an array before it reads the items. Arrays nest 1,024 deep, so a few kilobytes
+of headers can claim gigabytes and block the event loop. With this bound they claim 256 KiB."""
+
+
+def unpack(data: bytes | memoryview, **options: Any) -> Any:
+    """Like ``msgpack.unpackb``, but allocates a long array only if its items are present.
+
+    Raises ValueError.
+    """
+    try:
+        try:
+            return msgpack.unpackb(data, **{**options, "max_array_len": SHORT_ARRAY_MAX})
+        except ValueError:
+            first_value_bytes(data)
+            return msgpack.unpackb(data, **options)
+    except TypeError as error:
+        raise ValueError(f"invalid map key: {error}") from error
+
+
+def first_value_bytes(data: bytes | memoryview) -> int:
+    """The size of the first value, found without building it. Raises ValueError."""
+    scanner = msgpack.Unpacker(max_buffer_size=max(len(data), 1))
+    scanner.feed(data)
+    try:
+        scanner.skip()
+    except msgpack.OutOfData as error:
+        raise ValueError("incomplete input") from error
+    size: int = scanner.tell()
+    return size
+
+
+def checked_fields(values: Any, *kinds: Any, signed: bool = False) -> list[Any]:
+    """Return ``values`` if it is a list of these types. ``signed``: allow negative integers.
+
+    Raises ValueError.
+    """
+    if type(values) is not list or len(values) != len(kinds):
+        raise ValueError(f"expected a list of {len(kinds)} fields")
+    for number, (value, kind) in enumerate(zip(values, kinds, strict=True), 1):
+        if type(value) is bool or not isinstance(value, kind):
+            raise ValueError(f"field {number} has the wrong type: {type(value).__name__}")
+        if type(value) is int and value < 0 and not signed:
+            raise ValueError(f"field {number} is negative")
+    return values
