@@ -59,6 +59,7 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         "dns": Entry("agent.dns", "dns_command", "Answer DNS queries for registered services."),
         "render": Entry("agent.render", "render_command", "Keep a file rendered from a template."),
         "vip": Entry("agent.vip", "vip_command", "Hold a virtual IP address as the leader."),
+        "handover": Entry("agent.elect", "handover_command", "Ask a leader to hand over."),
         "cron": Entry("agent.cron", "cron_command", "Run a scheduled command on one host."),
         "agent": Entry("agent.run", "agent_command", "Run several of these tasks from one file."),
     },
