@@ -31,6 +31,12 @@ class Case:
     label: str
     arguments: tuple[str, ...] = ()
     systems: tuple[str, ...] = SYSTEMS
+    own_keys: int = 0
+    """If set, the load runs on a separate parent with this many children."""
+
+
+def _on_parent(name: str, label: str, arguments: str, children: int) -> Case:
+    return Case(name, label, tuple(arguments.split()), ON_ZOOKEEPERS_WIRE, children)
 
 
 def _load(name: str, label: str, arguments: str, systems: tuple[str, ...] = SYSTEMS) -> Case:
@@ -51,7 +57,12 @@ LOADS: Final = (
         "-o get -l linearizable -c 64 -d 1",
         ("coord-native",),
     ),
+    _load("multi-64x1", "multi of 10 sets, 64 × 1", "-o multi -c 64 -d 1", ON_ZOOKEEPERS_WIRE),
+    _on_parent("children-10", "getChildren of 10, 64 × 1", "-o children -c 64 -d 1", 10),
+    _on_parent("children-1000", "getChildren of 1,000, 64 × 1", "-o children -c 64 -d 1", 1_000),
+    _on_parent("children-100000", "getChildren of 100,000, 3 × 1", "-o children -c 3", 100_000),
     # Last, so that the other loads see a tree of the same size on every system.
+    _on_parent("delete-64x1", "delete, 64 × 1", "-o delete -c 64 -d 1", 100_000),
     _load("create-64x1", "create, 64 × 1", "-o create -c 64 -d 1"),
 )
 PROBES: Final = (
@@ -106,11 +117,16 @@ METRICS: Final = (
     _rate("set-256x1", "set, 256 × 1", 1.6),
     _rate("set-16x16", "set, 16 × 16", 2.2),
     _rate("create-64x1", "create, 64 × 1", 1.2),
+    _rate("delete-64x1", "delete, 64 × 1", 1.0),
+    _rate("multi-64x1", "multi of 10 sets, 64 × 1", 1.0),
     _rate("get-64x1", "get, 64 × 1", 2.0),
     _rate("get-16x16", "get, 16 × 16", 2.5),
+    _rate("children-10", "getChildren of 10, 64 × 1", 1.0),
+    _rate("children-1000", "getChildren of 1,000, 64 × 1", 1.0),
+    _rate("children-100000", "getChildren of 100,000, 3 × 1", 1.0),
     _rate("mixed-64x1", "90 % get, 10 % set, 64 × 1", 1.6),
     Metric("set-64x1", "p99_us", "set, 64 × 1: p99", "ms", 0.5, False, scale=1e-3),
-    Metric("set-1x1", "p50_us", "set, 1 × 1: p50", "ms", 1.15, False, scale=1e-3),
+    Metric("set-1x1", "p50_us", "set, 1 × 1: p50", "ms", 1.0, False, scale=1e-3),
     Metric("failover-kill", "write_gap_max_ms", "write gap, leader killed", "ms", 250, False, True),
     Metric(
         "failover-stop", "write_gap_max_ms", "write gap, leader paused", "ms", 1000, False, True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from bench import probes
@@ -23,6 +23,7 @@ KINDS: Final[dict[str, type[Servers]]] = {
 }
 START_S: Final = 4.0
 WARMUP_S: Final = 3
+FILL_KEYS_PER_S: Final = 12_000
 LIMIT_S: Final = {"failover-kill": 10.0, "failover-stop": 30.0}
 FAILOVER_S: Final = 5.0
 ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
@@ -41,7 +42,7 @@ class Scale:
     sessions: int = 5_000
     fan_out_rounds: int = 7
     nodes: int = 200_000
-    failovers: int = 12
+    failovers: int = 9
     """Per kind and system, over all rounds."""
 
 
@@ -119,9 +120,15 @@ def _trials(scale: Scale, number: int, system: str, cases: list[Case]) -> Iterat
 
 def _load_trial(scale: Scale, case: Case, system: str) -> Trial:
     def run(servers: Servers) -> Figures:
-        return measure_load(servers, WIRES[system], case.arguments, scale)
+        if not case.own_keys:
+            return measure_load(servers, WIRES[system], case.arguments, scale)
+        root = ("-p", f"/parent-{case.own_keys}")
+        load(WIRES[system], servers.hosts, "-F", *root, "-k", str(case.own_keys))
+        own = replace(scale, keys=case.own_keys)
+        return measure_load(servers, WIRES[system], (*case.arguments, *root), own)
 
-    return Trial(case.name, scale.seconds + scale.warmup + 0.3, run)
+    fill_s = case.own_keys / FILL_KEYS_PER_S
+    return Trial(case.name, fill_s + scale.seconds + scale.warmup + 0.3, run)
 
 
 def measure_load(servers: Servers, wire: str, arguments: tuple[str, ...], scale: Scale) -> Figures:

@@ -56,7 +56,7 @@ static size_t path_of(const client *c, const slot *s, char *path)
     size_t n = strlen(options.root);
     char *at = path + n;
     memcpy(path, options.root, n);
-    if (options.mode == MODE_ROOT)
+    if (options.mode == MODE_ROOT || options.mode == MODE_CHILDREN)
         return n;
     if (options.mode == MODE_CREATE)
         return n + (size_t)sprintf(at, "/c%" PRIx64 "-%u", (uint64_t)c->session.id, s->key);
@@ -80,6 +80,11 @@ static void send_slot(client *c, slot *s)
     options.wire->put_request(&c->stream.out, &q);
 }
 
+static bool is_read(int op)
+{
+    return op == OP_GET || op == OP_CHILDREN;
+}
+
 static void issue(client *c, uint64_t now)
 {
     int op = OP_SET;
@@ -90,13 +95,28 @@ static void issue(client *c, uint64_t now)
     } else if (options.mode == MODE_CREATE) {
         op = OP_CREATE;
         key = c->created++;
+    } else if (options.mode == MODE_DELETE) {
+        op = OP_DELETE;
+        key = shared.next_key++;
+        if (shared.next_key == options.keys) {
+            if (now <= shared.tally.measure_ns) {
+                fprintf(stderr, "all keys were deleted during the warm-up: raise -k\n");
+                exit(75);
+            }
+            shared.stopping = true;
+            shared.tally.end_ns = now;
+        }
+    } else if (options.mode == MODE_CHILDREN) {
+        op = OP_CHILDREN;
+    } else if (options.mode == MODE_MULTI) {
+        op = OP_MULTI;
     } else if (options.mode == MODE_GET) {
         op = OP_GET;
     } else if (options.mode == MODE_MIXED && next_random(c) % 100 < options.read_percent) {
         op = OP_GET;
     }
     slot *s = slot_at(c, c->head++);
-    *s = (slot){.sent_ns = now, .op = op, .key = key, .seq = op == OP_GET ? 0 : ++c->seq};
+    *s = (slot){.sent_ns = now, .op = op, .key = key, .seq = is_read(op) ? 0 : ++c->seq};
     send_slot(c, s);
 }
 
@@ -191,7 +211,7 @@ static void measure(client *c, const slot *s, uint64_t now)
     if (now < t->measure_ns || now >= t->end_ns)
         return;
     histogram_add(&t->latency, now - s->sent_ns);
-    if (s->op == OP_GET) {
+    if (is_read(s->op)) {
         t->reads++;
     } else {
         t->writes++;

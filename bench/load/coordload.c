@@ -152,6 +152,7 @@ static void fill(void)
     if (options.mode != MODE_CREATE || options.only_fill)
         prepare(MODE_FILL, options.keys, FILL_CLIENTS, depth);
     memset(&shared.tally, 0, sizeof shared.tally);
+    shared.next_key = 0;
 }
 
 int main(int argc, char **argv)

@@ -33,7 +33,8 @@ static unsigned number(const char *text, unsigned least)
 static void take(int letter, char *text)
 {
     static const char *const wires[] = {"native", "zookeeper", NULL};
-    static const char *const modes[] = {"set", "get", "create", "mixed", NULL};
+    static const char *const modes[] = {"set",      "get",   "create", "mixed",
+                                        "children", "multi", "delete", NULL};
     static const char *const levels[] = {"linearizable", "session", "stale", NULL};
     switch (letter) {
     case 's': options.hosts = resolve(text, options.host); break;
@@ -71,6 +72,14 @@ void parse(int argc, char **argv)
         take(letter, optarg);
     if (options.hosts == 0 || strlen(options.root) > PATH_BYTES / 2 || options.root[0] != '/') {
         fprintf(stderr, "usage: coordload -s host:port[,host:port] [options as in options.h]\n");
+        exit(64);
+    }
+    if (options.mode >= MODE_CHILDREN && options.wire != &zookeeper_wire) {
+        fprintf(stderr, "-o %s needs -P zookeeper\n", options.mode_name);
+        exit(64);
+    }
+    if (options.mode == MODE_MULTI && options.keys % MULTI_SETS) {
+        fprintf(stderr, "-o multi needs a multiple of %d keys\n", MULTI_SETS);
         exit(64);
     }
     if (options.depth > WRITES_IN_FLIGHT_MAX) {

@@ -1,6 +1,8 @@
 /* The command line of coordload.
  *
  *   coordload -s host:port[,host:port…] [-P native|zookeeper] [-o set|get|create|mixed]
+ *             [-o children|multi|delete] (ZooKeeper's wire: list the root, set ten keys, or
+ *                                         delete keys until the time or the keys run out)
  *             [-c conns] [-d depth] [-t seconds] [-w warm-up seconds]
  *             [-k keys] [-f keys per directory, 0: all in one] [-v value bytes] [-p root path]
  *             [-r percent of reads in mixed] [-l linearizable|session|stale] (native reads)
@@ -15,8 +17,11 @@
 
 enum { PATH_BYTES = 200 };
 
-/* The first four are what -o names; the others prepare. */
-typedef enum { MODE_SET, MODE_GET, MODE_CREATE, MODE_MIXED, MODE_ROOT, MODE_DIRS, MODE_FILL } mode;
+/* -o names the modes before MODE_ROOT; the others prepare. */
+typedef enum {
+    MODE_SET, MODE_GET, MODE_CREATE, MODE_MIXED, MODE_CHILDREN, MODE_MULTI, MODE_DELETE,
+    MODE_ROOT, MODE_DIRS, MODE_FILL,
+} mode;
 
 typedef struct {
     const wire *wire;

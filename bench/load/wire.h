@@ -10,9 +10,12 @@
 
 enum {
     OP_CREATE = 1,
+    OP_DELETE = 2,
     OP_GET = 4,
     OP_SET = 5,
+    OP_CHILDREN = 8,
     OP_PING = 11,
+    OP_MULTI = 14,
     OP_CLOSE = -11,
 };
 
@@ -28,6 +31,9 @@ enum {
 };
 
 enum { SECRET_BYTES = 16 };
+
+/* A multi sets the ten keys that differ from the request's path in the last digit. */
+enum { MULTI_SETS = 10 };
 
 /* What survives a connection. id 0: there is no session yet. */
 typedef struct {

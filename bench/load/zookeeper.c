@@ -55,16 +55,42 @@ static void put_open_acl(buffer *b)
     put_bytes(b, "anyone", 6);
 }
 
+static void put_multi_header(buffer *b, int32_t op, bool is_last)
+{
+    put_i32(b, op);
+    put_byte(b, is_last);
+    put_i32(b, -1); /* no error */
+}
+
+static void put_multi(buffer *b, const request *q)
+{
+    for (int i = 0; i < MULTI_SETS; i++) {
+        put_multi_header(b, OP_SET, false);
+        put_bytes(b, q->path, q->path_bytes);
+        b->bytes[b->len - 1] = (uint8_t)('0' + i);
+        put_bytes(b, q->data, q->data_bytes);
+        put_i32(b, VERSION_ANY);
+    }
+    put_multi_header(b, -1, true);
+}
+
 static void put_request(buffer *b, const request *q)
 {
     size_t body = frame_begin(b);
     put_i32(b, (int32_t)q->xid);
     put_i32(b, q->op);
-    if (q->op != OP_CLOSE)
+    if (q->op != OP_CLOSE && q->op != OP_MULTI)
         put_bytes(b, q->path, q->path_bytes);
     switch (q->op) {
     case OP_GET:
+    case OP_CHILDREN:
         put_byte(b, q->watch);
+        break;
+    case OP_DELETE:
+        put_i32(b, VERSION_ANY);
+        break;
+    case OP_MULTI:
+        put_multi(b, q);
         break;
     case OP_SET:
         put_bytes(b, q->data, q->data_bytes);
