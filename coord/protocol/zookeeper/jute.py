@@ -125,8 +125,10 @@ def packed_string(text: str) -> bytes:
     return packed_buffer(text.encode())
 
 
-def packed_strings(texts: Iterable[str]) -> bytes:
-    """A vector of ustrings."""
+def packed_strings(texts: Iterable[str] | bytes) -> bytes:
+    """A vector of ustrings. ``bytes`` is a vector that is already encoded."""
+    if isinstance(texts, bytes):
+        return texts
     items = [packed_buffer(text.encode()) for text in texts]
     return INT.pack(len(items)) + b"".join(items)
 
