@@ -306,7 +306,10 @@ class Connector:
         if session.drop_reason is not None and self._link is not None:
             self._link.abort(session.drop_reason)
             return
-        self.flush_soon()
+        if session.has_output:
+            self.flush_soon()
+        else:
+            self._arm()
 
     def _flush(self) -> None:
         self._flush_is_due = False

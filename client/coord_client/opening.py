@@ -38,6 +38,8 @@ def connect(
     With ``session=False`` the client supports only admin calls and ``ReadLevel.STALE`` reads, which
     work without a quorum.
 
+    ``tls`` encrypts the connections; :func:`tls_context` builds it from certificate files.
+
     ``auth`` lists credentials as for :meth:`Client.add_auth`. If one is rejected, ``start()``
     raises AuthFailedError. A ``background`` client closes instead, and later calls raise it.
 

@@ -9,15 +9,19 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Protocol, cast
 
+from coord.tls.failures import TLS_REQUIRED, HandshakeError
+from coord.tls.stream import dial
 from coord_client.hosts import Host, shuffled
 from coord_client.resolver import Resolver
 
 DIAL_S: Final = 1.5
-"""How long a name may take to resolve, and one address to accept a connection."""
+"""How long a name may take to resolve, and one address to accept a connection and finish TLS."""
 
 READ_BYTES: Final = 96 * 1024
 """asyncio allocates 256 KiB for each read. That is above glibc's mmap threshold, so even a small
 reply would cost three more system calls and two page faults."""
+
+SERVER_REQUIRES_TLS: Final = "the server requires TLS (--tls-dir, or tls= in the library)"
 
 DIAL_ERRORS: Final = (OSError, UnicodeError)
 """UnicodeError: the host name is malformed."""
@@ -58,6 +62,7 @@ class Link(asyncio.Protocol):
     def __init__(self, connector: LinkOwner) -> None:
         self._connector = connector
         self._transport: asyncio.Transport | None = None
+        self._is_new = True
         self.can_write = True
         self.is_gone: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
@@ -69,13 +74,21 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Part of asyncio.Protocol."""
+        if self._is_new:
+            self._is_new = False
+            if data.startswith(TLS_REQUIRED):
+                self.abort(SERVER_REQUIRES_TLS)
+                return
         self._connector.received(self, data)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Part of asyncio.Protocol."""
-        self._gone(
-            f"the connection was lost ({exc})" if exc else "the server closed the connection"
-        )
+        if isinstance(exc, HandshakeError):
+            self._gone(str(exc))
+        elif exc:
+            self._gone(f"the connection was lost ({exc})")
+        else:
+            self._gone("the server closed the connection")
 
     def pause_writing(self) -> None:
         """Part of asyncio.Protocol."""
@@ -143,9 +156,11 @@ class TcpDialer:
         self._order[host] = addresses
 
     async def _connect(self, address: str, host: Host, link: Link) -> None:
-        loop = asyncio.get_running_loop()
-        name = host.name if self._tls else None
         async with asyncio.timeout(DIAL_S):
-            await loop.create_connection(
-                lambda: link, address, host.port, ssl=self._tls, server_hostname=name
-            )
+            if self._tls is None:
+                await asyncio.get_running_loop().create_connection(lambda: link, address, host.port)
+            else:
+                stream = await dial(address, host.port, self._tls, host.name)
+                if hasattr(stream.raw, "max_size"):
+                    stream.raw.max_size = READ_BYTES
+                stream.attach(link)

@@ -34,8 +34,10 @@ from coord.node.peers.bootstrap import Bootstrapper, Found, Join, Wait, hello_af
 from coord.server.listener import ClientListener
 from coord.store.datadir import former_cluster
 from coord.store.engine.lmdb_kv import damage_of
+from coord.tls.acceptor import PENDING_MAX
 
 if TYPE_CHECKING:
+    from coord.app.tls import ServerTls
     from coord.config import Config
     from coord.node.node import Node
     from coord.node.peers.transport import PeerTransport
@@ -73,7 +75,9 @@ def run(
         raise ConfigError("coord cannot run under python -O: its safety checks use assertions")
     config = wiring.with_secrets(config)
     logs.set_up(config.node.id, config.log.format, config.log.level)
-    _raise_descriptor_limit(config.limits.connections_max)
+    tls = wiring.make_tls(config)
+    handshakes_max = PENDING_MAX * len(tls.acceptors) if tls else 0
+    _raise_descriptor_limit(config.limits.connections_max, handshakes_max)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with contextlib.ExitStack() as sockets:
         client = sockets.enter_context(binding.bind(config.node.client, "client"))
@@ -82,7 +86,7 @@ def run(
         if config.node.http:
             http = sockets.enter_context(binding.bind(config.node.http, "HTTP"))
             http_listener.load()
-        if config.peers.insecure:
+        if config.peers.insecure and config.tls.peers != "required":
             log.warning(
                 "peers are not authenticated: any host that can reach the peer port can change data"
             )
@@ -92,6 +96,7 @@ def run(
             parts or Parts(),
             os.environ if environment is None else environment,
             suspicion,
+            tls,
         )
         sockets.callback(application.has_ended)
         # Leaving the runner may wait for a name that is being resolved: the deadline covers that.
@@ -109,14 +114,15 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return factory
 
 
-def _raise_descriptor_limit(connections_max: int) -> None:
+def _raise_descriptor_limit(connections_max: int, handshakes_max: int = 0) -> None:
     """Allow as many descriptors as the configured connections need, or say that it cannot be."""
     import resource  # noqa: PLC0415 - POSIX only
 
     wanted = connections_max + 256
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft < wanted:
-        allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    ample = wanted + handshakes_max
+    if soft < ample:
+        allowed = ample if hard == resource.RLIM_INFINITY else min(ample, hard)
         resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
         if allowed < wanted:
             log.warning(
@@ -134,7 +140,11 @@ class Application:
         parts: Parts,
         environment: Mapping[str, str],
         suspicion: Suspicion,
+        tls: ServerTls | None = None,
     ) -> None:
+        self._tls = tls
+        self._acceptors = tls.acceptors if tls else {}
+        self._reloading: asyncio.Task[None] | None = None
         self._config = config
         self._parts = parts
         self._suspicion = suspicion
@@ -177,7 +187,8 @@ class Application:
         moved = wiring.moved_members(config, hello)
         if moved:
             log.warning("configured peer addresses differ from the cluster membership", extra=moved)
-        transport = wiring.make_transport(config, hello, self._parts, self._fatal)
+        transport = wiring.make_transport(config, hello, self._parts, self._fatal, self._tls)
+        self._start_reloading(loop)
         decision = None
         if store.is_empty():
             decision = await self._found_or_join(store, transport, peer)
@@ -199,7 +210,8 @@ class Application:
         if isinstance(decision, Found):
             self._hold_first_election(loop, node, transport, loop.time() + FIRST_ELECTION_WITHIN_S)
         listener = self._make_listener(node, transport)
-        await _listening(listener.start(client), config.node.client, "client")
+        starting = listener.start(client, self._acceptors.get("client"))
+        await _listening(starting, config.node.client, "client")
         facts = {"version": coord.__version__, "compiled": is_compiled()}
         log.info("serving", extra={"client": config.node.client, **facts})
         http_server = await http_listener.start(config, node, http)
@@ -220,6 +232,19 @@ class Application:
             loop.add_signal_handler(number, self._on_signal, number)
         if self._parent_fd is not None:
             loop.add_reader(self._parent_fd, self._on_parent)
+
+    def _start_reloading(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._tls is None:
+            return
+
+        def on_done(task: asyncio.Task[None]) -> None:
+            if not task.cancelled() and (error := task.exception()) is not None:
+                self._fatal(error)
+
+        self._reloading = loop.create_task(self._tls.keep_reloading())
+        self._reloading.add_done_callback(on_done)
+        # Renewal hooks often send SIGHUP, which would otherwise end the process.
+        loop.add_signal_handler(signal.SIGHUP, log.info, "ignoring SIGHUP: reload is automatic")
 
     async def _take_over(self, transport: PeerTransport) -> None:
         """If the directory was restored, wait until it may replace its former cluster."""
@@ -420,6 +445,8 @@ class Application:
         self._deadline.start()
         self._notifier.tell("STOPPING=1")
         listener.stop_accepting()
+        if self._tls is not None:
+            self._tls.drop_pending()
         if not self._parent_ended:
             await _hand_over(node, transport)
         node.drain()

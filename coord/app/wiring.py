@@ -24,6 +24,7 @@ from coord.node.peers.transport import DIAL_DELAY_MS_MAX, DIAL_TIMEOUT_S, PeerTr
 from coord.node.settings import NodeSettings
 from coord.raft.config import RaftConfig
 from coord.raft.types import NodeId
+from coord.server.threads import in_thread
 from coord.store.datadir import origin
 from coord.store.datadir.open import StoreOptions, open_member_store
 from coord.store.log.direct_log_writer import writer_of
@@ -31,6 +32,7 @@ from coord.store.log.log_writer import MeasuredLogWriter
 from coord.store.recovery.snapshot_store import SnapshotPolicy
 
 if TYPE_CHECKING:
+    from coord.app.tls import ServerTls
     from coord.config import Config
     from coord.store.datadir.open import MemberStore
 
@@ -128,11 +130,23 @@ def moved_members(config: Config, hello: Hello) -> dict[str, str]:
     }
 
 
+def make_tls(config: Config) -> ServerTls | None:
+    """The server's TLS, or None if it has none. Raises ConfigError."""
+    if not config.tls.is_enabled:
+        return None
+    try:
+        from coord.app.tls import ServerTls  # noqa: PLC0415 - cryptography is slow to import
+    except ModuleNotFoundError as error:
+        raise ConfigError(f"TLS needs the package {error.name}: install coord[server]") from error
+    return ServerTls(config)
+
+
 def make_transport(
     config: Config,
     hello: Hello,
     parts: Parts,
     on_fatal: Callable[[BaseException], None],
+    tls: ServerTls | None = None,
 ) -> PeerTransport:
     """The peer links; they know the configured members until the log names others."""
     roster = Roster(
@@ -143,7 +157,12 @@ def make_transport(
     roster.set_members(hello.membership, 0)
     redial_ms = _LOOPBACK_REDIAL_MS if is_loopback(hello.peer) else DIAL_DELAY_MS_MAX
     return PeerTransport(
-        hello, roster, jitter=parts.jitter, on_fatal=on_fatal, redial_ms_max=redial_ms
+        hello,
+        roster,
+        jitter=parts.jitter,
+        on_fatal=on_fatal,
+        redial_ms_max=redial_ms,
+        tls=tls.peers() if tls else None,
     )
 
 
@@ -222,6 +241,7 @@ def settings_of(config: Config, store: MemberStore) -> NodeSettings:
         super_digest=config.zookeeper.super_digest,
         reconfig=config.zookeeper.reconfig,
         read_only=config.zookeeper.read_only,
+        auth_required=config.auth.required,
     )
 
 
@@ -248,6 +268,7 @@ def make_node(
         parts.random_bytes,
         parts.jitter,
         on_fatal,
+        offload=in_thread,
     )
     node.keeper.shown(node.id, transport.own.as_dict())
     transport.position = lambda: store.machine.applied_index

@@ -3,7 +3,8 @@
 What it does: merges the layers (flags over environment over file over defaults), remembers where
 each value came from, checks ranges and relations, and says everything that is wrong at once.
 What it does not: look at the machine (directories, ports); ``coord.app`` does that.
-Who calls it: ``coord serve``, ``coord config``, ``coord.app``. May import: ``coord.model``.
+Who calls it: ``coord serve``, ``coord config``, ``coord.app``. May import: ``coord.model``,
+``coord.tls``.
 Read next: ``options.py``, the table of all keys.
 """
 

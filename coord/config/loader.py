@@ -12,10 +12,14 @@ from coord.config.options import OPTIONS
 from coord.config.values import SECTIONS, Config
 from coord.model.errors import ConfigError
 from coord.model.networks import is_everywhere
+from coord.tls.files import TlsFiles
 
 DEFAULT: Final = "default"
 _TABLES: Final = frozenset({"cluster.initial", "peers.dial"})
 """Keys whose value may itself be a table in the file."""
+_CLIENT_VARIABLES: Final = frozenset({"COORD_AUTH_FILE"})
+"""They have a section's prefix, but belong to the commands that contact a cluster."""
+_LISTENERS: Final = ("peers", "clients", "http")
 
 _Layer = dict[str, tuple[Any, str]]
 """Key → (raw value, origin)."""
@@ -57,6 +61,15 @@ def describe(config: Config) -> list[tuple[str, str, str]]:
     ]
 
 
+def tls_files(config: Config) -> TlsFiles:
+    """The server's certificate files. Raises ConfigError."""
+    tls = config.tls
+    files = TlsFiles.of(tls.dir, tls.ca, tls.cert, tls.key)
+    if files.cert is None:
+        raise ConfigError(f"tls.dir: {tls.dir} has no tls.crt; pass one server's own directory")
+    return files
+
+
 # --- layers -------------------------------------------------------------------------------------
 
 
@@ -94,7 +107,7 @@ def _from_environment(environment: Mapping[str, str], problems: list[str]) -> _L
     prefixes = tuple(f"COORD_{section.upper()}_" for section in SECTIONS)
     layer: _Layer = {}
     for variable, raw in environment.items():
-        if not variable.startswith(prefixes):
+        if not variable.startswith(prefixes) or variable in _CLIENT_VARIABLES:
             continue
         option = by_variable.get(variable)
         if option is None:
@@ -182,7 +195,30 @@ def _broken_relations(values: Mapping[str, Any]) -> list[str]:
         found.append("zookeeper.super_digest and zookeeper.super_digest_file are both set: use one")
     if values["node.id"] in values["peers.dial"]:
         found.append(f"peers.dial must not include this server ({values['node.id']})")
-    return found + _nowhere(values) + _exposed(values)
+    return found + _nowhere(values) + _incomplete_tls(values) + _exposed(values)
+
+
+def _tls_mode(values: Mapping[str, Any], listener: str) -> str:
+    has_files = any(values[f"tls.{name}"] for name in ("dir", "cert", "key"))
+    default = "required" if has_files else "off"
+    return str(values[f"tls.{listener}"] or values["tls.mode"] or default)
+
+
+def _incomplete_tls(values: Mapping[str, Any]) -> list[str]:
+    modes = {listener: _tls_mode(values, listener) for listener in _LISTENERS}
+    if values["tls.dir"] or {values["tls.mode"], *modes.values()} == {"off"}:
+        return []
+    verifies = {
+        "peers": "required",
+        "clients": values["tls.client_auth"],
+        "http": values["tls.http_auth"] or values["tls.client_auth"],
+    }
+    used = [listener for listener, mode in modes.items() if mode != "off"]
+    if (used or values["tls.ca"]) and not values["tls.cert"]:
+        return ["TLS needs the server's certificate: set tls.dir (--tls-dir), or tls.cert"]
+    if not values["tls.ca"] and any(verifies[listener] != "off" for listener in used):
+        return ["tls.ca is not set: it is needed to verify the certificates of peers and clients"]
+    return []
 
 
 def _advertised(values: Mapping[str, Any], kind: str) -> str:
@@ -204,9 +240,11 @@ def _nowhere(values: Mapping[str, Any]) -> list[str]:
 
 
 def _exposed(values: Mapping[str, Any]) -> list[str]:
-    """Peers are not authenticated, so off loopback they must be allowed by name."""
-    if values["peers.insecure"]:
+    """Unauthenticated peers must be allowed explicitly, except on loopback."""
+    mode = _tls_mode(values, "peers")
+    if values["peers.insecure"] or mode == "required":
         return []
+    remedy = "Set tls.peers = required" if mode == "optional" else "Use --tls-dir (tls.dir)"
     places = [("node.peer", values["node.peer"])]
     places += [
         (f"cluster.initial, server {member.id}", member.peer)
@@ -214,8 +252,8 @@ def _exposed(values: Mapping[str, Any]) -> list[str]:
     ]
     return [
         f"{key} = {address} is not loopback and peers are not authenticated: any host that can"
-        " reach it can change the data. Use --insecure-peers (peers.insecure) on a network you"
-        " trust"
+        f" reach it can change the data. {remedy}, or --insecure-peers (peers.insecure) on a"
+        " network you trust"
         for key, address in places
         if not is_loopback(address)
     ]
@@ -250,4 +288,5 @@ def _built(values: dict[str, Any], origins: Mapping[str, str]) -> Config:
         advertise_client=_advertised(values, "client"),
         advertise_peer=_advertised(values, "peer"),
     )
-    return replace(config, node=advertised)
+    modes = {listener: _tls_mode(values, listener) for listener in _LISTENERS}
+    return replace(config, node=advertised, tls=replace(config.tls, **modes))

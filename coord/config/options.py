@@ -56,6 +56,12 @@ def _show_ms(value: int) -> str:
 
 _duration = parsers.duration_ms
 _size = parsers.size_bytes
+_tls_level = parsers.choice("required", "optional", "off")
+
+
+def _tls_override(raw: Any) -> str:
+    return "" if raw == "" else str(_tls_level(raw))
+
 
 _ALL: Final = (
     Option(
@@ -128,6 +134,57 @@ _ALL: Final = (
         parsers.switch,
         False,
         "Allow unauthenticated peers on non-loopback addresses.",
+        _show_switch,
+    ),
+    Option(
+        "tls.dir",
+        parsers.optional_path,
+        "",
+        "Directory with ca.crt, tls.crt and tls.key. Setting it turns on mutual TLS.",
+    ),
+    Option("tls.ca", parsers.optional_path, "", "PEM file of trusted CAs, instead of ca.crt."),
+    Option(
+        "tls.cert",
+        parsers.optional_path,
+        "",
+        "PEM file with the server's certificate and any intermediate CAs, instead of tls.crt.",
+    ),
+    Option("tls.key", parsers.optional_path, "", "PEM file with its key, instead of tls.key."),
+    Option(
+        "tls.mode",
+        _tls_override,
+        "",
+        "TLS on all listeners: required, optional (plaintext is accepted too) or off. If empty,"
+        " required when a certificate is configured.",
+    ),
+    Option("tls.peers", _tls_override, "", "Overrides tls.mode for peers."),
+    Option("tls.clients", _tls_override, "", "Overrides tls.mode for the client port."),
+    Option("tls.http", _tls_override, "", "Overrides tls.mode for HTTP."),
+    Option(
+        "tls.client_auth",
+        _tls_level,
+        "required",
+        "Client certificates on TLS connections: required, optional or off. Peers always need one.",
+    ),
+    Option("tls.http_auth", _tls_override, "", "Overrides tls.client_auth for HTTP."),
+    Option(
+        "auth.required",
+        parsers.switch,
+        False,
+        "Deny clients that have not logged in everything but health probes.",
+        _show_switch,
+    ),
+    Option(
+        "audit.file",
+        parsers.optional_path,
+        "",
+        "Append an audit log in JSON lines to this file. Empty disables it.",
+    ),
+    Option(
+        "audit.reads",
+        parsers.switch,
+        False,
+        "Also record allowed reads in the audit log.",
         _show_switch,
     ),
     Option(

@@ -42,6 +42,42 @@ class PeersSection:
 
 
 @dataclass(frozen=True, slots=True)
+class TlsSection:
+    """``peers``, ``clients`` and ``http`` are never empty here: "required", "optional" or "off"."""
+
+    dir: str
+    ca: str
+    cert: str
+    key: str
+    mode: str
+    peers: str
+    clients: str
+    http: str
+    client_auth: str
+    http_auth: str
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether any listener uses TLS."""
+        return {self.peers, self.clients, self.http} != {"off"}
+
+
+@dataclass(frozen=True, slots=True)
+class AuthSection:
+    """Who may use the server."""
+
+    required: bool
+
+
+@dataclass(frozen=True, slots=True)
+class AuditSection:
+    """``file`` is empty if there is no audit log."""
+
+    file: str
+    reads: bool
+
+
+@dataclass(frozen=True, slots=True)
 class RaftSection:
     """Invariant: 3 × heartbeat ≤ election min < election max ≤ shortest session timeout."""
 
@@ -120,6 +156,9 @@ class Config:
     node: NodeSection
     cluster: ClusterSection
     peers: PeersSection
+    tls: TlsSection
+    auth: AuthSection
+    audit: AuditSection
     raft: RaftSection
     sessions: SessionsSection
     limits: LimitsSection
@@ -135,6 +174,9 @@ SECTIONS: Mapping[str, type] = {
     "node": NodeSection,
     "cluster": ClusterSection,
     "peers": PeersSection,
+    "tls": TlsSection,
+    "auth": AuthSection,
+    "audit": AuditSection,
     "raft": RaftSection,
     "sessions": SessionsSection,
     "limits": LimitsSection,

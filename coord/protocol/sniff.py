@@ -2,7 +2,8 @@
 
 Like PNG's signature, the native hello starts with a byte that is neither ASCII nor a plausible
 length, and contains CR LF to reveal newline translation. A ZooKeeper handshake is a short frame, so
-its first byte is 0x00. A four-letter word is ASCII. Any other connection is closed.
+its first byte is 0x00. A four-letter word is ASCII, and TLS starts with 0x16. Any other connection
+is closed.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ class Front(Enum):
     NATIVE = "native"
     ZOOKEEPER = "zookeeper"
     WORD = "word"
+    TLS = "tls"
+    """Only on a listener without TLS: on the others, these bytes are already decrypted."""
     UNKNOWN = "unknown"
     """Close without an answer."""
 
@@ -50,6 +53,8 @@ def sniff(head: bytes) -> Front:
         return Front.NATIVE if known == len(HELLO) else Front.UNDECIDED
     if head[0] == 0:
         return Front.ZOOKEEPER
+    if head[0] == 0x16:
+        return Front.TLS
     word = bytes(head[:WORD_BYTES])
     if word in FOUR_LETTER_WORDS:
         return Front.WORD

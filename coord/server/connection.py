@@ -16,6 +16,7 @@ from coord.node.gateway.connection import Phase
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import WORD_BYTES, Front, sniff
 from coord.protocol.zookeeper.server import ZooKeeperCodec
+from coord.tls.failures import TLS_NOT_ENABLED
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
@@ -174,8 +175,15 @@ class ClientConnection(asyncio.Protocol):
                 self._open(ZooKeeperCodec(request_bytes_max=self._request_bytes_max))
             case Front.WORD:
                 self._answer_word(self._head[:WORD_BYTES])
+            case Front.TLS:
+                self.refuse_tls()
             case Front.ZOOKEEPER | Front.UNKNOWN:
                 self.close()
+
+    def refuse_tls(self) -> None:
+        """Answer in plaintext, from which a TLS client can tell what is wrong."""
+        self.write(TLS_NOT_ENABLED)
+        self.close()
 
     def _open(self, codec: NativeCodec | ZooKeeperCodec) -> None:
         self._codec = codec

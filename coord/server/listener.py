@@ -14,6 +14,7 @@ from coord.node.peers.link import set_keepalive
 from coord.protocol.sniff import SNIFF_TIMEOUT_MS
 from coord.server.connection import ClientConnection, Words
 from coord.server.newcomers import Newcomers
+from coord.tls.acceptor import Acceptor, Factory, FailureLog
 
 if TYPE_CHECKING:
     from coord.node.gateway.gateway import Gateway
@@ -50,6 +51,7 @@ class ClientListener:
         self.before_input = before_input
         self.newcomers = Newcomers(SNIFF_TIMEOUT_MS)
         self.refused = 0
+        self.tls_failures = FailureLog("client")
         self._connections_max = connections_max
         self._per_address_max = per_address_max
         self._on_closed = on_closed
@@ -59,12 +61,16 @@ class ClientListener:
         """Invariant: the counts are positive and add up to ``len(_open)``."""
         self._empty: asyncio.Future[None] | None = None
 
-    async def start(self, sock: socket.socket) -> None:
+    async def start(self, sock: socket.socket, tls: Acceptor | None = None) -> None:
         """Accept on a bound socket."""
         loop = asyncio.get_running_loop()
         # Accepted sockets inherit it: a client that vanished is noticed in a minute, not never.
         set_keepalive(sock, KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S)
-        self._server = await loop.create_server(lambda: ListenedConnection(self), sock=sock)
+        factory: Factory = self._accept if tls is None else tls.wrap(self._accept)
+        self._server = await loop.create_server(factory, sock=sock)
+
+    def _accept(self) -> ListenedConnection:
+        return ListenedConnection(self)
 
     def stop_accepting(self) -> None:
         """Refuse new clients; those connected stay."""
@@ -163,6 +169,11 @@ class ListenedConnection(ClientConnection):
             host, self._host = self._host, None
             super().connection_lost(exc)
             self._listener.left(self, host)
+
+    def refuse_tls(self) -> None:
+        """Log the mistake too."""
+        self._listener.tls_failures.add_unexpected_tls(self._host or "")
+        super().refuse_tls()
 
     def abort(self) -> None:
         """Drop the connection with whatever is unsent."""

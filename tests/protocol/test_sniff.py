@@ -34,7 +34,7 @@ def test_hello_is_the_documented_one() -> None:
         (b"ruox", Front.UNKNOWN),
         (b"GET ", Front.UNKNOWN),
         (b"G", Front.UNKNOWN),
-        (b"\x16\x03\x01", Front.UNKNOWN),
+        (b"\x16\x03\x01", Front.TLS),
         (b"\xff", Front.UNKNOWN),
     ],
 )

@@ -126,7 +126,7 @@ async def test_a_word_is_answered_and_the_connection_closed(
     writer.close()
 
 
-@pytest.mark.parametrize("head", [b"wchp", b"GET / HTTP/1.1\r\n\r\n", b"nope", b"\x16\x03\x01"])
+@pytest.mark.parametrize("head", [b"wchp", b"GET / HTTP/1.1\r\n\r\n", b"nope"])
 async def test_what_is_not_answered_is_closed(house: House, head: bytes) -> None:
     """A word without an answer, and what is no protocol of ours."""
     reader, writer = await house.says(head)

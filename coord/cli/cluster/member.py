@@ -53,7 +53,7 @@ def seats_of(views: Sequence[NodeView]) -> list[Seat]:
 
 
 @member_group.command("list")
-@context.options
+@context.data_options
 def list_command(target: Target) -> None:
     """List the members and how many failures the cluster tolerates."""
     views = _views(target)
@@ -157,7 +157,7 @@ async def _send(target: Target, op: int, arguments: dict[str, Any]) -> None:
     *others, last = ask.addresses_of(target.hosts)
     for address in others:
         try:
-            await context.limited(target, ask.ask(address, op, arguments, target.auth))
+            await context.limited(target, ask.ask(address, op, arguments, target.auth, target.tls))
         except ConnectionLostError as error:
             if not error.definite:
                 raise
@@ -165,7 +165,7 @@ async def _send(target: Target, op: int, arguments: dict[str, Any]) -> None:
             continue
         else:
             return
-    await context.limited(target, ask.ask(last, op, arguments, target.auth))
+    await context.limited(target, ask.ask(last, op, arguments, target.auth, target.tls))
 
 
 def _change(

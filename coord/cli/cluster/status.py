@@ -6,6 +6,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import click
@@ -27,8 +28,9 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
     needed to diagnose that.
     """
     patience = min(target.timeout_s, PATIENCE_S)
+    answers_of = partial(ask.answers_of, timeout_s=patience, auth=target.auth, tls=target.tls)
     named = ask.addresses_of(target.hosts)
-    answers = await ask.answers_of(named, requests.STATUS, patience)
+    answers = await answers_of(named, requests.STATUS)
     views = [NodeView.of(answer) for answer in answers]
     known_ids = {view.id for view in views}
     others = [
@@ -36,18 +38,18 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
         for member in diagnosis.members_of(views)
         if member.id not in known_ids and member.client and member.client not in named
     ]
-    answers += await ask.answers_of(others, requests.STATUS, patience)
+    answers += await answers_of(others, requests.STATUS)
     if op == requests.STATUS:
         return answers
     diagnosis.require_one_cluster([NodeView.of(answer) for answer in answers])
     # A server that did not report its cluster is not asked again: it may belong to another.
     up = [answer.address for answer in answers if answer.body]
-    asked = {answer.address: answer for answer in await ask.answers_of(up, op, patience)}
+    asked = {answer.address: answer for answer in await answers_of(up, op)}
     return [asked.get(answer.address, answer) for answer in answers]
 
 
 @click.command("status")
-@context.options
+@context.data_options
 def status_command(target: Target) -> None:
     """Show each server's state and diagnose problems.
 
@@ -162,7 +164,7 @@ def compare_digests(views: Sequence[DigestView]) -> tuple[list[int], list[int]]:
 
 
 @click.command("digest")
-@context.options
+@context.data_options
 def digest_command(target: Target) -> None:
     """Compare the replicas' data by digest.
 
@@ -223,7 +225,7 @@ def snapshot_command(target: Target) -> None:
     if others:
         answers = context.run(gather(target, requests.STATUS))
         diagnosis.require_one_cluster([NodeView.of(answer) for answer in answers])
-    asked = ask.ask(address, requests.SNAPSHOT, auth=target.auth)
+    asked = ask.ask(address, requests.SNAPSHOT, auth=target.auth, tls=target.tls)
     index, length, *_ = context.run(context.limited(target, asked))
     if target.as_json:
         output.json_line({"address": address, "index": index, "bytes": length})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import count
@@ -12,9 +13,12 @@ from typing import Any, Final
 from coord.model.errors import ConnectionLostError, CoordError, ProtocolError
 from coord.model.requests import Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
+from coord.tls.failures import TLS_REQUIRED, HandshakeError
+from coord.tls.stream import dial
 
 _READ_BYTES: Final = 1 << 16
 DEFAULT_PORT: Final = 2181
+SERVER_REQUIRES_TLS: Final = "the server requires TLS: use --tls-dir or COORD_TLS_DIR"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +48,7 @@ async def ask(
     op: int,
     arguments: dict[str, Any] | None = None,
     auth: Iterable[tuple[str, str]] = (),
+    tls: ssl.SSLContext | None = None,
 ) -> tuple[Any, ...]:
     """The body of the answer, not empty. Limit the time with ``asyncio.timeout``.
 
@@ -52,7 +57,7 @@ async def ask(
     """
     host, _, port = with_port(address).rpartition(":")
     try:
-        reader, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+        reader, writer = await _open(host.strip("[]"), int(port), tls)
     except OSError as error:
         raise ConnectionLostError(f"{address}: {_reason(error)}", definite=True) from error
     codec, xids = ClientCodec(), count(1)
@@ -71,12 +76,25 @@ async def ask(
             await answer(Auth(scheme, credential.encode()))
         reply = await answer(Admin(op, arguments or {}))
     except OSError as error:
-        raise ConnectionLostError(f"{address}: {_reason(error)}") from error
+        refused = isinstance(error, HandshakeError)
+        raise ConnectionLostError(f"{address}: {_reason(error)}", definite=refused) from error
     finally:
         writer.close()
     if not reply.body:
         raise ProtocolError(f"{address} sent an empty reply")
     return reply.body
+
+
+async def _open(
+    host: str, port: int, tls: ssl.SSLContext | None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    if tls is None:
+        return await asyncio.open_connection(host, port)
+    stream = await dial(host, port, tls, host)
+    reader = asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
+    stream.attach(protocol)
+    return reader, asyncio.StreamWriter(stream, protocol, reader, asyncio.get_running_loop())
 
 
 def _reason(error: OSError) -> str:
@@ -88,6 +106,8 @@ def _reason(error: OSError) -> str:
 
 async def _reply(reader: asyncio.StreamReader, codec: ClientCodec, xid: int, address: str) -> Reply:
     while data := await reader.read(_READ_BYTES):
+        if xid == 1 and data == TLS_REQUIRED:
+            raise ConnectionLostError(f"{address}: {SERVER_REQUIRES_TLS}", definite=True)
         for message in codec.feed(data):
             if isinstance(message, Reply) and message.xid == xid:
                 return message
@@ -95,18 +115,32 @@ async def _reply(reader: asyncio.StreamReader, codec: ClientCodec, xid: int, add
 
 
 async def answer_of(
-    address: str, op: int, timeout_s: float, arguments: dict[str, Any] | None = None
+    address: str,
+    op: int,
+    timeout_s: float,
+    arguments: dict[str, Any] | None = None,
+    *,
+    auth: Iterable[tuple[str, str]] = (),
+    tls: ssl.SSLContext | None = None,
 ) -> Answer:
     """Like :func:`ask`, with a failure as a value: one silent node must not hide the others."""
     try:
         async with asyncio.timeout(timeout_s):
-            return Answer(address, await ask(address, op, arguments))
+            return Answer(address, await ask(address, op, arguments, auth, tls))
     except TimeoutError:
         return Answer(address, None, f"no answer within {timeout_s:g} s")
     except CoordError as error:
         return Answer(address, None, str(error).removeprefix(f"{address}: "))
 
 
-async def answers_of(addresses: Sequence[str], op: int, timeout_s: float) -> list[Answer]:
+async def answers_of(
+    addresses: Sequence[str],
+    op: int,
+    timeout_s: float,
+    *,
+    auth: Sequence[tuple[str, str]] = (),
+    tls: ssl.SSLContext | None = None,
+) -> list[Answer]:
     """Ask every address at the same time."""
-    return list(await asyncio.gather(*(answer_of(a, op, timeout_s) for a in addresses)))
+    asked = (answer_of(address, op, timeout_s, auth=auth, tls=tls) for address in addresses)
+    return list(await asyncio.gather(*asked))

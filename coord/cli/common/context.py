@@ -12,9 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from coord.cli.common import credentials
+from coord.cli.common.tls import pop_context, tls_options
 from coord.model.errors import CoordError, OperationTimeoutError
 
 if TYPE_CHECKING:
+    import ssl
+
     from coord_client import Client
 
 T = TypeVar("T")
@@ -36,6 +39,7 @@ class Target:
     background: bool = False
     """Whether to keep connecting instead of failing after ``timeout_s``."""
     session: bool = True
+    tls: ssl.SSLContext | None = None
 
 
 Opener = Callable[[Target], AbstractAsyncContextManager["Client"]]
@@ -52,11 +56,12 @@ def _open(target: Target) -> AbstractAsyncContextManager[Client]:
         auth=target.auth,
         background=target.background,
         session=target.session,
+        tls=target.tls,
     )
 
 
 def options(function: Callable[..., None]) -> Callable[..., None]:
-    """Give a command ``--hosts``, ``--timeout`` and ``--json``, handed over as one Target."""
+    """Give a command ``--hosts``, ``--timeout``, ``--json`` and the TLS options as one Target."""
 
     @click.option(
         "--hosts",
@@ -76,11 +81,12 @@ def options(function: Callable[..., None]) -> Callable[..., None]:
         help="Timeout for each request.",
     )
     @click.option("--json", "as_json", is_flag=True, help="Print JSON, one value per line.")
+    @tls_options
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> None:
         target = Target(kwargs.pop("hosts"), kwargs.pop("timeout_s"), kwargs.pop("as_json"))
         click.get_current_context().find_root().meta["coord.json"] = target.as_json
-        function(target, *args, **kwargs)
+        function(replace(target, tls=pop_context(kwargs)), *args, **kwargs)
 
     return wrapper
 

@@ -29,7 +29,11 @@ def call(target: Target, level: ReadLevel, body: Callable[[Client], Awaitable[T]
 async def _without_session(target: Target) -> Target:
     """Choose the servers here: a client without a session does not check their cluster."""
     answers = await ask.answers_of(
-        ask.addresses_of(target.hosts), requests.STATUS, min(target.timeout_s, PATIENCE_S)
+        ask.addresses_of(target.hosts),
+        requests.STATUS,
+        min(target.timeout_s, PATIENCE_S),
+        auth=target.auth,
+        tls=target.tls,
     )
     views = [diagnosis.NodeView.of(answer) for answer in answers]
     diagnosis.require_one_cluster(views)

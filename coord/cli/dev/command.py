@@ -10,14 +10,16 @@ import os
 import shlex
 import shutil
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
 from coord.cli.common import context, exits, output, signals
+from coord.cli.dev import certificates
 from coord.cli.dev.control import served
-from coord.cli.dev.layout import NODES_MAX, TLS_PORT_OFFSET, Layout
+from coord.cli.dev.layout import CLIENT, NODES_MAX, TLS_PORT_OFFSET, Layout
 from coord.cli.dev.nodes import start_command, stop_command
 from coord.cli.dev.settings import check_settings
 from coord.cli.dev.supervisor import READY_WITHIN_S, Supervisor
@@ -51,6 +53,7 @@ PORT_MAX = 65_535
     help="Client port of server 1; the others count up. Peer ports are 100 higher, HTTP ports 200"
     " higher.",
 )
+@click.option("--tls", is_flag=True, help="Create certificates and require mutual TLS.")
 @click.option("--no-restart", is_flag=True, help="Do not restart a server that exits.")
 @click.option(
     "--set",
@@ -66,6 +69,7 @@ def dev_command(
     nodes: int,
     directory: Path,
     port: int,
+    tls: bool,
     no_restart: bool,
     settings: tuple[str, ...],
     as_json: bool,
@@ -86,10 +90,12 @@ def dev_command(
             "'coord dev' needs the extra 'server'; in your coord checkout, run: pip install"
             " '.[server]'"
         )
-    layout = Layout.of(directory, port, nodes, settings)
+    layout = replace(Layout.of(directory, port, nodes, settings), tls=tls)
     check_settings(layout)
     layout.prepare()
     layout.check_ports()
+    if tls:
+        certificates.create(layout)
     was_asked = context.run(_supervise(layout, restart=not no_restart, as_json=as_json))
     if not as_json:
         output.note(f"all servers have stopped; the data is in {directory}")
@@ -190,8 +196,10 @@ async def _announce(supervisor: Supervisor, announced: asyncio.Event, *, as_json
         ) from error
     announced.set()
     if as_json:
+        layout = supervisor.layout
         output.json_line(
             {
+                **({"tls_dir": str(layout.certificates_of(CLIENT))} if layout.tls else {}),
                 "nodes": [
                     {
                         "id": one.node.id,
@@ -200,7 +208,7 @@ async def _announce(supervisor: Supervisor, announced: asyncio.Event, *, as_json
                         "http": one.node.http,
                     }
                     for one in supervisor.running
-                ]
+                ],
             }
         )
         return
@@ -209,20 +217,28 @@ async def _announce(supervisor: Supervisor, announced: asyncio.Event, *, as_json
 
 def _greet(supervisor: Supervisor) -> None:
     layout = supervisor.layout
+    scheme = "https" if layout.tls else "http"
+    tls_dir = layout.certificates_of(CLIENT) if layout.tls else None
     for one in supervisor.running:
         click.echo(
-            f"server {one.node.id}  {one.node.client}  http://{one.node.http}  pid {one.pid}"
+            f"server {one.node.id}  {one.node.client}  {scheme}://{one.node.http}  pid {one.pid}"
         )
     directory = printable(str(layout.directory))
     click.echo(f"{output.styled('ready', output.GOOD)}: data in {directory}. Try:\n")
-    for line in lines_to_paste(layout.hosts):
+    for line in lines_to_paste(layout.hosts, tls_dir):
         output.echo(f"  {line}")
+    if tls_dir is not None:
+        click.echo()
+        output.echo(f"For a browser, import ca.crt and tls.p12 from {tls_dir}.")
+        output.echo("The password of tls.p12 is in tls.p12.password.")
     sys.stdout.flush()
 
 
-def lines_to_paste(hosts: str) -> list[str]:
+def lines_to_paste(hosts: str, tls_dir: Path | None = None) -> list[str]:
     """Three commands that work as printed, each by itself, in any shell of this directory."""
     coord = shlex.join(own_command())
+    if tls_dir is not None:
+        hosts += f" --tls-dir {shlex.quote(str(tls_dir))}"
     return [
         f"{coord} status --hosts {hosts}",
         f"{coord} set --create --hosts {hosts} /hello world",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import sys
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ PORTS_APART: Final = 100
 """Room between two kinds of port: node numbers stay below it."""
 NODES_MAX: Final = 9
 MEMORY: Final = "dev.json"
+CLIENT: Final = "client"
+"""The name of the client certificate that --tls creates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +62,7 @@ class Layout:
     nodes: tuple[DevNode, ...]
     settings: tuple[str, ...] = ()
     """KEY=VALUE of the configuration, for every node."""
+    tls: bool = False
 
     @classmethod
     def of(cls, directory: Path, port: int, count: int, settings: tuple[str, ...] = ()) -> Layout:
@@ -73,6 +77,17 @@ class Layout:
     def hosts(self) -> str:
         """The connect string of the whole cluster."""
         return ",".join(node.client for node in self.nodes)
+
+    def certificates_of(self, holder: str) -> Path:
+        """The certificate directory of a server or client."""
+        return self.directory / "certs" / holder
+
+    def tls_values_of(self, node: DevNode) -> dict[str, str]:
+        """TLS settings. Empty ones mask a client's files in inherited COORD_TLS_ variables."""
+        values = dict.fromkeys(("tls.dir", "tls.ca", "tls.cert", "tls.key"), "")
+        if self.tls:
+            values["tls.dir"] = str(self.certificates_of(f"server-{node.id}"))
+        return values
 
     def prepare(self) -> None:
         """Make the directories, and refuse to run another cluster's data.
@@ -128,6 +143,9 @@ class Layout:
         argv += ["--set", f"node.http={node.http}"]
         for other in self.nodes:
             argv += ["--member", f"{other.id}={other.peer},{other.client},{other.http}"]
+        for key, value in self.tls_values_of(node).items():
+            if value or "COORD_" + key.replace(".", "_").upper() in os.environ:
+                argv += ["--set", f"{key}={value}"]
         for setting in self.settings:
             argv += ["--set", setting]
         return argv

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import ssl
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,6 +18,7 @@ from typing import IO, Any, Final
 
 from coord.cli.common import ask
 from coord.cli.dev import children
+from coord.cli.dev.certificates import client_context
 from coord.cli.dev.layout import DevNode, Layout
 from coord.model import requests
 from coord.model.errors import ConfigError, CoordError
@@ -202,12 +204,13 @@ class Supervisor:
         Raises ConfigError with the end of its log if a node ended before.
         """
         leaders: set[int] = set()
+        tls = client_context(self.layout)
         pending = list(self.layout.nodes)
         while pending or len(leaders) != 1:
             self._check_alive()
             if not pending:
                 leaders, pending = set(), list(self.layout.nodes)
-            known = await asyncio.gather(*(_leader_known_by(node) for node in pending))
+            known = await asyncio.gather(*(_leader_known_by(node, tls) for node in pending))
             leaders |= {leader for leader in known if leader}
             pending = [node for node, led in zip(pending, known, strict=True) if not led]
             await asyncio.sleep(POLL_S)
@@ -233,11 +236,11 @@ async def _first_of(*events: asyncio.Event, timeout_s: float | None = None) -> b
             wait.cancel()
 
 
-async def _leader_known_by(node: DevNode) -> int:
+async def _leader_known_by(node: DevNode, tls: ssl.SSLContext | None) -> int:
     """The leader's id as ``node`` says, 0 while it cannot serve."""
     try:
         async with asyncio.timeout(PROBE_S):
-            body = await ask.ask(node.client, requests.STATUS)
+            body = await ask.ask(node.client, requests.STATUS, tls=tls)
     except (CoordError, TimeoutError):
         return 0
     return int(body[0].get("leader") or 0)

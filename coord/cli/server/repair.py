@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Only confirm that the directory was moved while the server was stopped.",
 )
-@context.options
+@context.data_options
 def repair_command(
     target: Target, directory: Path, *, only_check: bool, force: bool, moved: bool
 ) -> None:

@@ -28,6 +28,10 @@ _KEY_OF: Final[dict[str, tuple[str, str]]] = {
     "join": ("cluster.join", "--join"),
     "dial": ("peers.dial", "--dial"),
     "insecure_peers": ("peers.insecure", "--insecure-peers"),
+    "tls_dir": ("tls.dir", "--tls-dir"),
+    "tls_ca": ("tls.ca", "--tls-ca"),
+    "tls_cert": ("tls.cert", "--tls-cert"),
+    "tls_key": ("tls.key", "--tls-key"),
     "log_level": ("log.level", "--log-level"),
 }
 """Parameter → (key, flag) of the settings that have a flag of their own; ``--set`` has the rest."""
@@ -48,6 +52,11 @@ _OPTIONS: Final = (
     click.option("--join", is_flag=True, default=None,
                  help="Never bootstrap: if the directory is empty, join an existing cluster."),
     click.option("--dial", metavar="ID=HOST:PORT,…", help="Override advertised peer addresses."),
+    click.option("--tls-dir", metavar="DIR",
+                 help="Require mutual TLS, with ca.crt, tls.crt and tls.key from this directory."),
+    click.option("--tls-ca", metavar="FILE", help="Trusted CAs, instead of ca.crt."),
+    click.option("--tls-cert", metavar="FILE", help="Certificate, instead of tls.crt."),
+    click.option("--tls-key", metavar="FILE", help="Its key, instead of tls.key."),
     click.option("--insecure-peers", is_flag=True, default=None,
                  help="Allow unauthenticated peers on non-loopback addresses."),
     click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error."),
@@ -130,6 +139,9 @@ def serve_command(*, check: bool, **values: Any) -> None:
     try:
         config = config_of(values)
         if check:
+            from coord.app.wiring import make_tls
+
+            make_tls(config)
             click.echo("the configuration is valid")
             return
         from coord.app.application import run

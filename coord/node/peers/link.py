@@ -25,6 +25,7 @@ from coord.node.peers.codec import (
 from coord.node.peers.hello import HELLO_BYTES_MAX, Hello, from_wire
 from coord.node.peers.roster import Standing
 from coord.raft.types import NO_NODE, NodeId
+from coord.tls.failures import HANDSHAKE_RECORD, TLS_NOT_ENABLED, TLS_REQUIRED, HandshakeError
 
 QUEUE_BYTES_MAX: Final = 16 * MIB
 """Unsent bytes per peer; past it the newest batch is dropped and Raft probes again."""
@@ -74,6 +75,9 @@ class PeerLink(asyncio.Protocol):
         """What this node has last said of itself on this link."""
         self.standing = Standing.REFUSED
         self.address = "?"
+        self.server_ids: frozenset[int] | None = None
+        """The servers that the peer's certificate may act as; None on a plaintext link."""
+        self.tls_error: HandshakeError | None = None
         self.dropped = 0
         """Messages not sent because the queue was full."""
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -91,6 +95,7 @@ class PeerLink(asyncio.Protocol):
         name = transport.get_extra_info("peername")
         if name:
             self.address = f"{name[0]}:{name[1]}"
+        self.server_ids = transport.get_extra_info("server_ids")
         raw = transport.get_extra_info("socket")
         if raw is not None:
             set_peer_options(raw)
@@ -102,10 +107,22 @@ class PeerLink(asyncio.Protocol):
         try:
             self._handle(data)
         except ProtocolError as error:
+            if self.hello is None:
+                self._detect_tls(data)
             self.abort(str(error))
+
+    def _detect_tls(self, data: bytes) -> None:
+        """A TLS record looks like an oversized frame."""
+        if data.startswith(TLS_REQUIRED):
+            self.tls_error = HandshakeError("plaintext", "the peer requires TLS: set tls.dir")
+        elif data.startswith(HANDSHAKE_RECORD) and self._transport is not None:
+            self.tls_error = HandshakeError("not_enabled", "TLS is not enabled on this port")
+            self._transport.write(TLS_NOT_ENABLED)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """EOF, reset, or our own close."""
+        if isinstance(exc, HandshakeError):
+            self.tls_error = exc
         if exc is not None:
             self._end = str(exc) or type(exc).__name__
         self._transport = None

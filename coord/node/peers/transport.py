@@ -4,8 +4,8 @@ One task per peer dials and reconnects; everything else runs in protocol callbac
 does not fit a slow peer's queue is dropped, and Raft recovers by probing. ``roster`` decides which
 peers are accepted and ``hello`` defines the handshake.
 
-For TLS, pass contexts as ``server_ssl`` and ``client_ssl``. Without them peers are not
-authenticated, which ``coord.app`` allows only on loopback or with an explicit flag.
+Without ``tls`` peers are not authenticated, which ``coord.app`` allows only on loopback or with an
+explicit flag.
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ from coord.node.peers.hello import Hello
 from coord.node.peers.link import PeerLink
 from coord.node.peers.names import PeerNames
 from coord.node.peers.roster import Roster, Standing
+from coord.tls.acceptor import Factory, FailureLog
+from coord.tls.failures import HandshakeError
+from coord.tls.peers import PeerTls, check_server_id
 
 if TYPE_CHECKING:
     import socket
-    import ssl
 
     from coord.node.ports import PeerHandler
     from coord.raft.types import Membership, NodeId
@@ -98,8 +100,7 @@ class PeerTransport:
         on_fatal: Callable[[BaseException], None],
         before_input: Callable[[], None] = lambda: None,
         redial_ms_max: int = DIAL_DELAY_MS_MAX,
-        server_ssl: ssl.SSLContext | None = None,
-        client_ssl: ssl.SSLContext | None = None,
+        tls: PeerTls | None = None,
     ) -> None:
         self.position: Callable[[], int] = lambda: 0
         self.before_input = before_input
@@ -108,8 +109,8 @@ class PeerTransport:
         self._jitter = jitter
         self._redial_ms_max = redial_ms_max
         self._on_fatal = on_fatal
-        self._server_ssl = server_ssl
-        self._client_ssl = client_ssl
+        self._tls = tls
+        self._tls_failures = FailureLog("peer") if tls is None else tls.acceptor.failures
         self._names = PeerNames()
         self._handler: PeerHandler | None = None
         self._server: asyncio.Server | None = None
@@ -131,9 +132,12 @@ class PeerTransport:
     async def listen(self, sock: socket.socket) -> None:
         """Accept peers on a bound socket."""
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(
-            lambda: PeerLink(self), sock=sock, ssl=self._server_ssl
-        )
+        tls = self._tls
+        factory: Factory = self._accept if tls is None else tls.acceptor.wrap(self._accept)
+        self._server = await loop.create_server(factory, sock=sock)
+
+    def _accept(self) -> PeerLink:
+        return PeerLink(self)
 
     def start(self, handler: PeerHandler) -> None:
         """Dial, and report to ``handler``; a later call hands over to another handler, which
@@ -265,26 +269,33 @@ class PeerTransport:
         """Dial, stay while the link lives; True if the peer had accepted it. The address is read
         and its name resolved anew each time: both may have changed. ``turn``: of several places
         where it may be, and of several addresses of each, all have theirs."""
-        loop = asyncio.get_running_loop()
+        link, host = PeerLink(self, peer), ""
         try:
             places = self._roster.addresses(peer)
             host, port = split_address(places[turn % len(places)] if places else "")
             found = await self._names.addresses(host, port, DIAL_TIMEOUT_S)
             async with asyncio.timeout(DIAL_TIMEOUT_S):
-                _, link = await loop.create_connection(
-                    lambda: PeerLink(self, peer),
-                    found[turn // len(places) % len(found)],
-                    port,
-                    ssl=self._client_ssl,
-                    server_hostname=host if self._client_ssl else None,
-                )
+                await self._connect(link, found[turn // len(places) % len(found)], port)
+        except HandshakeError as error:
+            self._tls_failures.add(host, error)
+            dialler.last_error = str(error)
+            dialler.is_down = False
+            return False
         except (OSError, ValueError, KeyError) as error:
             dialler.last_error = str(error) or type(error).__name__
             dialler.is_down = True
             return False
         dialler.is_down = False
         await link.closed
+        if link.tls_error is not None:
+            dialler.last_error = str(link.tls_error)
         return link.hello is not None
+
+    async def _connect(self, link: PeerLink, address: str, port: int) -> None:
+        if self._tls is None:
+            await asyncio.get_running_loop().create_connection(lambda: link, address, port)
+        else:
+            await self._tls.connect(link, address, port, link.dialled)
 
     # --- LinkOwner --------------------------------------------------------------------------------
 
@@ -308,6 +319,8 @@ class PeerTransport:
         if link.dialled and hello.node_id != link.dialled:
             link.close(f"dialled server {link.dialled}, reached server {hello.node_id}")
             return
+        if not self._is_certified(link, hello.node_id):
+            return
         own = self.own
         self._roster.vouch(own, hello)
         verdict = self._roster.judge(own, hello)
@@ -318,6 +331,17 @@ class PeerTransport:
             self._admit(link, hello, self._outgoing)
         else:
             self._admit_unless_taken(link, hello)
+
+    def _is_certified(self, link: PeerLink, peer: NodeId) -> bool:
+        """Refuse the link if it has a certificate that does not name ``peer``."""
+        try:
+            if link.server_ids is not None:
+                check_server_id(link.server_ids, peer)
+        except HandshakeError as error:
+            link.tls_error = error
+            link.refuse(str(error))
+            return False
+        return True
 
     def _note_refusal(self, link: PeerLink, peer: NodeId, reason: str) -> None:
         """Once per peer and reason: it will come back every two seconds."""
@@ -430,6 +454,8 @@ class PeerTransport:
         timer = self._strangers.pop(link, None)
         if timer is not None:
             timer.cancel()
+        if link.tls_error is not None:
+            self._tls_failures.add(link.address.rpartition(":")[0], link.tls_error)
         if link.hello is None:
             return
         peer = link.hello.node_id

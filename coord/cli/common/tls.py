@@ -1,0 +1,66 @@
+"""The TLS options of every command that contacts a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import click
+
+if TYPE_CHECKING:
+    import ssl
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_PATHS: Final = {
+    "dir": "Use TLS with ca.crt, tls.crt and tls.key from this directory.",
+    "ca": "Use TLS and trust the CAs in this PEM file.",
+    "cert": "Client certificate (PEM).",
+    "key": "Key of the client certificate (PEM).",
+}
+
+
+def tls_options(function: F) -> F:
+    """Give a command ``--tls``, ``--tls-dir``, ``--tls-ca``, ``--tls-cert`` and ``--tls-key``."""
+    function = click.option(
+        "--tls/--no-tls",
+        "tls",
+        default=None,
+        envvar="COORD_TLS",
+        help="Use TLS with the system's CAs, or ignore the other TLS options. [COORD_TLS]",
+    )(function)
+    for name, text in reversed(_PATHS.items()):
+        variable = f"COORD_TLS_{name.upper()}"
+        function = click.option(
+            f"--tls-{name}",
+            type=click.Path(path_type=Path, readable=False),
+            metavar="DIR" if name == "dir" else "FILE",
+            envvar=variable,
+            help=f"{text} [{variable}]",
+        )(function)
+    return function
+
+
+def pop_context(values: dict[str, Any]) -> ssl.SSLContext | None:
+    """Remove the options' values and build their context; None means plaintext.
+
+    Raises ConfigError.
+    """
+    directory, ca, cert, key = paths = [values.pop(f"tls_{name}") for name in _PATHS]
+    wanted = values.pop("tls")
+    if wanted is False or not (wanted or any(paths)):
+        return None
+    from coord_client.tls import tls_context
+
+    return tls_context(directory, ca=ca, cert=cert, key=key)
+
+
+def environment_of(context: ssl.SSLContext | None) -> dict[str, str]:
+    """Variables that make a child's ``coord`` commands connect as ``context`` does."""
+    from coord_client.tls import ReloadingContext
+
+    if not isinstance(context, ReloadingContext):
+        return {}
+    files = {f"COORD_TLS_{k.upper()}": str(v or "") for k, v in context.files._asdict().items()}
+    return {"COORD_TLS": "true", "COORD_TLS_DIR": "", **files}

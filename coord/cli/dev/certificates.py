@@ -1,0 +1,27 @@
+"""The certificates of ``coord dev --tls``."""
+
+from __future__ import annotations
+
+import ssl
+
+from coord.cli.dev.layout import CLIENT, Layout
+from coord_client.tls import tls_context
+
+
+def create(layout: Layout) -> None:
+    """Create or renew the CA's certificates for all servers and one client. Raises ConfigError."""
+    from coord.cli.security.authority import CertificateDirectory
+    from coord.tls.authority import Holder
+
+    home = CertificateDirectory(layout.certificates_of(CLIENT).parent)
+    home.open_ca(create=True)
+    home.ensure(Holder.client(CLIENT))
+    for node in layout.nodes:
+        home.ensure(Holder.server(node.id, []))
+
+
+def client_context(layout: Layout) -> ssl.SSLContext | None:
+    """How to reach the servers' client ports."""
+    settings = dict(setting.split("=", 1) for setting in layout.settings)
+    mode = settings.get("tls.clients") or settings.get("tls.mode")
+    return tls_context(layout.certificates_of(CLIENT)) if layout.tls and mode != "off" else None

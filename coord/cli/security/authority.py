@@ -1,0 +1,136 @@
+"""Keeps a CA and the certificates that it has issued in a directory."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from coord.model.errors import ConfigError
+from coord.tls import authority, certificates
+from coord.tls.authority import Holder, Identity
+from coord.tls.files import CA_FILE, CERT_FILE, KEY_FILE, read_certificates, read_file
+from coord_client.files import replace_file
+
+CA_KEY_FILE: Final = "ca.key"
+CA_LIFETIME: Final = timedelta(days=3_650)
+CERTIFICATE_DAYS: Final = 730
+"""Apple's systems refuse server certificates that last longer than 825 days."""
+
+
+class Outcome(NamedTuple):
+    """A certificate after a command. ``result``: "created", "renewed" or "kept"."""
+
+    path: Path
+    subject: str
+    hosts: list[str]
+    expires: datetime
+    result: str
+
+    @classmethod
+    def of(cls, path: Path, certificate: x509.Certificate, result: str) -> Outcome:
+        """Describe ``certificate``."""
+        names = certificates.alternative_names(certificate)
+        hosts = [str(it.value) for it in names if isinstance(it, x509.DNSName | x509.IPAddress)]
+        subject = certificates.subject_of(certificate)
+        return cls(path, subject, hosts, certificate.not_valid_after_utc, result)
+
+
+class CertificateDirectory:
+    """Call ``open_ca`` first. All methods raise ConfigError."""
+
+    def __init__(self, path: Path, lifetime: timedelta = timedelta(days=CERTIFICATE_DAYS)) -> None:
+        self._path = path
+        self._lifetime = lifetime
+        self._now = datetime.fromtimestamp(time.time(), UTC)
+        self._ca: Identity
+        self._trusted = b""
+        """All of ca.crt, which holds two CAs while one replaces the other."""
+
+    def open_ca(self, *, create: bool) -> Outcome:
+        """Load the CA. An existing CA file is never overwritten."""
+        cert, key = self._path / CA_FILE, self._path / CA_KEY_FILE
+        is_new = not (os.path.lexists(cert) or os.path.lexists(key))
+        if is_new and not create:
+            raise ConfigError(f"{self._path} has no CA: run `coord certs init`, or pass --dir")
+        if is_new:
+            made = authority.create_ca(self._now, CA_LIFETIME)
+            _write(self._path, {CA_KEY_FILE: made.key_pem(), CA_FILE: made.certificate_pem()})
+        self._ca = _load(cert, key)
+        self._trusted = read_certificates(cert).encode()
+        if self._ca.certificate.not_valid_after_utc <= self._now:
+            raise ConfigError(f"the CA {cert} has expired: create another in a new directory")
+        return Outcome.of(cert, self._ca.certificate, "created" if is_new else "kept")
+
+    def ensure(self, holder: Holder) -> Outcome:
+        """Issue a certificate unless the holder has a good one."""
+        home, holder = self._path / holder.name, self._with_known_hosts(holder)
+        try:
+            found = _load(home / CERT_FILE, home / KEY_FILE).certificate
+            found.verify_directly_issued_by(self._ca.certificate)
+        except (ConfigError, ValueError, TypeError, InvalidSignature):
+            return self.issue(holder)
+        start, end = found.not_valid_before_utc, found.not_valid_after_utc
+        is_fresh = start <= self._now < end - (end - start) / 3
+        if not is_fresh or {*certificates.alternative_names(found)} != {*holder.alternative_names}:
+            return self.issue(holder)
+        if not (home / CA_FILE).exists() or read_file(home / CA_FILE) != self._trusted:
+            _write(home, {CA_FILE: self._trusted})
+        return Outcome.of(home, found, "kept")
+
+    def issue(self, holder: Holder) -> Outcome:
+        """Write a new key and certificate."""
+        home, holder = self._path / holder.name, self._with_known_hosts(holder)
+        made = authority.issue(self._ca, holder, self._now, self._lifetime)
+        files = {CA_FILE: self._trusted}
+        if not holder.alternative_names:
+            password = secrets.token_urlsafe(16).encode()
+            files["tls.pem"] = made.certificate_pem() + made.key_pem()
+            files["tls.p12"] = made.pkcs12(holder.name, password)
+            files["tls.p12.password"] = password + b"\n"
+        # The certificate comes last: after an interruption, `ensure` sees that the key differs.
+        files = {KEY_FILE: made.key_pem(), **files, CERT_FILE: made.certificate_pem()}
+        result = "renewed" if os.path.lexists(home / CERT_FILE) else "created"
+        _write(home, files)
+        return Outcome.of(home, made.certificate, result)
+
+    def _with_known_hosts(self, holder: Holder) -> Holder:
+        if not holder.keeps_hosts:
+            return holder
+        try:
+            found = certificates.load_certificates(self._path / holder.name / CERT_FILE)[0]
+        except ConfigError:
+            return holder
+        names = dict.fromkeys([*certificates.alternative_names(found), *holder.alternative_names])
+        return holder._replace(alternative_names=tuple(names))
+
+
+def _load(cert: Path, key_file: Path) -> Identity:
+    """The certificate in ``cert`` that belongs to the key."""
+    found = certificates.load_certificates(cert)
+    try:
+        key = load_pem_private_key(read_file(key_file), password=None)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise ConfigError(f"{key_file} is not an unencrypted PEM private key") from error
+    if not isinstance(key, authority.Key):
+        raise ConfigError(f"{key_file} is not an RSA or elliptic curve key")
+    for certificate in found:
+        if certificate.public_key() == key.public_key():
+            return Identity(certificate, key)
+    raise ConfigError(f"{key_file} is not the key of the certificate {cert}")
+
+
+def _write(directory: Path, files: dict[str, bytes]) -> None:
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        for name, data in files.items():
+            replace_file(directory / name, data, mode=0o644 if name.endswith(".crt") else 0o600)
+    except OSError as error:
+        raise ConfigError(f"cannot write to {directory}: {error.strerror}") from error

@@ -1,0 +1,135 @@
+"""``coord certs``: create a private CA and issue certificates."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import click
+
+from coord.cli.common import output
+from coord.cli.security.authority import CERTIFICATE_DAYS, CertificateDirectory, Outcome
+from coord.config.parsers import NODE_ID_MAX
+from coord.tls.authority import Holder
+
+
+def _server(text: str) -> Holder:
+    number, _, hosts = text.partition("=")
+    if not (number.strip().isdecimal() and 1 <= int(number) <= NODE_ID_MAX):
+        raise ValueError(f"{text!r}: expected ID=HOST[,HOST…], such as 1=a.example,10.0.0.1")
+    return Holder.server(int(number), [host.strip() for host in hosts.split(",") if host.strip()])
+
+
+def _holders(parse: Callable[[str], Holder]) -> Callable[..., list[Holder]]:
+    def convert(_ctx: click.Context, _param: object, texts: tuple[str, ...]) -> list[Holder]:
+        try:
+            holders = list(map(parse, texts))
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from error
+        names = [holder.name for holder in holders]
+        for name in names:
+            if names.count(name) > 1:
+                raise click.BadParameter(f"{name} is given twice")
+        return holders
+
+    return convert
+
+
+def _options(function: Callable[..., list[Outcome]]) -> Callable[..., None]:
+    @click.option(
+        "--dir",
+        "directory",
+        type=click.Path(file_okay=False, path_type=Path),
+        default=Path("certs"),
+        show_default=True,
+        help="Directory of the CA. Each certificate gets a subdirectory.",
+    )
+    @click.option(
+        "--server",
+        "servers",
+        multiple=True,
+        metavar="ID=HOST,…",
+        callback=_holders(_server),
+        help="A server's id, and the names and addresses that clients use for it. Repeatable.",
+    )
+    @click.option(
+        "--client",
+        "clients",
+        multiple=True,
+        metavar="NAME",
+        callback=_holders(Holder.client),
+        help="A client, whose subject will be CN=NAME. Repeatable.",
+    )
+    @click.option(
+        "--days",
+        type=click.IntRange(1, 36_500),
+        default=CERTIFICATE_DAYS,
+        show_default=True,
+        help="Lifetime of the certificates, at most that of the CA.",
+    )
+    @click.option("--json", "as_json", is_flag=True, help="Print JSON, one certificate per line.")
+    @functools.wraps(function)
+    def wrapper(*, directory: Path, days: int, as_json: bool, **holders: Any) -> None:
+        click.get_current_context().find_root().meta["coord.json"] = as_json
+        home = CertificateDirectory(directory, timedelta(days=days))
+        _show(function(home, holders["servers"] + holders["clients"]), as_json=as_json)
+
+    return wrapper
+
+
+def _show(outcomes: list[Outcome], *, as_json: bool) -> None:
+    table = output.Table(("path", "subject", "hosts", "expires", "result"))
+    for each in outcomes:
+        if as_json:
+            expires = each.expires.isoformat()
+            output.json_line({**each._asdict(), "path": str(each.path), "expires": expires})
+        table.add(each.path, each.subject, ",".join(each.hosts), f"{each.expires:%F}", each.result)
+    if not as_json:
+        table.show()
+
+
+@click.group("certs")
+def certs_group() -> None:
+    """Create a private CA and issue TLS certificates.
+
+    Each server and client gets a directory with ca.crt, tls.crt and tls.key. Copy it to its host
+    and pass it as --tls-dir. Keep ca.key private: it can issue a certificate for any identity.
+    """
+
+
+@certs_group.command("init")
+@_options
+def init_command(home: CertificateDirectory, holders: list[Holder]) -> list[Outcome]:
+    r"""Create a CA, and certificates for servers and clients.
+
+    Safe to repeat: it keeps an existing CA, and replaces a certificate only if it is unusable, has
+    other hosts or is in the last third of its lifetime.
+
+    \b
+    Example:
+      coord certs init --server 1=a.example --server 2=b.example --server 3=c.example --client admin
+    """
+    return [home.open_ca(create=True), *map(home.ensure, holders)]
+
+
+@certs_group.command("issue")
+@_options
+def issue_command(home: CertificateDirectory, holders: list[Holder]) -> list[Outcome]:
+    r"""Issue or renew certificates with an existing CA.
+
+    Always makes a new key. A server given without hosts keeps those of its present certificate.
+    Running servers and clients load the new files without a restart.
+
+    \b
+    Examples:
+      coord certs issue --client alice
+      coord certs issue --server 4=d.example,10.0.0.4
+      coord certs issue --server 1
+    """
+    if not holders:
+        raise click.UsageError("give at least one --server or --client")
+    home.open_ca(create=False)
+    return list(map(home.issue, holders))

@@ -1,0 +1,234 @@
+"""The server's end of TLS on one listener: protocol detection, paced handshakes and failures."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+import weakref
+from collections import Counter
+from collections.abc import Callable
+from typing import Final, cast
+
+from coord.tls.failures import HANDSHAKE_RECORD, TLS_REQUIRED, HandshakeError
+from coord.tls.stream import TlsStream
+
+TURN_S: Final = 0.003
+"""Time for handshakes in one iteration of the event loop. Each takes about a millisecond, so
+thousands in one iteration would delay heartbeats beyond the election timeout."""
+HANDSHAKE_TIMEOUT_S: Final = 10.0
+HANDSHAKE_BYTES_MAX: Final = 512 * 1_024
+"""Leaves room for requests that follow the handshake at once."""
+PENDING_MAX: Final = 4_096
+"""Connections without a complete handshake, for each listener. The oldest makes room."""
+LOG_INTERVAL_S: Final = 10.0
+LOG_LINES_MAX: Final = 32
+"""Within one interval, each address and cause is logged once, up to this many lines."""
+
+Factory = Callable[[], asyncio.BaseProtocol]
+
+log = logging.getLogger(__name__)
+
+
+class FailureLog:
+    """Counts a listener's failed handshakes by cause, and logs them at a bounded rate."""
+
+    def __init__(self, listener: str) -> None:
+        self.counts: Counter[str] = Counter()
+        self._listener = listener
+        self._logged: set[tuple[str, str]] = set()
+        self._until_s = 0.0
+
+    def add(self, host: str, error: HandshakeError) -> None:
+        """Record a failure with the remote ``host``."""
+        self.counts[error.cause] += 1
+        now_s = time.monotonic()
+        if now_s >= self._until_s:
+            self._logged.clear()
+            self._until_s = now_s + LOG_INTERVAL_S
+        if (host, error.cause) not in self._logged and len(self._logged) < LOG_LINES_MAX:
+            self._logged.add((host, error.cause))
+            log.warning("%s", error, extra={"listener": self._listener, "address": host})
+
+    def add_unexpected_tls(self, host: str) -> None:
+        """Record a TLS handshake on a listener that has no TLS."""
+        self.add(host, HandshakeError("not_enabled", "TLS is not enabled on this port"))
+
+
+class Acceptor:
+    """Puts TLS in front of a listener's protocol factory.
+
+    ``context`` returns the context for a new connection. ``identify`` turns a verified certificate
+    (DER, or None) into entries for ``get_extra_info``, or raises HandshakeError. With
+    ``allow_plaintext``, other connections reach the protocol directly and cost nothing further.
+    """
+
+    def __init__(
+        self,
+        listener: str,
+        context: Callable[[], ssl.SSLContext],
+        identify: Callable[[bytes | None], dict[str, object]],
+        *,
+        allow_plaintext: bool,
+    ) -> None:
+        self.other = "peer" if listener == "peer" else "client"
+        self.context = context
+        self.identify = identify
+        self.allow_plaintext = allow_plaintext
+        self.failures = FailureLog(listener)
+        self.plaintext: weakref.WeakSet[asyncio.BaseTransport] = weakref.WeakSet()
+        self._pending: dict[_Accepted, asyncio.TimerHandle] = {}
+        self._starting: dict[_Accepted, None] = {}
+        self._finishing: dict[_Accepted, None] = {}
+        """Invariant: both queues hold only pending connections, oldest first."""
+        self._is_scheduled = False
+
+    def wrap(self, factory: Factory) -> Factory:
+        """The factory to give to ``create_server`` instead of ``factory``."""
+        return lambda: _Accepted(self, factory)
+
+    def plaintext_connections(self) -> int:
+        """Open connections that do not use TLS."""
+        return sum(not transport.is_closing() for transport in self.plaintext)
+
+    def drop_pending(self) -> None:
+        """Close all connections that have not reached the application."""
+        for stream in list(self._pending):
+            self.forget(stream)
+            stream.abort()
+
+    def admit(self, stream: _Accepted) -> None:
+        """Start the time limit of a new connection."""
+        if len(self._pending) >= PENDING_MAX:
+            oldest = next(iter(self._pending))
+            self.forget(oldest)
+            oldest.abort()
+        loop = asyncio.get_running_loop()
+        self._pending[stream] = loop.call_later(HANDSHAKE_TIMEOUT_S, stream.time_out)
+
+    def forget(self, stream: _Accepted) -> None:
+        """The handshake is over, whatever its outcome."""
+        self._starting.pop(stream, None)
+        self._finishing.pop(stream, None)
+        timer = self._pending.pop(stream, None)
+        if timer is not None:
+            timer.cancel()
+
+    def enqueue(self, stream: _Accepted) -> None:
+        """Schedule the next step of a handshake."""
+        (self._finishing if stream.has_begun else self._starting)[stream] = None
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled and (self._finishing or self._starting):
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._run)
+
+    def _run(self) -> None:
+        """Finish handshakes before starting others, and start the newest first: under overload the
+        oldest are about to be abandoned by their clients, which would waste the work."""
+        until_s = time.perf_counter() + TURN_S
+        while self._finishing or self._starting:
+            if self._finishing:
+                stream = next(iter(self._finishing))
+                del self._finishing[stream]
+            else:
+                stream, _ = self._starting.popitem()
+            stream.step()
+            if time.perf_counter() >= until_s:
+                break
+        self._is_scheduled = False
+        self._schedule()
+
+
+class _Accepted(TlsStream):
+    """An accepted connection."""
+
+    def __init__(self, acceptor: Acceptor, factory: Factory) -> None:
+        super().__init__(acceptor.other)
+        self.has_begun = False
+        self._acceptor = acceptor
+        self._factory = factory
+        self._host = ""
+        self._received = 0
+        self._has_failed = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._host = (transport.get_extra_info("peername") or ("",))[0]
+        self._acceptor.admit(self)
+
+    def handshake_received(self, data: bytes) -> None:
+        is_first = not self._received
+        self._received += len(data)
+        if is_first and not data.startswith(HANDSHAKE_RECORD):
+            self._on_plaintext(data)
+        elif self._received > HANDSHAKE_BYTES_MAX:
+            self.abort()
+        elif not self._has_failed:
+            super().handshake_received(data)
+            self._acceptor.enqueue(self)
+
+    def handshake_lost(self) -> None:
+        self._acceptor.forget(self)
+        if self.has_begun and not self._has_failed:
+            try:
+                self.shake_hands()  # An alert may have arrived just before the close.
+            except HandshakeError as error:
+                self._acceptor.failures.add(self._host, error)
+            else:
+                text = f"the {self._other} closed the connection; it may not trust our certificate"
+                if not self._is_complete():
+                    self._acceptor.failures.add(self._host, HandshakeError("closed", text))
+
+    def _is_complete(self) -> bool:
+        return self._tls.version() is not None
+
+    def time_out(self) -> None:
+        """Close; a connection that sent nothing, such as a TCP health check, is no failure."""
+        if self._received and not self._has_failed:
+            self._fail(HandshakeError("timeout", f"timed out after {HANDSHAKE_TIMEOUT_S:g} s"))
+        self.abort()
+
+    def step(self) -> None:
+        """Process the handshake messages received so far."""
+        if self.is_closing():
+            return
+        if not self.has_begun:
+            self.has_begun = True
+            self.begin(self._acceptor.context(), server_side=True)
+        try:
+            if not self.shake_hands():
+                return
+            self.info.update(self._acceptor.identify(self._tls.getpeercert(binary_form=True)))
+        except HandshakeError as error:
+            self._fail(error)
+            return
+        self._acceptor.forget(self)
+        self.attach(self._factory())
+
+    def _on_plaintext(self, data: bytes) -> None:
+        if not self._acceptor.allow_plaintext:
+            self.raw.write(b"this port requires TLS\n" if data[:1].isalpha() else TLS_REQUIRED)
+            self._fail(
+                HandshakeError("plaintext", f"the {self._other} sent plaintext to a TLS port")
+            )
+            return
+        self._acceptor.forget(self)
+        self._acceptor.plaintext.add(self.raw)
+        app = cast("asyncio.Protocol", self._factory())
+        self.raw.set_protocol(app)
+        app.connection_made(self.raw)
+        if not self.raw.is_closing():
+            app.data_received(data)
+
+    def _fail(self, error: HandshakeError) -> None:
+        """Half-close only: closing with unread input resets the connection and loses the alert."""
+        self._has_failed = True
+        self._acceptor.failures.add(self._host, error)
+        if not self.is_closing():
+            try:
+                self.raw.write_eof()
+            except OSError:
+                self.abort()

@@ -1,0 +1,156 @@
+"""Creates a private certificate authority and issues certificates. No I/O."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import secrets
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import pkcs12
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from coord.tls.certificates import server_uri
+
+BACKDATED: Final = timedelta(hours=1)
+"""A new certificate must also be valid on a host whose clock is slow."""
+LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+
+_HOST: Final = re.compile(r"(\*\.)?([a-z0-9_][a-z0-9_-]{0,62}\.)*[a-z_][a-z0-9_-]{0,62}")
+_CLIENT: Final = re.compile(r"\w[\w.@-]*")
+_RESERVED: Final = re.compile(r"server-\d+|ca\.(crt|key)", re.IGNORECASE)
+_NAME_BYTES_MAX: Final = 64
+
+Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+
+
+class Holder(NamedTuple):
+    """Whom a certificate is for. A client has no alternative names."""
+
+    name: str
+    alternative_names: tuple[x509.GeneralName, ...] = ()
+    keeps_hosts: bool = False
+    """No hosts were given: those of the previous certificate apply."""
+
+    @classmethod
+    def server(cls, server: int, hosts: list[str]) -> Holder:
+        """A server that clients reach at ``hosts`` or on loopback. Raises ValueError."""
+        names = dict.fromkeys(map(_host_name, [*hosts, *LOOPBACK]))
+        uri = x509.UniformResourceIdentifier(server_uri(server))
+        return cls(f"server-{server}", (*names, uri), keeps_hosts=not hosts)
+
+    @classmethod
+    def client(cls, name: str) -> Holder:
+        """A client with the subject CN=``name``. Raises ValueError."""
+        if not _CLIENT.fullmatch(name) or len(name.encode()) > _NAME_BYTES_MAX:
+            raise ValueError(f"{name!r}: use up to 64 letters, digits and the characters _ . @ -")
+        if _RESERVED.fullmatch(name):
+            raise ValueError(f"{name!r} is reserved and cannot name a client")
+        return cls(name)
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
+    except ValueError:
+        name = host.rstrip(".").encode("idna").decode().lower()
+    if not _HOST.fullmatch(name):
+        raise ValueError(f"{host!r} is not a host name or an IP address (omit the port)")
+    return x509.DNSName(name)
+
+
+class Identity(NamedTuple):
+    """A certificate and its private key."""
+
+    certificate: x509.Certificate
+    key: Key
+
+    def certificate_pem(self) -> bytes:
+        """The certificate."""
+        return self.certificate.public_bytes(serialization.Encoding.PEM)
+
+    def key_pem(self) -> bytes:
+        """The key in unencrypted PKCS #8, which Java can read too."""
+        return self.key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+
+    def pkcs12(self, name: str, password: bytes) -> bytes:
+        """Both for a browser. Older key stores, such as that of macOS, read only this cipher."""
+        encryption = (
+            serialization.PrivateFormat.PKCS12.encryption_builder()
+            .key_cert_algorithm(pkcs12.PBES.PBESv1SHA1And3KeyTripleDESCBC)
+            .hmac_hash(hashes.SHA1())  # noqa: S303 - HMAC does not depend on collisions
+            .build(password)
+        )
+        return pkcs12.serialize_key_and_certificates(
+            name.encode(), self.key, self.certificate, None, encryption
+        )
+
+
+def create_ca(now: datetime, lifetime: timedelta) -> Identity:
+    """A new CA. Its name is unique, so that the old and the new can be trusted during a change."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = f"coord CA {secrets.token_hex(4)}"
+    builder = _builder(name, key, now, now + lifetime, is_ca=True).issuer_name(_name(name))
+    return Identity(builder.sign(key, hashes.SHA256()), key)
+
+
+def issue(ca: Identity, holder: Holder, now: datetime, lifetime: timedelta) -> Identity:
+    """A new key and a certificate that passes strict X.509 checks and does not outlive the CA."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    until = min(now + lifetime, ca.certificate.not_valid_after_utc)
+    builder = _builder(holder.name, key, now, until, is_ca=False)
+    usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+    if holder.alternative_names:
+        usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
+        names = x509.SubjectAlternativeName(holder.alternative_names)
+        builder = builder.add_extension(names, critical=False)
+    try:
+        known = ca.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+        issuer = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(known.value)
+    except x509.ExtensionNotFound:
+        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key())
+    builder = (
+        builder.issuer_name(ca.certificate.subject)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(issuer, critical=False)
+    )
+    return Identity(builder.sign(ca.key, hashes.SHA256()), key)
+
+
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+
+
+def _builder(
+    name: str, key: Key, now: datetime, until: datetime, *, is_ca: bool
+) -> x509.CertificateBuilder:
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        .subject_name(_name(name))
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - BACKDATED)
+        .not_valid_after(until)
+        .add_extension(x509.BasicConstraints(is_ca, 0 if is_ca else None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )

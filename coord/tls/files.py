@@ -1,0 +1,113 @@
+"""Locates certificate files and builds SSL contexts from them."""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from pathlib import Path
+from typing import Final, NamedTuple, NoReturn
+
+from coord.model.errors import ConfigError
+from coord.model.user_input import decode_text
+
+CA_FILE: Final = "ca.crt"
+CERT_FILE: Final = "tls.crt"
+KEY_FILE: Final = "tls.key"
+"""The names in a certificate directory are those of a Kubernetes TLS Secret."""
+FILE_BYTES_MAX: Final = 16 * 1_024 * 1_024
+
+_CERTIFICATE: Final = re.compile(
+    r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----", re.ASCII
+)
+
+Location = str | os.PathLike[str] | None
+
+
+class TlsFiles(NamedTuple):
+    """PEM files. Without ``ca`` the system's CAs are trusted; without ``key``, ``cert`` has it."""
+
+    ca: Path | None
+    cert: Path | None
+    key: Path | None
+
+    @classmethod
+    def of(cls, directory: Location, ca: Location, cert: Location, key: Location) -> TlsFiles:
+        """The named files, and the others from ``directory``. Raises ConfigError.
+
+        A directory without a certificate and key serves a client that only verifies the server.
+        """
+        if directory:
+            home = Path(directory)
+            if not os.path.isdir(home):  # noqa: PTH112 - Path.is_dir raises PermissionError
+                raise ConfigError(f"the TLS directory {home} does not exist or is not a directory")
+            ca = ca or home / CA_FILE
+            if not cert and any(os.path.lexists(home / name) for name in (CERT_FILE, KEY_FILE)):
+                cert, key = home / CERT_FILE, key or home / KEY_FILE
+        if key and not cert:
+            raise ConfigError(f"the TLS key {os.fspath(key)} was given without its certificate")
+        return cls(*(Path(each).absolute() if each else None for each in (ca, cert, key)))
+
+    def contents(self) -> tuple[bytes, ...]:
+        """The bytes of all files, to detect a change. Raises ConfigError."""
+        return tuple(read_file(path) for path in self if path is not None)
+
+
+def read_file(path: Path) -> bytes:
+    """The contents of a certificate or key file. Raises ConfigError."""
+    try:
+        with path.open("rb") as stream:
+            return stream.read(FILE_BYTES_MAX)
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+
+
+def read_certificates(path: Path) -> str:
+    """The PEM certificates in a file, without any text around them. Raises ConfigError."""
+    data = read_file(path)
+    if data.startswith(b"\x30\x82"):
+        raise ConfigError(f"{path} is in DER or PKCS #12 format; convert it to PEM")
+    text = decode_text(data, os.fspath(path))
+    found = _CERTIFICATE.findall(text)
+    if not found:
+        raise ConfigError(f"{path} contains no PEM certificate")
+    if len(found) != text.count("-----BEGIN CERTIFICATE-----"):
+        raise ConfigError(f"{path} contains an incomplete certificate")
+    return "\n".join(found) + "\n"
+
+
+def configure(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
+    """Load ``files`` into a new context and return it. Raises ConfigError."""
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    # cert-manager may put an intermediate CA in ca.crt.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if files.ca is None:
+        context.load_default_certs()
+    else:
+        try:
+            context.load_verify_locations(cadata=read_certificates(files.ca))
+        except ssl.SSLError as error:
+            raise ConfigError(f"{files.ca} contains a damaged certificate") from error
+    if files.cert is not None:
+        _load_identity(context, files.cert, files.key or files.cert)
+    return context
+
+
+def _load_identity(context: ssl.SSLContext, cert: Path, key: Path) -> None:
+    def refuse_password() -> NoReturn:
+        # Without a callback, OpenSSL would wait for a password on the terminal.
+        raise ConfigError(f"{key} is encrypted; decrypt it with `openssl pkey`")
+
+    read_certificates(cert)
+    if b"PRIVATE KEY-----" not in read_file(key):
+        raise ConfigError(f"{key} contains no PEM private key")
+    try:
+        context.load_cert_chain(cert, key, refuse_password)
+    except OSError as error:
+        reason = getattr(error, "reason", None) or "damaged file"
+        if reason in {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}:
+            raise ConfigError(f"{key} is not the key of the certificate {cert}") from error
+        raise ConfigError(
+            f"cannot load {cert} with the key {key}: {reason.lower().replace('_', ' ')}"
+        ) from error

@@ -1,0 +1,243 @@
+"""Runs TLS over an asyncio transport.
+
+asyncio's own TLS transport cannot be used: it drops the alert that tells the other end why a
+handshake failed, cannot delay a handshake or start from bytes that were already read, and
+allocates 256 KiB for each connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from typing import Any, Final, cast
+
+from coord.tls.failures import HandshakeError, explain
+
+RECORD_BYTES: Final = 16 * 1_024
+"""The most plaintext that one TLS record holds."""
+CHUNK_BYTES: Final = 4 * RECORD_BYTES
+"""A memory BIO never shrinks, so large messages pass through it in pieces of this size."""
+
+
+class TlsStream(asyncio.Protocol, asyncio.Transport):
+    """The protocol of a TCP transport, and the transport of an application's protocol.
+
+    Subclasses decide when to call ``shake_hands``, and call ``attach`` once it has succeeded.
+    Ciphertext goes to the TCP transport at once, so its flow control applies unchanged.
+    """
+
+    def __init__(self, other: str) -> None:
+        """``other`` names the remote end in error messages."""
+        self.info: dict[str, Any] = {}
+        self.raw: asyncio.Transport
+        self._tls: ssl.SSLObject
+        self._other = other
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._app: asyncio.Protocol | None = None
+        self._error: Exception | None = None
+        self._has_read = False
+
+    # --- handshake --------------------------------------------------------------------------------
+
+    def begin(self, context: ssl.SSLContext, *, server_side: bool, name: str | None = None) -> None:
+        """Create the TLS state. ``name`` is the host that a server's certificate must name."""
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side, name)
+        self.info.update(sslcontext=context, ssl_object=self._tls)
+
+    def shake_hands(self) -> bool:
+        """Advance the handshake; True once it is complete. Raises HandshakeError."""
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        except ssl.SSLError as error:
+            raise explain(error, self._other) from error
+        finally:
+            self._flush()
+        return True
+
+    def attach(self, app: asyncio.BaseProtocol) -> None:
+        """Connect the application, and give it what arrived together with the handshake."""
+        self._app = cast("asyncio.Protocol", app)
+        app.connection_made(self)
+        if self._incoming.pending:
+            self.data_received(b"")
+
+    def handshake_received(self, data: bytes) -> None:
+        """Bytes arrived before ``attach``."""
+        self._incoming.write(data)
+
+    def handshake_lost(self) -> None:
+        """The connection ended before ``attach``."""
+
+    def _flush(self) -> None:
+        if self._outgoing.pending and not self.raw.is_closing():
+            self.raw.write(self._outgoing.read())
+
+    # --- asyncio.Protocol -------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """The TCP connection is open."""
+        self.raw = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Decrypt all complete records and deliver them in one call."""
+        app = self._app
+        if app is None:
+            self.handshake_received(data)
+            return
+        parts: list[bytes] = []
+        is_open = self._decrypt(data[:CHUNK_BYTES], parts)
+        for start in range(CHUNK_BYTES, len(data), CHUNK_BYTES):
+            is_open = is_open and self._decrypt(data[start : start + CHUNK_BYTES], parts)
+        if parts and not self.raw.is_closing():
+            self._has_read = True
+            app.data_received(b"".join(parts))
+        if self._error is not None:
+            self._flush()
+            self.raw.abort()
+        elif not is_open:
+            self.close()
+
+    def _decrypt(self, data: bytes, parts: list[bytes]) -> bool:
+        """Append plaintext to ``parts``; False if the stream has ended."""
+        incoming = self._incoming
+        incoming.write(data)
+        try:
+            while incoming.pending:
+                part = self._tls.read(RECORD_BYTES)
+                if not part:
+                    return False
+                parts.append(part)
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLZeroReturnError:
+            return False
+        except ssl.SSLError as error:
+            # In TLS 1.3 a client learns only from its first read that its certificate was refused.
+            self._error = error if self._has_read else explain(error, self._other)
+            return False
+        return True
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """The TCP connection has ended."""
+        app, self._app = self._app, None
+        if app is None:
+            self.handshake_lost()
+        else:
+            app.connection_lost(self._error or exc)
+
+    def pause_writing(self) -> None:
+        """The TCP transport's buffer is full."""
+        if self._app is not None:
+            self._app.pause_writing()
+
+    def resume_writing(self) -> None:
+        """The TCP transport's buffer has drained."""
+        if self._app is not None:
+            self._app.resume_writing()
+
+    # --- asyncio.Transport ------------------------------------------------------------------------
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Encrypt and send. Does nothing once the connection is closing."""
+        if self.raw.is_closing():
+            return
+        view, parts = memoryview(data), []
+        try:
+            for start in range(0, len(view), CHUNK_BYTES):
+                self._tls.write(view[start : start + CHUNK_BYTES])
+                parts.append(self._outgoing.read())
+        except ssl.SSLError as error:
+            self._error = self._error or error
+            self.raw.abort()
+        else:
+            self.raw.write(b"".join(parts))
+
+    def close(self) -> None:
+        """Send close_notify and close, without waiting for the other end's."""
+        if not self.raw.is_closing():
+            with contextlib.suppress(ssl.SSLError):
+                self._tls.unwrap()
+            self._flush()
+            self.raw.close()
+
+    def abort(self) -> None:
+        """Close at once."""
+        self.raw.abort()
+
+    def is_closing(self) -> bool:
+        """Whether the connection is closing or closed."""
+        return self.raw.is_closing()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """As the TCP transport's, with the entries of ``info``."""
+        return self.info[name] if name in self.info else self.raw.get_extra_info(name, default)
+
+    def pause_reading(self) -> None:
+        """Stop reading. No complete record is ever held back, so this takes effect at once."""
+        self.raw.pause_reading()
+
+    def resume_reading(self) -> None:
+        """Read again."""
+        self.raw.resume_reading()
+
+    def get_write_buffer_size(self) -> int:
+        """Unsent bytes of ciphertext."""
+        return self.raw.get_write_buffer_size()
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Set the limits of the TCP transport."""
+        self.raw.set_write_buffer_limits(high, low)
+
+
+class _Dialled(TlsStream):
+    """The client's end. ``outcome`` becomes None after the handshake, or its error."""
+
+    def __init__(self, other: str) -> None:
+        super().__init__(other)
+        self.outcome: asyncio.Future[HandshakeError | None]
+        self.outcome = asyncio.get_running_loop().create_future()
+
+    def handshake_received(self, data: bytes) -> None:
+        super().handshake_received(data)
+        if not self.outcome.done():
+            try:
+                if self.shake_hands():
+                    # Leave the server's verdict on our certificate for the application to read.
+                    self.raw.pause_reading()
+                    self.outcome.set_result(None)
+            except HandshakeError as error:
+                self.outcome.set_result(error)
+
+    def handshake_lost(self) -> None:
+        if not self.outcome.done():
+            text = f"the {self._other} closed the connection; it may not use TLS on this port"
+            self.outcome.set_result(HandshakeError("closed", text))
+
+
+async def dial(
+    address: str, port: int, context: ssl.SSLContext, name: str | None, other: str = "server"
+) -> TlsStream:
+    """Connect and complete a handshake. The caller must ``attach`` or close the result at once.
+
+    Raises OSError, which is a HandshakeError if TLS failed.
+    """
+    stream = _Dialled(other)
+    stream.begin(context, server_side=False, name=name)
+    await asyncio.get_running_loop().create_connection(lambda: stream, address, port)
+    try:
+        stream.handshake_received(b"")
+        error = await stream.outcome
+    except asyncio.CancelledError:
+        stream.abort()
+        raise
+    if error is None and stream.is_closing():
+        error = HandshakeError("closed", f"the {other} closed the connection")
+    if error is not None:
+        stream.raw.close()
+        raise error
+    stream.resume_reading()
+    return stream
