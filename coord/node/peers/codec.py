@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgpack
 
+from coord.model.decoding import unpack
 from coord.model.errors import ProtocolError
 from coord.model.limits import MIB, PEER_FRAME_BYTES_MAX
 from coord.node.peers import messages as peer_messages
@@ -79,8 +80,8 @@ def encode_control(control: Control) -> bytes:
 def decode_body(body: bytes | memoryview) -> Frame:
     """A frame's body: messages in the order sent, or a control map. Raises ProtocolError."""
     try:
-        plain = msgpack.unpackb(body, use_list=True, strict_map_key=False)
-    except (ValueError, msgpack.UnpackException) as error:
+        plain = unpack(body, strict_map_key=False)
+    except ValueError as error:
         raise ProtocolError(f"a peer frame is not msgpack: {error}") from error
     if isinstance(plain, dict):
         return plain

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from coord.model.errors import CorruptionError, MisuseError
@@ -27,15 +28,15 @@ from coord.store.tables.tree_metadata import check_facts
 def verify(path: Path) -> SnapshotFile:
     """Raise CorruptionError unless the file is a whole and consistent snapshot."""
     file = SnapshotFile(path)
-    file.check_sum()
-    problems = structural_problems(path)
-    if problems:
-        raise CorruptionError(f"{path}: {problems[0]} ({len(problems)} problems)")
-    env = open_image(path)
-    try:
-        check_facts(env, file.facts)
-    finally:
-        env.close()
+    with ExitStack() as on_failure:
+        on_failure.callback(file.close)
+        file.check_sum()
+        problems = structural_problems(path)
+        if problems:
+            raise CorruptionError(f"{path}: {problems[0]} ({len(problems)} problems)")
+        with closing(open_image(path)) as env:
+            check_facts(env, file.facts)
+        on_failure.pop_all()
     return file
 
 

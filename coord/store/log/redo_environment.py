@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgpack
 
+from coord.model.decoding import checked_fields, unpack
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import REDO_HALF_BYTES
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
@@ -94,7 +95,7 @@ class RedoEnvironment:
         if salt:
             try:
                 found = {record.number: record for record in records_in(self._read(), salt)}
-            except (ValueError, msgpack.UnpackException) as error:
+            except ValueError as error:
                 raise CorruptionError(f"{self._path}: a record does not decode: {error}") from error
             newest = max(found, default=0)
             while number < newest:
@@ -299,7 +300,13 @@ def _read_base(engine: Environment) -> Base:
     if record is None:
         return Base()
     check_record(engine.name, _META, "redo", _BASE, record)
-    return Base(*msgpack.unpackb(record[_CRC_BYTES:]))
+    try:
+        base = Base(*checked_fields(unpack(record[_CRC_BYTES:]), int, int, bytes))
+        if base.number >= 2**63 or base.witness >= 2**32:
+            raise ValueError("a number is out of range")
+    except ValueError as error:
+        raise CorruptionError(f"{engine.name}: cannot decode the checkpoint: {error}") from error
+    return base
 
 
 def open_log(

@@ -23,6 +23,8 @@ from zlib import crc32
 
 import msgpack
 
+from coord.model.decoding import unpack
+
 BLOCK: Final = 4096
 SALT_BYTES: Final = 8
 _HEAD: Final = Struct(">IIQI8s")
@@ -53,7 +55,7 @@ def blocks_bytes(size: int) -> int:
 
 
 def records_in(content: bytes, salt: bytes) -> Iterator[Record]:
-    """Every whole record with this salt, wherever it lies."""
+    """Every whole record with this salt, wherever it lies. Raises ValueError."""
     at, end = 0, len(content) - _HEAD.size
     while at <= end:
         crc, length, number, witness, its_salt = _HEAD.unpack_from(content, at)
@@ -65,5 +67,18 @@ def records_in(content: bytes, salt: bytes) -> Iterator[Record]:
             at += BLOCK
             continue
         body = content[at + _HEAD.size : stop]
-        yield Record(number, witness, msgpack.unpackb(body, use_list=True))
+        yield Record(number, witness, _changes(body))
         at += blocks_bytes(stop - at)
+
+
+def _changes(body: bytes) -> list[Any]:
+    changes = unpack(body)
+    if (
+        type(changes) is not list
+        or len(changes) % 3
+        or not set(map(type, changes[::3])) <= {str}
+        or not set(map(type, changes[1::3])) <= {bytes}
+        or not set(map(type, changes[2::3])) <= {bytes, type(None)}
+    ):
+        raise ValueError("expected a list of table, key and value")
+    return changes
