@@ -14,7 +14,6 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from coord.model.errors import AuthFailedError
@@ -95,12 +94,14 @@ def parse_response(token: bytes, nonce: bytes) -> Response:
     )
 
 
-def verify(response: Response, hashes: Iterable[bytes]) -> bytes | None:
-    """The server's last token if the client knows the password behind ``hashes``, else None."""
-    for stored in hashes:
-        if hmac.compare_digest(response.proof, _proof(response, stored, b"AUTHENTICATE")):
-            return b"rspauth=" + _proof(response, stored, b"")
-    return None
+def is_proven(response: Response, secret: bytes) -> bool:
+    """Whether the client knows the password. ``secret``: MD5(user:realm:password)."""
+    return hmac.compare_digest(response.proof, _proof(response, secret, b"AUTHENTICATE"))
+
+
+def server_proof(response: Response, secret: bytes) -> bytes:
+    """The last token, which shows the client that the server knows the secret too."""
+    return b"rspauth=" + _proof(response, secret, b"")
 
 
 def _directives(token: bytes) -> dict[bytes, bytes]:
@@ -126,10 +127,10 @@ def _text(raw: bytes) -> str:
         return raw.decode("latin-1")
 
 
-def _proof(response: Response, stored: bytes, method: bytes) -> bytes:
+def _proof(response: Response, secret: bytes, method: bytes) -> bytes:
     """RFC 2831, section 2.1.2.1."""
     _, nonce, cnonce, uri, authzid, _ = response
-    a1 = _md5(stored, nonce, cnonce, *(() if authzid is None else (authzid,))).hex().encode()
+    a1 = _md5(secret, nonce, cnonce, *(() if authzid is None else (authzid,))).hex().encode()
     a2 = _md5(method, uri).hex().encode()
     return _md5(a1, nonce, _FIRST_USE, cnonce, b"auth", a2).hex().encode()
 
