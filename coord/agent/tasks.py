@@ -8,11 +8,20 @@ then cleans up. It installs no signal handlers and prints nothing.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 if TYPE_CHECKING:
     from coord_client import Client
+
+CONNECTION_VARIABLES: Final[ContextVar[Mapping[str, str]]] = ContextVar("connection variables")
+"""Set by whoever runs a task. A context variable, because a reload can change the cluster."""
+
+
+def connection_environment() -> Mapping[str, str]:
+    """The variables that make ``coord`` in a task's command connect to the task's cluster."""
+    return CONNECTION_VARIABLES.get({})
 
 
 @dataclass(frozen=True, slots=True)

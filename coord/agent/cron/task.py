@@ -21,7 +21,7 @@ from coord.agent.cron.history import History, Run
 from coord.agent.cron.schedule import Schedule
 from coord.agent.jobs.holding import finish, hold_environment, run_job
 from coord.agent.jobs.job import inherited_environment
-from coord.agent.tasks import Report
+from coord.agent.tasks import Report, connection_environment
 from coord.model.errors import (
     CompareError,
     ConfigError,
@@ -230,6 +230,7 @@ class _Scheduler:
         settings = self._settings
         environment = {
             **inherited_environment(),
+            **connection_environment(),
             **hold_environment(hold, settings.path, "holder"),
             "COORD_SCHEDULED": f"{datetime.fromtimestamp(run.scheduled, UTC):%Y-%m-%dT%H:%M:%SZ}",
         }

@@ -29,9 +29,10 @@ KINDS: Final = {
 }
 """The command of each table. Its module has the table's name, and is imported only if needed."""
 
+_SCALARS: Final = frozenset({str, int, float})
 _NAMING_KEYS: Final = ("name", "dest", "address", "path")
 _REPEATABLE_NAMES: Final = frozenset({"register", "dns"})
-_NOT_IN_FILE: Final = frozenset({"as_json", "auth_user"})
+_NOT_IN_FILE: Final = frozenset({"as_json", "auth_user", "once", "show"})
 
 
 @click.command()
@@ -58,10 +59,8 @@ def load(path: Path, overrides: Mapping[str, Any]) -> Config:
     """
     document = Document.read(path)
     top = {key: value for key, value in document.values.items() if key not in KINDS}
-    params = [each for each in CONNECTION_PARAMS if each.name not in _NOT_IN_FILE]
-    table = _Table(document, (), params)
-    with table.parse(top) as parsed:
-        connection = {"as_json": False, "auth_user": None, **parsed.params, **overrides}
+    with _Table(document, (), CONNECTION_PARAMS).parse(top) as parsed:
+        connection = {**parsed.params, **overrides}
         parsed.invoke(_connection, **connection)
         target = parsed.meta["target"]
         try:
@@ -113,7 +112,8 @@ class _Table:
     def __init__(self, document: Document, key: Key, params: Sequence[click.Parameter]) -> None:
         self._document = document
         self._key = key
-        self._params = {_key_of(param): param for param in params}
+        self._command = click.Command("", params=list(params), add_help_option=False)
+        self._params = {_key_of(each): each for each in params if each.name not in _NOT_IN_FILE}
         self._given: dict[str, tuple[Key, Any]] = {}
 
     @contextlib.contextmanager
@@ -128,9 +128,8 @@ class _Table:
                 (arguments if isinstance(param, click.Argument) else options).extend(words)
             elif param.required:
                 raise self._error(self._key, f"missing key {name}")
-        command = click.Command("", params=list(self._params.values()), add_help_option=False)
         try:
-            with command.make_context("", [*options, "--", *arguments]) as parsed:
+            with self._command.make_context("", [*options, "--", *arguments]) as parsed:
                 yield parsed
         except (click.UsageError, CoordError) as error:
             raise self._explain(error) from None
@@ -168,9 +167,13 @@ class _Table:
             return [f"{flag}="] if value else []  # The option's value is optional.
         if name == "command" and isinstance(value, str):
             value = ["/bin/sh", "-c", value] if value.strip() else []
+        if isinstance(value, dict) and param.metavar == "NAME=VALUE":
+            if not all(type(each) in _SCALARS for each in value.values()):
+                raise self._error(place, f"each value of {name} must be a string or a number")
+            value = [f"{variable}={each}" for variable, each in value.items()]
         is_list = param.multiple or param.nargs == -1 or name == "hosts"
         items = value if is_list and isinstance(value, list) else [value]
-        if not all(type(each) in {str, int, float} and "\0" not in str(each) for each in items):
+        if not all(type(each) in _SCALARS and "\0" not in str(each) for each in items):
             wanted = "a string or an array of strings" if is_list else "a string or a number"
             raise self._error(place, f"{name} must be {wanted}")
         words = [str(each) for each in items]
@@ -182,7 +185,11 @@ class _Table:
             except CoordError as error:
                 raise self._error(place, str(error)) from None
         if isinstance(param.type, click.Path):
-            words = [str(self._document.path.absolute().parent / each) for each in words]
+            folder, builtin = (
+                self._document.path.absolute().parent,
+                getattr(param.type, "names", ()),
+            )
+            words = [each if each in builtin else str(folder / each) for each in words]
         return words if isinstance(param, click.Argument) else [f"{flag}={each}" for each in words]
 
     def _explain(self, error: click.UsageError | CoordError) -> CoordError:
@@ -194,7 +201,7 @@ class _Table:
             message = re.sub(rf"(?<![\w'\"-])--{name.replace('_', '-')}(?![\w-])", name, message)
         mentions = []
         for name, (place, value) in self._given.items():
-            texts = [each for each in (value,) if isinstance(each, str) and len(each) > 2]
+            texts = [value] if isinstance(value, str) and len(value) > 2 else []
             pattern = "|".join(map(re.escape, (name, *texts)))
             if found := re.search(rf"(?<!\w)(?:{pattern})(?!\w)", message, re.IGNORECASE):
                 mentions.append((found.start(), -found.end(), place))

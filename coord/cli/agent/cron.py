@@ -140,6 +140,7 @@ def cron_command(schedule: str, timezone: str, overlap: str, **rest: Any) -> Tas
       COORD_TOKEN      fencing token, greater for each run
       COORD_GUARD      znode to guard transactions with, as for coord lock
       COORD_PATH       PATH
+      COORD_HOSTS      the value of --hosts
     """
     parsed = Schedule.parse(schedule, timezone)
     return Task(task.run, task.CronSettings(parsed, allow_overlap=overlap == "allow", **rest))

@@ -18,7 +18,7 @@ from click.core import ParameterSource
 from coord.agent.supervisor import Supervisor
 from coord.app.supervision import Notifier
 from coord.cli.agent import config
-from coord.cli.agent.runner import client_warnings, printer
+from coord.cli.agent.runner import client_warnings, export_connection, printer
 from coord.cli.common import context, credentials, output
 from coord.cli.common.signals import Signals, signals
 from coord.model.errors import CoordError
@@ -126,6 +126,7 @@ class _Agent:
             if client.failure is not None and not arrived.has_stop:
                 arrived.arrive(signal.SIGTERM)
 
+        export_connection(target)
         self._client, self._connection = client, connection
         self._supervisor = Supervisor(client, functools.partial(printer, target.as_json))
         connection.push_async_callback(self._supervisor.apply, [])

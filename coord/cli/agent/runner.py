@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from coord.agent.tasks import Event, Report, Task
-from coord.cli.common import context, output
+from coord.agent.tasks import CONNECTION_VARIABLES, Event, Report, Task
+from coord.cli.common import context, output, tls
 from coord.cli.common.signals import Signals, signals
 from coord.model.text import printable_json
 
@@ -48,6 +48,7 @@ def run_task(target: context.Target, task: Task) -> None:
 
     async def main() -> int | None:
         report = printer(target.as_json)
+        export_connection(target)
         with signals() as arrived, client_warnings(report):
             async with open_client(replace(target, background=True)) as client:
                 return await _supervise(client, task, report, arrived)
@@ -79,6 +80,11 @@ async def _supervise(client: Client, task: Task, report: Report, arrived: Signal
     if client.failure is not None:
         raise client.failure
     return code
+
+
+def export_connection(target: context.Target) -> None:
+    """Make ``target`` the cluster of the commands that tasks created from now on run."""
+    _ = CONNECTION_VARIABLES.set({"COORD_HOSTS": target.hosts, **tls.environment_of(target.tls)})
 
 
 @contextlib.contextmanager
