@@ -68,7 +68,10 @@ class Reply(NamedTuple):
         message = self.body[0] if self.body and isinstance(self.body[0], str) else ""
         error = from_code(self.code, message)
         if isinstance(error, TransactionError) and len(self.body) > 1:
-            error.results = tuple(self.body[1] or ())
+            codes = self.body[1] or ()
+            if not isinstance(codes, list | tuple) or not all(type(code) is int for code in codes):
+                return ProtocolError("the server sent malformed transaction results")
+            error.results = tuple(codes)
         error.args = (describe(error),)
         return error
 

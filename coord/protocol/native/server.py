@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final
 
 import msgpack
 
+from coord.model.decoding import SHORT_ARRAY_MAX, unpack
 from coord.model.errors import (
     UNFORESEEN,
     CoordError,
@@ -139,9 +140,9 @@ class NativeCodec:
                 break
             if length <= _SMALL_FRAME_BYTES:
                 try:
-                    fields = _unpack(data[at + LENGTH_BYTES : stop])
-                except UNFORESEEN as error:
-                    raise ProtocolError(f"a frame is not msgpack: {error}") from error
+                    fields = _unpack(data[at + LENGTH_BYTES : stop], max_array_len=SHORT_ARRAY_MAX)
+                except UNFORESEEN:
+                    fields = _unpack_large(data, at + LENGTH_BYTES, length)
             else:
                 fields = _unpack_large(data, at + LENGTH_BYTES, length)
             at = stop
@@ -263,12 +264,11 @@ class NativeCodec:
 
 
 def _unpack_large(data: bytes, at: int, length: int) -> Any:
-    """A frame above the usual size. A few bytes may claim a huge array, which msgpack allocates
-    before it fills it: hence the bounds."""
+    """A frame that is large, has long arrays, or is malformed."""
     if length > FRAME_BYTES_MAX:
         raise ProtocolError(f"a frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")
     try:
-        return _unpack(
+        return unpack(
             data[at : at + length], max_array_len=_ARRAY_ITEMS_MAX, max_map_len=_MAP_ITEMS_MAX
         )
     except UNFORESEEN as error:
