@@ -30,6 +30,15 @@ Identity = tuple[str, str]
 
 SUPER: Final[Identity] = ("super", "")
 """Passes every ACL."""
+USER: Final = "sasl"
+"""The scheme that names a replicated user, however it logged in."""
+X509: Final = "x509"
+PERSONAL: Final = frozenset(("digest", USER, X509))
+"""Schemes that say who a client is, rather than where it connects from."""
+# No ACL can contain the following schemes; see ``coord.model.accounts``.
+PROOF: Final = "proof"
+ROLE: Final = "role"
+SCOPE: Final = "scope"
 OPEN: Final[tuple[Acl, ...]] = (Acl(ALL, "world", "anyone"),)
 READ_ONLY: Final[tuple[Acl, ...]] = (Acl(READ, "world", "anyone"),)
 

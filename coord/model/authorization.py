@@ -1,20 +1,34 @@
 """Every access decision of the server: the three protocols and apply all call this module.
 
-``who`` is the caller's identities, including that of its address. All ACL rules reduce to
-``allows``. Hot paths (reads, apply) skip the call for a znode with the open ACL.
+``who`` is the caller's identities, including that of its address. A user is *confined*: its ``who``
+holds a SCOPE identity with the grants of its roles. All rules reduce to ``allows``, which needs
+both a grant and the ACL. Hot paths skip the ACL check for a znode with the open ACL.
 
-``require`` runs during apply. Its verdict and its message are replicated state, so neither may
-change for an existing log entry without a new feature level.
+``require_role`` and ``require_acl`` run during apply. Their verdicts and messages are replicated
+state, so neither may change for an existing log entry without a new feature level.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
 from typing import Final, Protocol
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, CREATE, OPEN, READ, SUPER, Acl, Identity, permits, unpack
+from coord.model.acl import (
+    ADMIN,
+    ALL,
+    CREATE,
+    OPEN,
+    READ,
+    SCOPE,
+    SUPER,
+    Acl,
+    Identity,
+    permits,
+    unpack,
+)
 from coord.model.errors import NoAuthError
 from coord.model.events import ChangeKind, WatchEvent
 from coord.model.limits import PATH_BYTES_MAX
@@ -23,6 +37,10 @@ from coord.model.paths import QUOTA, ROOT, join, parent_of
 
 Who = tuple[Identity, ...]
 
+LOGIN_REQUIRED: Final = (
+    "authentication required: log in with a password, a token or a client certificate"
+)
+NO_GRANTS: Final[Identity] = (SCOPE, "")
 DELETED_LOOKUPS_MAX: Final = 20
 """Finding the last ACL of a deleted znode may take milliseconds."""
 QUOTA_SLICE: Final = 500
@@ -45,18 +63,112 @@ class TreeView(Protocol):
         """A page of (path, packed Stat) of a subtree, and whether more follow."""
 
 
+# --- roles --------------------------------------------------------------------------------------
+
+
+def scope_identity(grants: dict[str, int]) -> Identity:
+    """Encode permission bits by path prefix as an identity, which keeps ``who`` hashable."""
+    return SCOPE, "\0".join([f"{grants[prefix]:02}{prefix}" for prefix in sorted(grants)])
+
+
+@lru_cache(maxsize=4_096)
+def _decoded(scope: str) -> tuple[dict[str, int], int]:
+    """The grants, and the length of their longest prefix."""
+    grants = {each[2:]: int(each[:2]) for each in scope.split("\0") if each}
+    return grants, max([len(prefix) for prefix in grants], default=0)
+
+
+def _scope(who: Who) -> str | None:
+    for scheme, value in who:
+        if scheme == SCOPE:
+            return value
+    return None
+
+
+def is_confined(who: Who) -> bool:
+    """Whether roles limit the caller."""
+    return _scope(who) is not None
+
+
+def _granted(scope: str, path: str) -> int:
+    """The union of the grants on ``path`` and on its ancestors."""
+    grants, longest = _decoded(scope)
+    perms = grants.get(ROOT, 0) | grants.get(path, 0)
+    end = path.find("/", 1)
+    while 0 < end <= longest:
+        perms |= grants.get(path[:end], 0)
+        end = path.find("/", end + 1)
+    return perms
+
+
+def role_allows(path: str, wanted: int, who: Who) -> bool:
+    """Whether the caller's roles, if it is confined, grant any of the ``wanted`` permissions."""
+    scope = _scope(who)
+    return scope is None or bool(_granted(scope, path) & wanted)
+
+
+def require_role(path: str, wanted: int, who: Who) -> None:
+    """Raise NoAuthError unless ``role_allows``."""
+    if not role_allows(path, wanted, who):
+        access = "read" if wanted & READ else "admin" if wanted == ADMIN else "write"
+        raise NoAuthError(f"no role of this user grants {access} access to {path}")
+
+
+def grants_below(path: str, who: Who) -> list[str]:
+    """The outermost granted paths below ``path``, if the caller's roles do not cover ``path``."""
+    scope = _scope(who)
+    if scope is None or _granted(scope, path):
+        return []
+    below = path.rstrip("/") + "/"
+    inner = [prefix for prefix in _decoded(scope)[0] if prefix.startswith(below)]
+    return [prefix for prefix in inner if not _granted(scope, parent_of(prefix))]
+
+
+def names_toward_grants(path: str, who: Who) -> list[str]:
+    """The child names that lead to ``grants_below``: all that the caller sees in ``path``."""
+    start = len(path.rstrip("/")) + 1
+    return sorted({prefix[start:].partition("/")[0] for prefix in grants_below(path, who)})
+
+
+def covers(new: Who, old: Who) -> bool:
+    """Whether the roles in ``new`` grant everything that those in ``old`` do."""
+    after, before = _scope(new), _scope(old)
+    if after is None or after == before:
+        return True
+    if before is None:
+        return False
+    grants = _decoded(before)[0]
+    return all(not perms & ~_granted(after, prefix) for prefix, perms in grants.items())
+
+
 # --- one ACL ------------------------------------------------------------------------------------
 
 
 def allows(path: str, acl: tuple[Acl, ...], wanted: int, who: Who) -> bool:
     """Whether the caller holds any of the ``wanted`` permissions on ``path`` under ``acl``."""
-    del path  # ACLs are not inherited, so a znode's position does not matter.
-    return permits(acl, wanted, who)
+    return role_allows(path, wanted, who) and acl_allows(path, acl, wanted, who)
+
+
+def acl_allows(path: str, acl: tuple[Acl, ...], wanted: int, who: Who) -> bool:
+    """The ACL's half of ``allows``. An admin grant passes every ACL in its subtree.
+
+    Create and delete need the halves apart: the grant on the znode, and the ACL of its parent.
+    """
+    if permits(acl, wanted, who):
+        return True
+    scope = _scope(who)
+    return scope is not None and _granted(scope, path) == ALL
 
 
 def require(path: str, acl: tuple[Acl, ...], wanted: int, who: Who) -> None:
     """Raise NoAuthError unless ``allows``."""
-    if not allows(path, acl, wanted, who):
+    require_role(path, wanted, who)
+    require_acl(path, acl, wanted, who)
+
+
+def require_acl(path: str, acl: tuple[Acl, ...], wanted: int, who: Who) -> None:
+    """Raise NoAuthError unless ``acl_allows``."""
+    if not acl_allows(path, acl, wanted, who):
         raise NoAuthError(f"the ACL of {path} does not allow this")
 
 
@@ -88,17 +200,31 @@ def require_operator(who: Who, address: str, super_digest: str) -> None:
     ``address`` ("host:port"). Raises NoAuthError."""
     if is_superuser(who):
         return
+    if is_confined(who):
+        raise NoAuthError("permission denied: this requires a role with admin access to /")
     if super_digest:
         raise NoAuthError(
-            "permission denied: authenticate as the superuser set in "
+            "permission denied: authenticate as a user with the admin role or the superuser set in "
             "zookeeper.super_digest (coord: --auth-file or --auth-user)"
         )
     if not is_loopback(address.rpartition(":")[0]):
         raise NoAuthError(
             "permission denied: no superuser is configured. Run this on the server's host, "
+            "log in as a user with the admin role, "
             "or set zookeeper.super_digest on every server to the output of `coord acl "
             "digest USER` and authenticate as USER (coord: --auth-file or --auth-user)"
         )
+
+
+def require_account_access(
+    owner: str, password_user: str, who: Who, address: str, super_digest: str
+) -> None:
+    """Accounts are the operator's, but a user may manage its own password and tokens (``owner``).
+
+    That takes a login by password, so that a stolen token cannot outlive its revocation.
+    """
+    if not owner or owner != password_user:
+        require_operator(who, address, super_digest)
 
 
 def session_viewer(who: Who, address: str, super_digest: str) -> Who:
@@ -114,9 +240,9 @@ def session_viewer(who: Who, address: str, super_digest: str) -> Who:
 
 
 def may(tree: TreeView, path: str, wanted: int, who: Who) -> bool:
-    """``allows`` under the znode's current ACL. A missing znode has nothing to protect."""
+    """``allows`` under the znode's current ACL. Only roles protect a missing znode."""
     found = tree.acl(path)
-    return found is None or allows(path, found[0], wanted, who)
+    return allows(path, OPEN if found is None else found[0], wanted, who)
 
 
 def may_read(tree: TreeView, path: str, who: Who) -> bool:
@@ -140,13 +266,17 @@ def visible_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
             acl = tree.last_acl(at) if exists or deleted <= DELETED_LOOKUPS_MAX else None
             if acl is None or not allows(at, acl, READ, who):
                 listable[at] = False
-            elif at == ROOT or not allows(at, acl, READ, ()):
+            elif at == ROOT or not allows(at, acl, READ, ()) or _is_grant_root(at, who):
                 listable[at] = True
             else:
                 chain.append(at)
                 at = parent_of(at)
         listable.update(dict.fromkeys(chain, listable[at]))
     return [path for path in paths if path == ROOT or listable[parent_of(path)]]
+
+
+def _is_grant_root(path: str, who: Who) -> bool:
+    return not role_allows(parent_of(path), READ, who)
 
 
 # --- history and watches ------------------------------------------------------------------------
@@ -162,7 +292,7 @@ class HistoryAccess:
     def may_read(self, path: str, who: Who) -> bool:
         """READ under the latest ACL: deleting a protected znode does not publish its history."""
         acl = self._latest(path)
-        return acl is None or allows(path, acl, READ, who)
+        return allows(path, OPEN if acl is None else acl, READ, who)
 
     def may_read_former(self, path: str, acl: tuple[Acl, ...], who: Who) -> bool:
         """A former state needs READ under ``acl``, which it had then, and under the latest ACL."""
@@ -173,7 +303,9 @@ class HistoryAccess:
         if event.kind == _CHILDREN:
             return allows(event.path, self._latest(event.path) or (), READ, who)
         packed = event.change.acl
-        return not packed or allows(event.path, unpack(packed), READ, who)
+        if not packed:
+            return role_allows(event.path, READ, who)
+        return allows(event.path, unpack(packed), READ, who)
 
     def may_replay(self, event: WatchEvent, who: Who) -> bool:
         """A replayed event is history, so the latest ACL applies too."""
@@ -241,6 +373,7 @@ def check_quota_write(tree: Callable[[], TreeView], operation: object, who: Who)
     root = quota_target(operation)
     if root is None or is_superuser(who):
         return
+    require_role(root, ADMIN, who)
     nearest = _nearest_existing(tree(), root)
     is_allowed = may(tree(), nearest, ADMIN if nearest == root else ADMIN | CREATE, who)
     after, more = root, nearest == root and not isinstance(operation, rq.Delete)

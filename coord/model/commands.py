@@ -31,6 +31,7 @@ EXPIRE_SESSION: Final = 303
 REAP_NODE: Final = 304
 RAISE_FEATURE_LEVEL: Final = 305
 END_ALL_SESSIONS: Final = 306
+EDIT_ACCOUNTS: Final = 307
 
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
 
@@ -94,6 +95,23 @@ def raise_feature_level(level: int) -> bytes:
 def end_all_sessions() -> bytes:
     """End every session, after a restore."""
     return _pack((END_ALL_SESSIONS, 0, 0, 0, 0, None))
+
+
+def edit_accounts(nonce: bytes, version: int, edits: list[tuple[bytes, bytes | None]]) -> bytes:
+    """Replace or delete user, role and token records if the accounts are at ``version``."""
+    return _pack((EDIT_ACCOUNTS, 0, 0, 0, 0, None, nonce, version, edits))
+
+
+_EDIT_ACCOUNTS_HEAD: Final = edit_accounts(b"", 0, [])[:4]
+"""The array header and the kind."""
+
+
+def redacted(payload: bytes) -> bytes:
+    """An entry's payload without account records, which hold password hashes and SASL secrets."""
+    if not payload.startswith(_EDIT_ACCOUNTS_HEAD, STAMP.size):
+        return payload
+    nonce, version, _ = decode(payload)[2][6:]
+    return payload[: STAMP.size] + edit_accounts(nonce, version, [])
 
 
 def stamped(stamp: bytes, command: bytes) -> bytes:

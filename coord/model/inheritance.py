@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Acl, Identity
-from coord.model.authorization import TreeView, allows
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, PERSONAL, READ, WRITE, Acl, Identity
+from coord.model.authorization import TreeView, acl_allows, role_allows
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.limits import ACL_ID_BYTES_MAX
 from coord.model.paths import check_path, parent_of
@@ -55,8 +55,10 @@ def _resolved(
     except BadArgumentsError:
         return request
     path = parent_of(request.path + "0")  # A sequential path may end with a slash.
+    if not role_allows(request.path, CREATE, identities):
+        return request  # Apply refuses it, without revealing whether the parent exists.
     parent = tree.acl(path)
-    if parent is None or not allows(path, parent[0], CREATE, identities):
+    if parent is None or not acl_allows(path, parent[0], CREATE, identities):
         # Locks send their transaction without reading first, so this server may lag behind.
         if in_multi and parent is None:
             return rq.Refuse(NoNodeError.code, f"znode {path} does not exist")
@@ -78,11 +80,11 @@ def _inherited(
     widened = {entry for entry in parent if entry.perms & CREATE}
     if rule.id == CALLER:
         needed = [bit for bit in (READ, WRITE, DELETE) if rule.perms & bit]
-        if all(allows(path, parent, bit, identities) for bit in needed):
+        if all(acl_allows(path, parent, bit, identities) for bit in needed):
             return parent
         if own := _for_users(rule.perms, identities):
             return (*parent, *own)
-        widened = {entry for entry in widened if allows(path, (entry,), CREATE, identities)}
+        widened = {entry for entry in widened if acl_allows(path, (entry,), CREATE, identities)}
     return tuple(
         entry._replace(perms=entry.perms | rule.perms) if entry in widened else entry
         for entry in parent
@@ -90,7 +92,7 @@ def _inherited(
 
 
 def _for_users(perms: int, identities: tuple[Identity, ...]) -> tuple[Acl, ...]:
-    return tuple(Acl(perms, scheme, name) for scheme, name in identities if scheme == "digest")
+    return tuple(Acl(perms, scheme, name) for scheme, name in identities if scheme in PERSONAL)
 
 
 def is_exact_copy(visible: tuple[Acl, ...], rule: Acl) -> bool:

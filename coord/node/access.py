@@ -20,6 +20,7 @@ from coord.store.tables.tree_metadata import FIRST_HISTORY
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    from coord.model.accounts import Accounts
     from coord.model.acl import Identity
     from coord.model.errors import CoordError
     from coord.model.histogram import Histogram
@@ -70,6 +71,7 @@ class NodeAccess:
         self.id = node.id
         self.clock = node.clock
         self.gateway = node.gateway
+        self.logins = node.logins
         self.reads = node.reads
         self.registry = node.registry
 
@@ -140,6 +142,11 @@ class NodeAccess:
     ) -> tuple[list[dict[str, Any]], int]:
         """A znode's changes visible to ``who``, and the next ``before`` (0 at the end)."""
         return self._node.admin.history(path, before, limit, who)
+
+    @property
+    def accounts(self) -> Accounts:
+        """The current users, roles and tokens."""
+        return self._node.store.machine.accounts
 
     @property
     def sessions(self) -> Mapping[int, SessionRow]:

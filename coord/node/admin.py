@@ -11,9 +11,9 @@ from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.model import authorization
+from coord.model import authorization, commands
 from coord.model import requests as rq
-from coord.model.acl import Identity
+from coord.model.acl import READ, Identity
 from coord.model.errors import (
     OK,
     UNFORESEEN,
@@ -41,6 +41,7 @@ from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
 
 if TYPE_CHECKING:
+    from coord.node.account_admin import AccountAdmin
     from coord.node.core.driver import Driver
     from coord.node.core.housekeeping import Housekeeping
     from coord.node.core.replacement import MembershipKeeper
@@ -80,7 +81,9 @@ class Admin:
         housekeeping: Housekeeping,
         status: Callable[[], dict[str, Any]],
         super_digest: str,
+        accounts: AccountAdmin,
     ) -> None:
+        self.accounts = accounts
         self.gateway: Gateway
         self._driver = driver
         self._store = store
@@ -112,12 +115,18 @@ class Admin:
     def call(self, conn: Connection, xid: int, request: rq.Admin) -> None:
         """Answer now, or once the leader or the snapshot has."""
         try:
+            if conn.needs_login and request.op != rq.STATUS:
+                raise NoAuthError(authorization.LOGIN_REQUIRED)
             if request.op in FOR_OPERATORS:
                 authorization.require_operator(
                     conn.identities_here, conn.address, self._super_digest
                 )
             if request.op == rq.SNAPSHOT:
                 self._snapshot(conn, xid)
+            elif request.op == rq.ACCOUNTS:
+                self.accounts.show(conn, request.arguments, partial(self._finish, conn, xid))
+            elif request.op == rq.ACCOUNT_CHANGE:
+                self.accounts.change(conn, request.arguments, partial(self._finish, conn, xid))
             elif request.op in LEADER_ONLY:
                 self.ask_leader(conn, request, partial(self._finish, conn, xid))
             else:
@@ -220,8 +229,13 @@ class Admin:
     # --- operations -----------------------------------------------------------------------------
 
     def _do_status(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
-        del conn, arguments
-        return [self._status()]
+        del arguments
+        status = self._status()
+        if conn is not None and conn.needs_login:
+            # Clients identify the cluster before they send it their credentials.
+            probe = {key: status[key] for key in ("cluster", "node", "leader")}
+            return [{**probe, "members": [], "login_required": True}]
+        return [status]
 
     def _do_digest(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         del conn, arguments
@@ -297,7 +311,10 @@ class Admin:
         if first > applied:
             return [int(log.first_index()), [], applied]
         found = log.slices(first, Index(min(applied, log.last_index())), LOG_TAIL_BYTES_MAX)
-        runs = [[run.first, run.term, int(run.kind), run.payloads] for run in found]
+        runs = [
+            [run.first, run.term, int(run.kind), [commands.redacted(it) for it in run.payloads]]
+            for run in found
+        ]
         return [int(log.first_index()), runs, applied]
 
     def _do_history(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
@@ -314,6 +331,7 @@ class Admin:
         """(the rows that ``who`` may see of the newest ``limit`` before a revision, or of fewer if
         their values are large; the oldest revision looked at, 0: there are no more). Raises
         NoNodeError, NoAuthError."""
+        authorization.require_role(path, READ, who)
         today = self.reader.acl(path)
         access = authorization.HistoryAccess(self.reader)
         if not access.may_read(path, who):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.node.account_admin import AccountAdmin
 from coord.node.admin import CALL_MS_MAX, Admin
 from coord.node.core.digest_exchange import DigestExchange
 from coord.node.core.driver import Driver
@@ -20,19 +21,25 @@ from coord.node.core.replacement import MembershipKeeper
 from coord.node.core.space_tracker import SpaceBook
 from coord.node.disk_guard import DiskGuard
 from coord.node.gateway.attach import Attachments
+from coord.node.gateway.barrier import ReadBarrier
 from coord.node.gateway.gateway import Gateway
+from coord.node.gateway.hashing import HashQueue
 from coord.node.gateway.liveness import Liveness
+from coord.node.gateway.logins import Logins
 from coord.node.gateway.queries import Questions
 from coord.node.gateway.reads import ReadRounds, ReadServer
+from coord.node.gateway.sasl import SaslLogins
 from coord.node.gateway.streams import Streams
 from coord.node.gateway.time_slices import Turns
 from coord.node.gateway.traffic import NodeTraffic
+from coord.node.gateway.verifier import Verifier
 from coord.node.gateway.watch_requests import WatchRequests
 from coord.node.peer_router import PeerRouter
 from coord.node.periodic import PeriodicTasks
 from coord.node.reconfig import Reconfigurer
 from coord.node.status import NodeStatus, describe
 from coord.node.ticker import Ticker
+from coord.node.time_slices import TimeSlices
 from coord.raft import NO_NODE, Index, MemberRole, RaftNode
 from coord.session.expiry import CHECK_INTERVAL_MS
 from coord.session.heartbeats import BATCH_INTERVAL_MS
@@ -56,6 +63,17 @@ HOUSEKEEPING_MS: Final = 1_000
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 200
 """Between two batches of nodes to reap when one look has found many."""
+BARRIER_MS_MAX: Final = 2_000
+"""How long a failed login or an account request waits for this server to catch up."""
+
+
+def _inline(scheduler: Scheduler) -> Offload:
+    """For simulations and tests, which have no threads."""
+
+    def offload(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
+        scheduler.call_soon(lambda: done(work()))
+
+    return offload
 
 
 class Node:
@@ -74,7 +92,6 @@ class Node:
         on_fatal: Callable[[BaseException], None],
         offload: Offload | None = None,
     ) -> None:
-        self._offload = offload
         self.settings = settings
         self.store = store
         self.clock = clock
@@ -91,8 +108,10 @@ class Node:
         self.reader = TreeReader(store.tree)
         self.registry = WatchRegistry()
         self.rounds = ReadRounds()
+        self.slices = TimeSlices(scheduler, clock)
+        self.turns = Turns(self.slices)
         self.reads = ReadServer(self.reader, self.registry, clock)
-        self.streams = Streams(self.registry, self.reader, store, scheduler)
+        self.streams = Streams(self.registry, self.reader, store, self.turns)
         self.streams.on_crowd = self.driver.outbox.hurry
         self.forwarder = Forwarder(self.driver, scheduler)
         self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
@@ -102,6 +121,7 @@ class Node:
         self.keeper = MembershipKeeper(self.driver, self.id)
         self.features = FeatureKeeper(self.driver, store, self.id, settings.feature_level)
         self.housekeeping = Housekeeping(self.driver, store, log_writer)
+        self._make_accounts(offload or _inline(scheduler), random_bytes)
         self.admin = Admin(
             self.driver,
             store,
@@ -110,8 +130,9 @@ class Node:
             self.housekeeping,
             self._status_dict,
             settings.super_digest,
+            self.account_admin,
         )
-        self.gateway = self._make_gateway(scheduler)
+        self.gateway = self._make_gateway(scheduler, random_bytes)
         self.gateway.attachments = self._attachments(random_bytes)
         self.admin.gateway = self.gateway
         self.liveness.gateway = self.gateway
@@ -132,8 +153,25 @@ class Node:
         self._membership = raft.membership
         self._periodic = PeriodicTasks(self._upkeep_table())
 
-    def _make_gateway(self, scheduler: Scheduler) -> Gateway:
-        turns = Turns(scheduler)
+    def _make_accounts(self, offload: Offload, random_bytes: Callable[[int], bytes]) -> None:
+        store, clock, settings, forwarder = self.store, self.clock, self.settings, self.forwarder
+        hashing = HashQueue(offload)
+        self._barrier = barrier = ReadBarrier(self.rounds, forwarder.wake, clock, BARRIER_MS_MAX)
+        self.logins = Logins(
+            Verifier(
+                lambda: store.machine.accounts, settings, clock, hashing, barrier, random_bytes
+            ),
+            clock,
+            lambda: self.reader.revision,
+            forwarder.forward,
+            is_required=settings.auth_required,
+        )
+        self.account_admin = AccountAdmin(
+            store, forwarder, barrier, hashing, clock, random_bytes, settings.super_digest
+        )
+
+    def _make_gateway(self, scheduler: Scheduler, random_bytes: Callable[[int], bytes]) -> Gateway:
+        turns = self.turns
         gateway = Gateway(
             self.store,
             self.reads,
@@ -142,6 +180,7 @@ class Node:
             (
                 Questions(self.reads, turns, self.settings.super_digest),
                 WatchRequests(self.registry, self.reads, turns),
+                SaslLogins(self.logins, random_bytes),
                 Reconfigurer(
                     self.admin,
                     self.raft,
@@ -156,6 +195,7 @@ class Node:
             self.admin,
             NodeTraffic(self.clock),
             turns,
+            self.logins,
             offers_read_only=self.settings.read_only,
         )
         turns.gateway = gateway
@@ -188,6 +228,9 @@ class Node:
             (HOUSEKEEPING_MS, self.disk_guard.check_space),
             (STUCK_LOOK_MS, self.disk_guard.check_log),
             (CALL_MS_MAX, self.admin.expire),
+            (HOUSEKEEPING_MS, self.account_admin.expire),
+            (HOUSEKEEPING_MS, self.logins.expire),
+            (HANDSHAKE_CHECK_MS, self._barrier.check),
             (CALL_MS_MAX, self.gateway.close_idle),
             (self.settings.reap_interval_ms, self._reap),
             (REAP_AGAIN_MS, self._reap_more),
@@ -230,6 +273,7 @@ class Node:
 
     def _tick(self) -> None:
         self.liveness.now_ms = self.clock.monotonic_ms()
+        self.slices.tick(self.liveness.now_ms)
         self.gateway.tick(has_space=self.store.writes_allowed())
         self.driver.tick()
         self._periodic.tick()
@@ -294,6 +338,7 @@ class Node:
     def on_reads_confirmed(self, read_id: int) -> None:
         """Serve the reads of that round, acknowledge the contacts that waited for it."""
         self.gateway.on_reads_confirmed(read_id)
+        self._barrier.check()
         self.liveness.expiry.on_round_confirmed()
 
     def on_reads_dropped(self) -> None:
@@ -317,6 +362,7 @@ class Node:
         self.reader.close()
         self.reader = TreeReader(self.store.tree)
         self.reads.reader = self.streams.reader = self.admin.reader = self.reader
+        self.account_admin.abandon()
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
         """A follower could not use it."""
@@ -329,7 +375,8 @@ class Node:
     # --- facts ----------------------------------------------------------------------------------
 
     def _unapplied(self) -> list[bytes]:
-        return [*self.gateway.attachments.unapplied(), *self.gateway.unapplied()]
+        handshakes, accounts = self.gateway.attachments.unapplied(), self.account_admin.unapplied()
+        return [*handshakes, *accounts, *self.gateway.unapplied()]
 
     def is_linked(self, peer: NodeId) -> bool:
         """Whether a link to the peer is up."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from coord.model.limits import (
     ELECTION_TIMEOUT_MS_MAX,
@@ -14,6 +14,8 @@ from coord.model.limits import (
 from coord.session.expiry import GRACE_MS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from coord.raft.config import RaftConfig
 
 
@@ -40,6 +42,8 @@ class NodeSettings:
     """ZooKeeper clients may change the membership."""
     read_only: bool = False
     """Without a leader, sessions that allow it are served reads of the last applied state."""
+    network_status: Callable[[], dict[str, Any]] = field(default=dict, repr=False)
+    """What only the process knows about its listeners and links: ``tls`` and ``peer_errors``."""
 
     @property
     def grace_ms(self) -> int:

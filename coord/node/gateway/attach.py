@@ -14,12 +14,14 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import commands
+from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.errors import (
     OK,
     AuthFailedError,
     BadArgumentsError,
     CoordError,
     LimitError,
+    NoAuthError,
     NotReadyError,
     SessionExpiredError,
     SessionMovedError,
@@ -118,6 +120,10 @@ class Attachments:
             self._gateway.refuse(
                 conn, xid, BadArgumentsError("this connection already has a session")
             )
+            return
+        if conn.needs_login and not conn.is_zookeeper:
+            # A ZooKeeper client can log in only afterwards; ``Logins`` ends its session otherwise.
+            self._gateway.refuse(conn, xid, NoAuthError(LOGIN_REQUIRED))
             return
         conn.begin_handshake()
         if conn.is_zookeeper:

@@ -48,6 +48,8 @@ class Pause(IntEnum):
     DISPATCH = 64
     """A request handler is running, and must not start the next request from within."""
     CLOSED = 128
+    LOGIN = 256
+    """A credential is being checked."""
 
 
 InFlight = tuple[int, int, bytes]
@@ -97,8 +99,10 @@ class Connection:
         "identities",
         "identities_here",
         "in_flight",
+        "is_confined",
         "is_zookeeper",
         "link",
+        "needs_login",
         "next_seq",
         "outbox",
         "owed",
@@ -107,6 +111,8 @@ class Connection:
         "paused",
         "phase",
         "prerequisites",
+        "sasl_nonce",
+        "sasl_user",
         "session",
         "timeout_ms",
         "traffic",
@@ -132,7 +138,15 @@ class Connection:
         self.identities: tuple[Identity, ...] | None = None
         """What its client has proven; None: nothing. Goes with its writes."""
         self.identities_here = identities_of_address(address)
-        """The same and its address: what its reads are judged by."""
+        """The same, its address and its user's grants: what its reads are judged by."""
+        self.is_confined = False
+        """Whether roles limit it, or ``needs_login`` does."""
+        self.needs_login = False
+        """It is anonymous, and this server requires a login."""
+        self.sasl_nonce = b""
+        """Of the SASL challenge that awaits its response."""
+        self.sasl_user = ""
+        """The name that the last SASL response claimed."""
         self.next_seq = 1
         """A refusal that consumes no seq leaves it: every later write is then out of order."""
         self.acked = 0
@@ -198,6 +212,11 @@ class Connection:
     def is_congested(self) -> bool:
         """Whether the socket's send buffer is full."""
         return bool(self.pause_reasons & int(Pause.CONGESTED))
+
+    @property
+    def is_logging_in(self) -> bool:
+        """Whether a credential is being checked."""
+        return bool(self.pause_reasons & int(Pause.LOGIN))
 
     def launch(self, seq: int, xid: int, command: bytes) -> None:
         """A write is on its way."""

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import commands
 from coord.model import requests as rq
+from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.errors import (
     OK,
     CoordError,
+    NoAuthError,
     NotReadyError,
-    OverloadedError,
     SequenceGapError,
     TooLargeError,
 )
@@ -33,6 +34,7 @@ from coord.node.core.lock_paths import keep_lock_path
 from coord.node.gateway import read_only
 from coord.node.gateway.admission import Admission, result_bytes
 from coord.node.gateway.auth import with_acls_resolved
+from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.interfaces import Handshakes, Responder, Service
 from coord.node.gateway.outboxes import Outboxes
@@ -43,7 +45,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from coord.node.core.forwarding import Forwarder
+    from coord.node.gateway.audit import Audit
     from coord.node.gateway.liveness import Liveness
+    from coord.node.gateway.logins import Logins
     from coord.node.gateway.reads import ReadRounds, ReadServer
     from coord.node.gateway.streams import Streams
     from coord.node.gateway.time_slices import Turns
@@ -63,7 +67,7 @@ _SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF})
 """Admin requests whose answers a stream that is catching up must not be behind."""
 _BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
 """Carry no ACL."""
-_DECIDES: Final = frozenset({rq.Auth, rq.HangUp})
+_DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})
 """What comes after them depends on them."""
 
 
@@ -82,6 +86,7 @@ class Gateway(Responder):
         admin: Any,
         traffic: NodeTraffic,
         turns: Turns,
+        logins: Logins,
         *,
         offers_read_only: bool,
     ) -> None:
@@ -89,6 +94,8 @@ class Gateway(Responder):
         self.attached: dict[int, Connection] = {}
         """By session. Invariant: phase is ATTACHED and generation is the newest known here."""
         self.attachments: Handshakes
+        self.logins = logins
+        self.audit: Audit | None = None
         self.admission = Admission()
         self.draining = False
         self.is_cut_off = False
@@ -104,6 +111,7 @@ class Gateway(Responder):
         self._liveness = liveness
         self._admin = admin
         self._turns = turns
+        self.slices = turns.slices
         self._outboxes = Outboxes(reads, traffic)
         self.flush = self._outboxes.flush
         """One socket write for each connection with output."""
@@ -112,10 +120,11 @@ class Gateway(Responder):
             rq.HangUp: self._refuse_and_close,
             rq.Ping: self._pong,
             rq.Admin: self._call_admin,
+            rq.Connect: self._connect,
             QuotaWrite: self._check_quota_write,
         }
         """What neither reads one node nor writes."""
-        for service in (streams, *services):
+        for service in (streams, *services, logins):
             service.gateway = self
             self._special.update(dict.fromkeys(service.KINDS, service.serve))
 
@@ -127,6 +136,8 @@ class Gateway(Responder):
         conn.heard_ms = self._liveness.now_ms
         self.connections[conn] = None
         self.traffic.opened(conn.traffic)
+        if self.logins.is_required:
+            self.logins.opened(conn)
         return conn
 
     def lost(self, conn: Connection) -> None:
@@ -134,8 +145,11 @@ class Gateway(Responder):
         if self.connections.pop(conn, self) is self:
             return
         self.admission.forget(conn)
-        if conn.waiting and conn.phase is Phase.ATTACHED:
+        if conn.waiting and conn.phase is Phase.ATTACHED and not conn.is_logging_in:
             self._hand_on(conn)
+        self.logins.lost(conn)
+        if self.audit is not None:
+            self.audit.lost(conn)
         conn.mark_closed()
         self._waiting_reads.pop(conn, None)
         self._streams.drop(conn)
@@ -244,8 +258,12 @@ class Gateway(Responder):
 
     # --- requests -------------------------------------------------------------------------------
 
-    def receive(self, conn: Connection, items: Sequence[tuple[int, Any, int, int]]) -> None:
+    def receive(  # noqa: C901, PLR0912 (hot path: no helper calls)
+        self, conn: Connection, items: Sequence[tuple[int, Any, int, int]]
+    ) -> None:
         """Requests decoded from one socket read, in order: (xid, request, seq, acked)."""
+        if self.audit is not None:
+            self.audit.received(conn, items)
         now_ms = self._liveness.now_ms
         silent_ms, conn.heard_ms = now_ms - conn.heard_ms, now_ms
         if conn.phase is Phase.ATTACHED:
@@ -271,7 +289,7 @@ class Gateway(Responder):
                 and not conn.in_flight
                 and (request.level == _STALE or (request.level and conn.session))
             ):
-                frame = serve(conn, xid, request)
+                frame = (self._read_confined if conn.is_confined else serve)(conn, xid, request)
                 if frame is None:
                     continue
                 outbox.append(frame)
@@ -306,8 +324,10 @@ class Gateway(Responder):
                 self._pong(conn, xid, request)
             else:
                 self._liveness.ping(conn, xid)
+        elif conn.is_logging_in and (kind is rq.Connect or kind is rq.Admin):
+            self._wait(conn, xid, request, seq, acked)
         elif kind is rq.Connect:
-            self.attachments.connect(conn, xid, request)
+            self._connect(conn, xid, request)
         elif kind is rq.Admin and not (conn.pause_reasons and request.op in _SHOW_THE_TREE):
             self._call_admin(conn, xid, request)
         elif (
@@ -325,10 +345,22 @@ class Gateway(Responder):
         else:
             self._wait(conn, xid, request, seq, acked)
 
+    def _connect(self, conn: Connection, xid: int, request: rq.Connect) -> None:
+        self.attachments.connect(conn, xid, request)
+
+    def _read_confined(self, conn: Connection, xid: int, request: Any) -> bytes | None:
+        """``ReadServer.serve`` for a connection that roles limit."""
+        checked = screened(conn, request)
+        if not isinstance(checked, CoordError):
+            return self._reads.serve(conn, xid, request)
+        reader = self._reads.reader
+        frame = ancestor_reply(reader, conn, xid, request)
+        return frame or conn.codec.error(xid, reader.revision, checked)
+
     def _call_admin(self, conn: Connection, xid: int, request: rq.Admin) -> None:
         """Looking at the past may take milliseconds: others have a turn before the next request."""
         if request.op in _SHOW_THE_TREE:
-            self._turns.add(conn, lambda: self._admin.call(conn, xid, request) is None)
+            self._turns.add(conn, lambda: self._admin.call(conn, xid, request) is None, request)
         else:
             self._admin.call(conn, xid, request)
 
@@ -365,6 +397,9 @@ class Gateway(Responder):
             if conn.in_flight or round_id > self._rounds.confirmed:
                 return
             waiting.popleft()
+            if conn.is_confined and kind not in READS:
+                request = screened(conn, request)
+                kind = type(request)
             special = self._special.get(kind)
             if special is not None:
                 conn.pause(Pause.DISPATCH)
@@ -373,7 +408,8 @@ class Gateway(Responder):
             elif isinstance(request, CoordError):
                 self.refuse(conn, xid, request)
             else:
-                frame = self._reads.serve(conn, xid, request)
+                serve = self._read_confined if conn.is_confined else self._reads.serve
+                frame = serve(conn, xid, request)
                 if frame is None:
                     continue
                 self._outboxes.put(conn, frame)
@@ -406,6 +442,9 @@ class Gateway(Responder):
             assert conn.phase is Phase.ATTACHED, "a ZooKeeper connection is paused until attached"
             seq = conn.next_seq
             acked = seq - 1
+        if conn.needs_login and type(request) is not rq.Close:
+            self._answer_in_order(conn, xid, NoAuthError(LOGIN_REQUIRED))
+            return
         if not is_checked and affects_quota(request):
             self._defer_quota_write(conn, xid, QuotaWrite(request, seq, acked))
             return
@@ -460,7 +499,7 @@ class Gateway(Responder):
             self._forwarder.wake()
             return True
 
-        self._turns.add(conn, step)
+        self._turns.add(conn, step, write.request)
 
     def _write_without_quorum(self, conn: Connection, xid: int, request: Any) -> None:
         if type(request) is rq.Close:
@@ -471,8 +510,8 @@ class Gateway(Responder):
 
     def _put_off(self, conn: Connection, xid: int, request: Any, refusal: CoordError) -> None:
         """The write is not taken on: refused, or first in line for room."""
-        if conn.is_zookeeper and isinstance(refusal, OverloadedError):
-            conn.wait_first(Waiting(xid, request, 0, 0, 0))
+        if self.admission.queues(conn, refusal):
+            conn.wait_first(Waiting(xid, request, conn.next_seq, conn.acked, 0))
             self.admission.line_up(conn)
         else:
             self._answer_in_order(conn, xid, refusal)
@@ -512,11 +551,15 @@ class Gateway(Responder):
     def on_applied(self, batch: AppliedBatch) -> None:
         """Events first, then results, then the reads that waited for them; one write a client."""
         self._reads.reader.refresh()
+        revoked = self.logins.reauthorize()
         if batch.changes:
             self._streams.publish(batch, self._outboxes)
         attached, touched = self.attached, []
         for applied in batch.results:
             if applied.kind >= commands.OPEN_SESSION:
+                if applied.kind == commands.EDIT_ACCOUNTS:
+                    self._admin.accounts.on_applied(applied)
+                    continue
                 self.attachments.on_control(applied)
                 self._liveness.on_control(applied)
                 continue
@@ -529,6 +572,8 @@ class Gateway(Responder):
             if conn.waiting and not conn.in_flight:
                 self._pump(conn)
             self._resume(conn)
+        for conn in revoked:
+            self.end(conn, "revoked", "the credentials or roles of this connection have changed")
         self.attachments.on_revision(batch.last)
         self.admission.admit(self.unpause)
         self.flush()

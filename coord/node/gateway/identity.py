@@ -1,7 +1,7 @@
-"""Derives identities from credentials and validates ACLs (world, auth, digest, ip, super).
+"""Derives identities from credentials and validates ACLs.
 
-Both happen before a command enters the log; apply only compares identities. Schemes that need a
-further exchange, such as SASL, are refused.
+Both happen before a command enters the log; apply only compares identities. ``verifier`` checks the
+credentials of replicated users.
 """
 
 from __future__ import annotations
@@ -12,15 +12,13 @@ import hmac
 from collections.abc import Sequence
 from typing import Final
 
-from coord.model.acl import OPEN, SUPER, Acl, Identity
+from coord.model.acl import OPEN, PERSONAL, PROOF, SCOPE, SUPER, Acl, Identity
 from coord.model.errors import AuthFailedError
 from coord.model.limits import ACL_ENTRIES_MAX
 from coord.model.networks import is_network
 
 USER_BYTES_MAX: Final = 512
 """A proven identity travels with every write of its connection."""
-_EXPANDABLE: Final = frozenset(("digest",))
-"""Schemes that ``auth`` stands for: who somebody is, not where from."""
 
 
 def digest_of(credential: str) -> str:
@@ -38,7 +36,7 @@ def prove(scheme: str, credential: bytes, super_digest: str) -> tuple[Identity, 
     if scheme == "ip":
         return ()
     if scheme != "digest":
-        raise AuthFailedError(f"unknown authentication scheme {scheme[:32]!r}; use digest")
+        raise AuthFailedError(f"unknown authentication scheme {scheme[:32]!r}; use digest or token")
     text = credential.decode(errors="replace")
     if len(text.partition(":")[0].encode()) > USER_BYTES_MAX:
         raise AuthFailedError(f"user name is longer than {USER_BYTES_MAX} bytes")
@@ -59,7 +57,7 @@ def resolve_acl(acl: tuple[Acl, ...], identities: Sequence[Identity]) -> tuple[A
     kept: dict[Acl, None] = {}
     for entry in acl:
         if entry.scheme == "auth":
-            proven = [one for one in identities if one[0] in _EXPANDABLE]
+            proven = [one for one in identities if one[0] in PERSONAL]
             if not proven:
                 return "ACL scheme auth requires an authenticated connection"
             kept.update(dict.fromkeys(Acl(entry.perms, *one) for one in proven))
@@ -81,6 +79,10 @@ def _is_valid(entry: Acl) -> bool:
             return entry.id.rstrip(":").count(":") == 1
         case "ip":
             return is_network(entry.id)
+        case "sasl":
+            return bool(entry.id)
+        case "x509":
+            return "=" in entry.id
         case _:
             return False
 
@@ -90,4 +92,5 @@ def user_names(identities: Sequence[Identity]) -> list[Identity]:
     return [
         (scheme, name.partition(":")[0] if scheme == "digest" else name)
         for scheme, name in identities
+        if scheme not in (PROOF, SCOPE)
     ]

@@ -42,6 +42,10 @@ class Responder(ABC):
         """Flush, then close the connection."""
 
     @abstractmethod
+    def end(self, conn: Connection, reason: str, message: str) -> None:
+        """Tell a native client why, then close the connection."""
+
+    @abstractmethod
     def set_cut_off(self, is_cut_off: bool) -> None:
         """Record whether the leader has stopped acknowledging this server's heartbeats."""
 

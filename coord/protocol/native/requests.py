@@ -45,7 +45,7 @@ ANY_VERSION: Final = -1
 CLIENT_NAME_BYTES_MAX: Final = 256
 SCHEME_BYTES_MAX: Final = 64
 CREDENTIAL_BYTES_MAX: Final = 4_096
-SCHEMES: Final = frozenset({"world", "auth", "digest", "ip", "x509", "inherit"})
+SCHEMES: Final = frozenset({"world", "auth", "digest", "ip", "sasl", "x509", "inherit"})
 """``auth`` stands for whatever the connection has proven; the gateway expands it."""
 SEQUENCE_SUFFIX_BYTES_MAX: Final = 11
 """Ten digits and, after the counter has wrapped, a sign."""
@@ -408,7 +408,7 @@ def _admin(op: int) -> Callable[[Arguments], requests.Admin]:
 ADMIN_OPERATIONS: Final = (
     requests.HISTORY, requests.WHY_SESSION, requests.RESULT_OF, requests.STATUS, requests.DIGEST,
     requests.MEMBERS, requests.MEMBER_CHANGE, requests.TRANSFER, requests.SNAPSHOT,
-    requests.LOG_TAIL, requests.SESSIONS,
+    requests.LOG_TAIL, requests.SESSIONS, requests.ACCOUNTS, requests.ACCOUNT_CHANGE,
 )  # fmt: skip
 
 WRITES: Final[dict[int, Callable[[Arguments], requests.Write | requests.Close]]] = {

@@ -7,17 +7,22 @@ import json
 import logging
 import socket
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.typedefs import Middleware
 
+from coord.model.accounts import is_anonymous
+from coord.model.authorization import LOGIN_REQUIRED
+from coord.model.errors import AuthFailedError, CoordError
 from coord.model.limits import KIB, PATH_BYTES_MAX
 from coord.node.access import NodeAccess
 from coord.server.http.api.routes import add_routes
+from coord.server.http.audit import add_audit
 from coord.server.http.common import waiting
-from coord.server.http.common.errors import problem
+from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.guards import HEADERS, Handler, make_guard, put_headers
 from coord.server.http.context.calls import BODY_BYTES_MAX
 from coord.server.http.context.services import SERVICES, Services
@@ -32,6 +37,8 @@ CONNECTIONS_MAX: Final = 256
 SPARE_CONNECTIONS: Final = 32
 """Beyond these, for SUPERVISION alone: a node full of pages and watches is not dead."""
 SUPERVISION: Final = frozenset({"/livez", "/readyz", "/metrics"})
+PUBLIC: Final = frozenset({"/livez", "/readyz", "/v1/login", "/", "/page/{name}"})
+"""The routes that stay open if a login is required: health probes, and what signing in needs."""
 LINE_BYTES_MAX: Final = 64 * KIB
 """A path of the greatest length, every byte of it percent-encoded, and the query."""
 assert LINE_BYTES_MAX > 3 * PATH_BYTES_MAX
@@ -41,17 +48,24 @@ SPARE_S: Final = 2.0
 """The same on a spare connection: who supervises asks at once."""
 STOP_WITHIN_S: Final = 0.5
 
+Accept = Callable[[], asyncio.BaseProtocol]
+
 log = logging.getLogger(__name__)
 
 
-def make_application(services: Services, names: Collection[str]) -> web.Application:
+def make_application(
+    services: Services, names: Collection[str], first: Sequence[Middleware] = ()
+) -> web.Application:
     """``names``: what this node may be called besides its addresses."""
     node = services.node
     answers: Counter[tuple[str, int]] = Counter()
     exposition = metrics.make_exposition(node, answers)
-    middlewares = [make_guard(names), _keep_spare]
+    middlewares = [*first, make_guard(names), _keep_spare]
+    if node.settings.auth_required:
+        middlewares.append(_require_login)
     app = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
     app.on_response_prepare.append(put_headers)
+    add_audit(app, node.gateway.audit)
 
     async def count(request: web.Request, answer: web.StreamResponse) -> None:
         method = request.method if request.method in METHODS else "other"
@@ -101,6 +115,20 @@ def _parser_log() -> logging.Logger:
 def _is_bad_request(record: logging.LogRecord) -> bool:
     error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
     return isinstance(error, HttpProcessingError)
+
+
+@web.middleware
+async def _require_login(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Denies by default, so that a new route cannot be left open by mistake."""
+    resource = request.match_info.route.resource
+    if resource is None or resource.canonical not in PUBLIC:
+        try:
+            proven = await request.app[SERVICES].authentication.proven(request)
+        except CoordError as error:
+            return refusal(error)
+        if is_anonymous(proven):
+            return refusal(AuthFailedError(LOGIN_REQUIRED))
+    return await handler(request)
 
 
 @web.middleware
@@ -204,20 +232,26 @@ class HttpDoor:
     """Serves the application on a bound socket until stopped."""
 
     def __init__(
-        self, node: Node, names: Collection[str] = (), trusted: Collection[str] = ()
+        self,
+        node: Node,
+        names: Collection[str] = (),
+        trusted: Collection[str] = (),
+        first: Sequence[Middleware] = (),
     ) -> None:
         """``names``: what the node may be called. ``trusted``: networks from which passwords are
         taken without TLS."""
         self.services = Services(NodeAccess(node), trusted)
         self._runner = web.AppRunner(
-            make_application(self.services, names),
+            make_application(self.services, names, first),
             handle_signals=False,
             shutdown_timeout=STOP_WITHIN_S,
         )
         self._logger = _parser_log()
         self._server: asyncio.Server | None = None
 
-    async def start(self, sock: socket.socket) -> None:
+    async def start(
+        self, sock: socket.socket, wrap: Callable[[Accept], Accept] = lambda accept: accept
+    ) -> None:
         """Accept. Raises OSError."""
         await self._runner.setup()
         serve, loop = self._runner.server, asyncio.get_running_loop()
@@ -247,7 +281,7 @@ class HttpDoor:
             return connection
 
         self.services.start()
-        self._server = await loop.create_server(accept, sock=sock)
+        self._server = await loop.create_server(wrap(accept), sock=sock)
 
     async def stop(self) -> None:
         """Answer what is being answered, then close."""

@@ -72,6 +72,10 @@ class Collector:
         )
         return collector
 
+    def requires_login(self) -> bool:
+        """Whether anonymous clients are denied."""
+        return self._node.settings.auth_required
+
     def _visible(self, paths: list[str]) -> list[str]:
         return authorization.visible_paths(self._node.reader, paths, self.viewer)
 

@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from coord.server.words.collect import Collector
 
 NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
+PROBES: Final = frozenset({"ruok", "isro"})
+"""Words carry no credentials, so only these work if a login is required."""
 
 Answer = Callable[["Collector"], str]
 
@@ -33,6 +35,8 @@ class WordDesk:
             return None
         if name not in self._allowed:
             text = f"{name} is not executed because it is not in the whitelist.\n"
+        elif name not in PROBES and self._collector.requires_login():
+            text = f"{name} is not executed because auth.required is set.\n"
         elif name in ALWAYS or self._collector.is_serving():
             text = answer(self._collector.for_client(address))
         else:

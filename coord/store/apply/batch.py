@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any, Final
 
+from coord.model.accounts import Accounts
 from coord.model.commands import STAMP
 from coord.model.errors import (
     LimitError,
@@ -25,7 +26,7 @@ from coord.store.tables.sessions import SessionBatch, SessionRow, SessionTable
 from coord.store.tables.state import State
 from coord.store.tables.write_behind import BehindWriter
 
-STEP_OPERATIONS: Final = 500
+STEP_OPERATIONS: Final = 250
 """Operations between two yields: a few milliseconds."""
 
 Steps = Generator[None, None, None]
@@ -57,6 +58,7 @@ class Run:
         "tree",
         "txn",
         "wall_ms",
+        "work",
     )
 
     def __init__(
@@ -69,6 +71,7 @@ class Run:
         sessions: SessionTable,
         keys: PathKeys,
         limited: frozenset[bytes],
+        accounts: Accounts,
     ) -> None:
         self.txn = txn
         self.tables = tables
@@ -76,10 +79,14 @@ class Run:
         self.totals = Totals(0, 0)
         """What this batch adds outside the folds: the journal's part."""
         self.sessions = SessionBatch(sessions)
-        self.tree = Tree(txn, tables, keys, self.sessions, limits.ephemerals_per_session, limited)
+        self.tree = Tree(
+            txn, tables, keys, self.sessions, limits.ephemerals_per_session, limited, accounts
+        )
         self.journal = JournalWriter(txn, tables.journal, self.totals, tail)
         self._history_before = state.history_size
         self.index = state.applied
+        self.work = 0
+        """Operations since the last pause."""
         self.wall_ms = 0
         self.log_ms = state.log_ms
         self.first_block = state.first_block

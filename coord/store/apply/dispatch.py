@@ -1,4 +1,4 @@
-"""Dispatches commands other than single writes: transactions, sessions, reaping, feature level."""
+"""Dispatches all commands other than single writes."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import msgpack
 
 from coord.model import commands, requests
 from coord.model.errors import OK, NewerFormatError
+from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, Steps, obstacle
 from coord.store.apply.multi import apply_multi
 from coord.store.apply.reaping import apply_reap
@@ -44,6 +45,8 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
             apply_reap(run, *arguments)
         case commands.RAISE_FEATURE_LEVEL:
             _raise_feature_level(run, *arguments)
+        case commands.EDIT_ACCOUNTS:
+            edit_accounts(run, *arguments)
         case _:
             raise NewerFormatError(
                 f"entry {index} is of kind {kind}, which this version does not support: upgrade "

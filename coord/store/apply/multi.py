@@ -45,6 +45,8 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     for operation in operations:
         try:
             function = functions.get(operation[0]) or _unknown
+            if tree.who is not None:
+                tree.require_role(operation[0], operation[1:])
             result = function(*operation[1:])
             kept += sum(map(len, tree.row[changed:]))
             changed = len(tree.row)

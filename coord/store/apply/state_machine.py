@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 
 import msgpack
 
+from coord.model.accounts import KEY_PREFIX, Accounts
 from coord.model.errors import MisuseError
 from coord.model.limits import (
     DIGEST_SAMPLE_ENTRIES,
@@ -95,6 +96,7 @@ class StateMachine:
         self.history_id = 0
         self.feature_level = 0
         self.membership = b""
+        self.accounts = Accounts()
         with env.read() as txn:
             state = load_state(txn, self._tables)
         self._state = state or initialise(env, self._tables)
@@ -214,7 +216,7 @@ class StateMachine:
         return batch
 
     def apply_steps(self, slices: list[LogSlice]) -> Generator[None, None, AppliedBatch]:
-        """``apply`` in steps of about 500 operations, so that others can be served in between.
+        """``apply`` in steps of about 250 operations, so that others can be served in between.
 
         ``slices``: at most to the next sampled index (``cut_batch``). Nothing is visible before
         the last step. Closing the generator early applies nothing.
@@ -326,6 +328,7 @@ class StateMachine:
             self.sessions,
             self._keys,
             self._limited,
+            self.accounts,
         )
 
     @staticmethod
@@ -334,18 +337,21 @@ class StateMachine:
         if piece.kind is not EntryKind.NORMAL:
             yield from _apply_other(run, piece)
             return
-        at, count, first, paused = 0, len(piece.payloads), piece.first, 0
+        at, count, first = 0, len(piece.payloads), piece.first
         while at < count:
-            stop = min(count, block_end(block_of(first + at)) - first + 1)
+            if run.work >= STEP_OPERATIONS:
+                run.work = 0
+                yield
+            start, stop = at, min(count, block_end(block_of(first + at)) - first + 1)
             at = apply_writes(run, piece, at, stop)
+            run.work += at - start
             if at < stop:
-                yield from apply_command(run, first + at, piece.payloads[at])
+                payload, changed = piece.payloads[at], len(run.tree.changes)
+                yield from apply_command(run, first + at, payload)
+                run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)
                 at += 1
             if not run.index % JOURNAL_BLOCK_ENTRIES:
                 yield from end_block(run)
-            if at - paused >= STEP_OPERATIONS and at < count:
-                paused = at
-                yield
 
     def _is_sampled(self, state: State) -> bool:
         """Whether the digest is sampled after this state's last entry."""
@@ -364,7 +370,9 @@ class StateMachine:
         if facts:
             self._read_facts(facts)
         self._limited = run.tree.limited
+        self.accounts = run.tree.accounts
         batch = run.batch
+        batch.unread = run.tree.unread
         batch.over_quota = run.tree.over_quota
         batch.last, batch.term, batch.changes = state.applied, state.term, run.tree.changes
         return batch
@@ -376,6 +384,9 @@ class StateMachine:
         for key, record in found.items():
             unseal("facts", key, record)
         self._read_facts(found)
+        self.accounts = Accounts().edited(
+            [(key, it[CRC_BYTES:]) for key, it in found.items() if key.startswith(KEY_PREFIX)]
+        )
         sampled = txn.get(SAMPLES, None, self._tables.meta)
         if sampled is not None:
             samples = msgpack.unpackb(unseal("meta", SAMPLES, sampled), use_list=False)

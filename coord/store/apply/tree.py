@@ -7,10 +7,11 @@ several apply. Times come from the entry, never from a clock.
 from __future__ import annotations
 
 import struct
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
-from coord.model import authorization
-from coord.model.acl import ADMIN, CREATE, DELETE, WRITE, identities_of_address
+from coord.model import authorization, requests
+from coord.model.accounts import Accounts
+from coord.model.acl import ADMIN, CREATE, DELETE, PROOF, READ, WRITE, identities_of_address
 from coord.model.errors import (
     BadArgumentsError,
     BadVersionError,
@@ -25,6 +26,7 @@ from coord.model.events import Change, ChangeKind
 from coord.model.limits import (
     DATA_BYTES_MAX,
     INLINE_DATA_BYTES_MAX,
+    KIB,
     NAME_BYTES_MAX,
     PATH_BYTES_MAX,
     TTL_MS_MAX,
@@ -46,7 +48,7 @@ from coord.store.tables.schema import (
     missing,
 )
 from coord.store.tables.sessions import SessionBatch
-from coord.store.tables.write_behind import BehindWriter
+from coord.store.tables.write_behind import BehindTable, BehindWriter
 from coord.store.tables.znode_record import (
     BLOB,
     CHILDREN,
@@ -108,6 +110,18 @@ _MODES: Final = {
     for mode in CreateMode
 }
 
+OLD_VALUE_BYTES: Final = 256 * KIB
+"""Replaced and deleted blobs that one batch reads before it knows whether anyone watches them."""
+_ROLE_NEEDS: Final = {
+    requests.CREATE: CREATE,
+    requests.DELETE: DELETE,
+    requests.SET: WRITE,
+    requests.SET_ACL: ADMIN,
+    requests.CHECK: READ,
+    requests.COMPARE: READ,
+    requests.GUARD: READ,
+}
+
 
 class Tree:
     """The tree as one batch of commands sees and changes it.
@@ -120,8 +134,10 @@ class Tree:
     __slots__ = (
         "_blob",
         "_load",
+        "_old_bytes",
         "_prefixes",
         "_store",
+        "accounts",
         "blobs",
         "buried",
         "changes",
@@ -143,6 +159,7 @@ class Tree:
         "sessions",
         "tables",
         "txn",
+        "unread",
         "wall_ms",
         "wall_packed",
         "who",
@@ -156,7 +173,9 @@ class Tree:
         sessions: SessionBatch,
         ephemerals_max: int,
         limited: frozenset[bytes],
+        accounts: Accounts,
     ) -> None:
+        self.accounts = accounts
         self.txn = txn
         self.tables = tables
         self.limited = limited
@@ -183,6 +202,8 @@ class Tree:
         self.changes: list[Change] = []
         self.row: list[bytes] = []
         self._blob = (0, 0)
+        self._old_bytes = 0
+        self.unread: dict[tuple[str, bytes], bytes] = {}
         self.buried = 0
         """Bytes of blobs that this batch has left to history, less those it has deleted."""
         self.counted: list[tuple[int, int]] | None = None
@@ -348,7 +369,7 @@ class Tree:
         )
         self._store_parent(parent_key, parent_record, counts, children, children - 1)
         self._store(key, None)
-        data = self.data_of(record, node)
+        data = self._old_value(path, record, node)
         if node.flags:
             self._unlist(key, record, node)
             self._bury_blob(record, node)
@@ -379,11 +400,28 @@ class Tree:
 
         The command names what the caller has proven; its address is that of its session.
         """
-        who = tuple((scheme, name) for scheme, name in self.who or ())
+        who = self._caller()
         row = self.sessions.get(self.session)
         if row is not None:
             who += identities_of_address(row.address)
-        authorization.require(path, acl_of(record), wanted, who)
+        authorization.require_acl(path, acl_of(record), wanted, who)
+
+    def require_role(self, kind: int, arguments: list[Any]) -> None:
+        """Raise NoAuthError unless the caller's roles allow an operation. It precedes the
+        operation, and does nothing unless the caller has logged in as a user."""
+        if kind not in _ROLE_NEEDS or not any(each[0] == PROOF for each in self.who or ()):
+            return
+        path, who = arguments[0], self._caller()
+        if kind == requests.CREATE:
+            form = _MODES.get(arguments[3])
+            if form is not None and form.sequential:
+                path += "0"  # A sequential /app becomes a sibling of /app.
+            elif authorization.grants_below(path, who) and self._load(self.keys.key(path.encode())):
+                raise NodeExistsError(path)  # Clients that create all ancestors expect this error.
+        authorization.require_role(path, _ROLE_NEEDS[kind], who)
+
+    def _caller(self) -> authorization.Who:
+        return self.accounts.who(tuple([(scheme, name) for scheme, name in self.who or ()]))
 
     def due_of(self, record: bytes, node: Node) -> int | None:
         """The log_ms from which the reaper may delete the node; None: never while it is so."""
@@ -398,6 +436,16 @@ class Tree:
         return None
 
     # -- private ----------------------------------------------------------------------------------
+
+    def _old_value(self, path: str, record: bytes, node: Node) -> bytes | None:
+        """The value for a change's ``prev_data``, or None if it is left in ``unread``."""
+        if node.flags & BLOB:
+            self._old_bytes += node.data_length
+            key, table = record[node.data_at :], cast("BehindTable", self.tables.blobs)
+            if self._old_bytes > OLD_VALUE_BYTES and table.is_flushed(key):
+                self.unread[path, record[STAT_AT:STAT_END]] = key
+                return None
+        return self.data_of(record, node)
 
     def _parent(self, key: bytes, parent: bytes, wanted: int, path: str) -> bytes:
         record = self._load(key)
@@ -473,7 +521,7 @@ class Tree:
         if length > DATA_BYTES_MAX:
             raise TooLargeError(f"{length} bytes for {path}; at most {DATA_BYTES_MAX} are allowed")
         node = Node.of(record)
-        old = self.data_of(record, node)
+        old = self._old_value(path, record, node)
         if self.limited:
             quotas.charge(self, path.encode(), 0, length - node.data_length)
         self._unlist(key, record, node)

@@ -70,6 +70,8 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
             continue
         detail, code = None, 0
         try:
+            if who is not None:
+                tree.require_role(kind, fields[6:])
             if kind == SET:
                 body: tuple[Any, ...] = set_data(fields[6], fields[7], fields[8])
             else:
@@ -111,6 +113,7 @@ def _apply_unusual(run: Run, fields: list[Any], operation: Callable[..., tuple[A
     else:
         outcome: Outcome
         try:
+            run.tree.require_role(kind, arguments)
             outcome = (OK, None, operation(*arguments))
         except RequestError as error:
             outcome = (error.code, str(error), (str(error),))

@@ -84,8 +84,8 @@ def test_any_bytes_may_come_as_a_credential(credential: bytes) -> None:
         ("ip", "10.0.0.0/33", False),
         ("ip", "host", False),
         ("super", "", False),
-        ("sasl", "bob", False),
-        ("x509", "CN=bob", False),
+        ("sasl", "bob", True),
+        ("x509", "CN=bob", True),
         ("", "", False),
     ],
 )

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
+from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.errors import BadArgumentsError
+from coord.model.acl import READ
+from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.limits import NAME_BYTES_MAX, PATH_BYTES_MAX
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.types import ReadLevel
+from coord.node.gateway.confined import ancestor_listing
 from coord.server.http.api.walk import FOUND_MAX, Walk
 from coord.server.http.common.forms import stat_fields, stat_or_none
 from coord.server.http.common.schemas import (
@@ -55,11 +59,8 @@ async def children(call: Call) -> web.StreamResponse:
             return await _children_then(call, caller.conn, path, revision, (after, limit))
         await caller.ask(rq.Exists(path, False, int(level)))
         reads = call.node.reads
-        reads.check_readable(caller.conn, path)
-        reader, reflects = reads.reader, reads.reader.revision
-        listed = reader.children(path, after, limit)
-        assert listed is not None, "found a moment ago"
-        names, stat, more = listed
+        reflects = reads.reader.revision
+        names, stat, more = _listed(call, caller.conn, path, after, limit)
 
         def look(name: str) -> bytes | None:
             return _readable_stat(call, caller.conn, join(path, name))
@@ -68,9 +69,28 @@ async def children(call: Call) -> web.StreamResponse:
     return _page(path, reflects, stat, entries, more=more)
 
 
+def _listed(
+    call: Call, conn: Connection, path: str, after: str, limit: int
+) -> tuple[list[str], bytes, bool]:
+    reads, who = call.node.reads, conn.identities_here
+    ancestor = ancestor_listing(reads.reader, path, who)
+    if ancestor is not None:
+        names = [name for name in ancestor[0] if name > after]
+        return names[:limit], ancestor[1], len(names) > limit
+    authorization.require_role(path, READ, who)
+    reads.check_readable(conn, path)
+    listed = reads.reader.children(path, after, limit)
+    assert listed is not None, "found a moment ago"
+    return listed
+
+
 def _readable_stat(call: Call, conn: Connection, path: str) -> bytes | None:
     """None: it is gone, or its ACL hides it."""
     reads = call.node.reads
+    if conn.is_confined:
+        with suppress(NoAuthError, NoNodeError):
+            if ancestor := ancestor_listing(reads.reader, path, conn.identities_here):
+                return ancestor[1]
     return reads.reader.stat(path) if reads.may_read(conn, path) else None
 
 
@@ -146,7 +166,11 @@ async def search(call: Call) -> web.StreamResponse:
 
 def _is_listed(call: Call, conn: Connection, path: str) -> bool:
     """Whether the caller would see this name among its parent's children."""
-    return path == ROOT or call.node.reads.may_read(conn, parent_of(path))
+    if path == ROOT:
+        return True
+    if not authorization.role_allows(parent_of(path), READ, conn.identities_here):
+        return authorization.role_allows(path, READ, conn.identities_here)
+    return call.node.reads.may_read(conn, parent_of(path))
 
 
 async def watchers(call: Call) -> web.StreamResponse:
@@ -154,6 +178,7 @@ async def watchers(call: Call) -> web.StreamResponse:
     path = call.path
     async with call.caller() as caller:
         await caller.ask(rq.Exists(path, False, int(ReadLevel.STALE)))
+        authorization.require_role(path, READ, caller.conn.identities_here)
     found = call.node.registry.watchers_of(path)
     listed = [_watcher(owner, is_recursive) for owner, is_recursive in found.items()]
     return answer({

@@ -1,4 +1,4 @@
-"""Endpoints for the cookie login of the web UI. Scripts use HTTP Basic instead."""
+"""Endpoints for the cookie login of the web UI. Scripts send an Authorization header instead."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from typing import Any, Final
 from aiohttp import web
 
 from coord.model import authorization
+from coord.model.accounts import is_anonymous
 from coord.model.errors import BadArgumentsError
-from coord.node.gateway.identity import prove
+from coord.model.requests import Auth
+from coord.server.http.audit import note_caller
 from coord.server.http.common.errors import NotSecureError
 from coord.server.http.common.forms import user_of
 from coord.server.http.common.logins import COOKIE, LOGIN_S, Login
@@ -24,6 +26,7 @@ _ANSWER: Final = obj({
     "csrf": or_null(TEXT),
     "expires_ms": or_null(MILLISECONDS),
     "possible": FLAG,
+    "required": FLAG,
 })  # fmt: skip
 
 
@@ -38,7 +41,8 @@ async def sign_in(call: Call) -> web.StreamResponse:
     credential = f"{user}:{password}".encode()
     if len(credential) > _PASSWORD_BYTES_MAX:
         raise BadArgumentsError(f"user and password must fit in {_PASSWORD_BYTES_MAX} bytes")
-    identities = prove("digest", credential, call.node.settings.super_digest)
+    identities = await call.services.authentication.verify(call.request, Auth("digest", credential))
+    note_caller(call.request, identities, user)
     token, login = call.services.logins.begin(identities)
     response = _told(call, login)
     response.set_cookie(
@@ -67,9 +71,12 @@ async def sign_out(call: Call) -> web.StreamResponse:
 
 
 def _told(call: Call, login: Login | None) -> web.Response:
+    own = () if login is None else login.identities
+    proven = call.services.authentication.with_certificate(call.request, own)
     told: dict[str, Any] = {
-        "user": None if login is None else user_of(login.identities),
-        "super": login is not None and authorization.is_superuser(login.identities),
+        "user": user_of(proven),
+        "super": authorization.is_superuser(call.node.accounts.who(proven)),
+        "required": call.node.settings.auth_required and is_anonymous(proven),
         "csrf": None if login is None else login.csrf,
         "expires_ms": None if login is None else login.expires_ms,
         "possible": call.services.trust.is_confidential(call.request),
@@ -83,7 +90,7 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/login",
         sign_in,
-        "Sign in as a digest user",
+        "Sign in with a password",
         _ANSWER,
         body=obj({"user": TEXT, "password": TEXT}),
         changes_login=True,

@@ -67,7 +67,9 @@ def _handler(services: Services, endpoint: Endpoint) -> Handler:
                 415, "Content-Encoding is not supported", code="bad-arguments", definite=True
             )
         try:
-            identities = () if endpoint.changes_login else services.identities_of(request)
+            identities = (
+                () if endpoint.changes_login else await services.authentication.proven(request)
+            )
             asked = Asked(address_of(request), identities, session_of(request))
             if endpoint.in_session and asked.session is None:
                 raise BadArgumentsError(f"this request requires the {SESSION} header")

@@ -27,6 +27,10 @@ Pick = Callable[[str, bytes], dict[str, Any] | None]
 """What to tell of a node, given its path and packed Stat; None: nothing."""
 
 
+def _is_within(path: str, root: str) -> bool:
+    return path == root or path.startswith(root.rstrip("/") + "/")
+
+
 class Walk:
     """``looked``: nodes so far. ``more``: there are others behind ``next``."""
 
@@ -37,8 +41,7 @@ class Walk:
         self.looked, self.more = 0, True
         if self._after:
             check_path(self._after)
-            below = self.under.rstrip("/") + "/"
-            if self._after != self.under and not self._after.startswith(below):
+            if not _is_within(self._after, self.under):
                 raise BadArgumentsError("after must be the 'next' value of the previous response")
 
     @property
@@ -51,11 +54,19 @@ class Walk:
         found: list[dict[str, Any]] = []
         await caller.ask(rq.Exists(self.under, False, int(ReadLevel.STALE)))
         pace = Pace()
+        # Above its grants, a user searches the granted subtrees one after the other.
+        roots = authorization.grants_below(self.under, caller.conn.identities_here) or [self.under]
+        begun = next((at for at, root in enumerate(roots) if _is_within(self._after, root)), 0)
+        del roots[:begun]
         while self.more and self.looked < LOOKED_MAX and len(found) < self._limit:
             # Skipping unreadable directories keeps their names out of the cursor too.
             reader = call.node.reader
             enter = partial(authorization.may_read, reader, who=caller.conn.identities_here)
-            page, self.more = reader.look(self.under, self._after, LOOKED_AT_ONCE, enter)
+            after = self._after if _is_within(self._after, roots[0]) else ""
+            page, self.more = reader.look(roots[0], after, LOOKED_AT_ONCE, enter)
+            if not self.more:
+                del roots[0]
+                self.more = bool(roots)
             for path, stat in page:
                 self.looked, self._after = self.looked + 1, path
                 told = pick(path, stat)
@@ -64,5 +75,6 @@ class Walk:
                     if len(found) == self._limit:
                         self.more = self.more or path != page[-1][0]
                         break
+                    await pace.pause()
             await pace.pause()
         return found

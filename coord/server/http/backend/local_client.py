@@ -21,7 +21,6 @@ from coord.model.errors import (
 )
 from coord.model.limits import KIB
 from coord.model.types import NO_SESSION, ReadLevel
-from coord.node.gateway.auth import adopt
 from coord.node.gateway.connection import Phase
 from coord.protocol.framing import FrameSplitter
 from coord.protocol.native.client import (
@@ -65,6 +64,8 @@ class Caller:
     expects. A caller whose link has ended (``is_open`` is False) is not used again.
     """
 
+    is_http = True
+
     def __init__(
         self,
         gateway: Gateway,
@@ -98,7 +99,7 @@ class Caller:
         self.users = 0
         """Requests that are using it."""
         self.conn = gateway.open(self, NativeCodec(), address)
-        adopt(self.conn, identities)
+        gateway.logins.adopt(self.conn, identities)
 
     # --- ClientLink -----------------------------------------------------------------------------
 

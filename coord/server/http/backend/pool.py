@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
+from coord.model.accounts import value_of
+from coord.model.acl import USER
 from coord.model.errors import (
     AuthFailedError,
     CoordError,
@@ -103,9 +105,12 @@ class Callers:
         if caller is not None and caller.is_open:
             if not hmac.compare_digest(caller.secret, secret):
                 raise AuthFailedError("the session's secret does not match")
-            if caller.identities != asked.identities:
+            if caller.identities == asked.identities:
+                return caller
+            user = value_of(USER, caller.identities)
+            if not user or user != value_of(USER, asked.identities):
                 raise NoAuthError("this session was opened or attached by another user")
-            return caller
+            caller.hang_up()  # The same user with a new token: attach again under that one.
         row = self._node.sessions.get(session)
         timeout_ms = SESSION_TIMEOUT_MS if row is None else row.timeout_ms
         caller = self._open_lease(asked, CLIENT, timeout_ms, (session, secret))

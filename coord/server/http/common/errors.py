@@ -18,7 +18,9 @@ class NotSecureError(NoAuthError):
     """A password must not travel in the clear."""
 
     def __init__(self) -> None:
-        super().__init__("passwords require TLS, loopback or a network in node.http_trusted")
+        super().__init__(
+            "passwords and tokens require TLS, loopback or a network in node.http_trusted"
+        )
 
 
 CONTENT_TYPE: Final = "application/problem+json"

@@ -121,6 +121,7 @@ def mode_of(body: Mapping[str, Any]) -> CreateMode:
 
 
 def user_of(identities: tuple[acls.Identity, ...]) -> str | None:
-    """The name of the digest user among proven identities."""
-    names = [who.partition(":")[0] for scheme, who in identities if scheme == "digest"]
+    """The name of the user, or else of the digest identity, among proven identities."""
+    names = [who for scheme, who in identities if scheme == acls.USER]
+    names += [who.partition(":")[0] for scheme, who in identities if scheme == "digest"]
     return names[0] if names else None

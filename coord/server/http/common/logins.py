@@ -1,6 +1,6 @@
 """A bounded in-memory table of login cookies and their CSRF tokens.
 
-A login records digest identities only; ACLs decide what the user may do.
+A login records proven identities only; roles and ACLs decide what the user may do.
 """
 
 from __future__ import annotations
@@ -35,7 +35,12 @@ class Login(NamedTuple):
 class Logins:
     """By the token in the cookie, oldest first."""
 
-    def __init__(self, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        wall_ms: Callable[[], int],
+        is_current: Callable[[tuple[Identity, ...]], bool] = lambda _: True,
+    ) -> None:
+        self._is_current = is_current
         self._wall_ms = wall_ms
         self._by_token: dict[str, Login] = {}
 
@@ -72,7 +77,9 @@ class Logins:
     def _known(self, request: web.Request) -> Login | None:
         token = request.cookies.get(COOKIE, "")
         login = self._by_token.get(token)
-        if login is not None and login.expires_ms <= self._wall_ms():
+        if login is not None and (
+            login.expires_ms <= self._wall_ms() or not self._is_current(login.identities)
+        ):
             del self._by_token[token]
             return None
         return login

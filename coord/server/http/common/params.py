@@ -13,6 +13,7 @@ from coord.model.acl import Identity
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import REVISION_MAX, SECRET_BYTES
 from coord.model.paths import check_path
+from coord.model.requests import Auth
 from coord.model.types import ReadLevel
 
 SESSION: Final = "Coord-Session"
@@ -72,21 +73,25 @@ def sequence_of(request: web.Request) -> int | None:
     return _number(text, SEQUENCE, 1, REVISION_MAX)
 
 
-def basic_of(request: web.Request) -> bytes | None:
-    """The "user:password" of HTTP Basic. Raises BadArgumentsError for what is no such header."""
+def credential_of(request: web.Request) -> Auth | None:
+    """The Basic or Bearer credential of the Authorization header. Raises BadArgumentsError."""
     header = request.headers.get("Authorization")
     if header is None:
         return None
     scheme, _, encoded = header.partition(" ")
+    if scheme.lower() == "bearer" and encoded.strip():
+        return Auth("token", encoded.strip().encode(errors="replace"))
     try:
         if scheme.lower() != "basic":
             raise ValueError
         credential = base64.b64decode(encoded.strip(), validate=True)
         if credential.find(b":") < 1:
             raise ValueError
-        return credential
+        return Auth("digest", credential)
     except (ValueError, binascii.Error):
-        raise BadArgumentsError("Authorization must be Basic with user:password") from None
+        raise BadArgumentsError(
+            "Authorization must be Basic with user:password, or Bearer with a token"
+        ) from None
 
 
 def path_of(request: web.Request) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from aiohttp import web
 
-from coord.model.networks import contains, is_loopback
+from coord.model.networks import contains, ip_of, is_loopback
 from coord.server.http.common.params import address_of
 
 _PROXY_HEADERS: Final = ("x-forwarded-", "x-real-ip", "forwarded", "via")
@@ -34,6 +34,14 @@ class Trust:
         if is_proxied(request):
             return is_trusted and request.headers.get("X-Forwarded-Proto") == "https"
         return request.secure or is_trusted
+
+    def client_address(self, request: web.Request) -> str:
+        """The "host:port" to which failed logins are charged: behind a trusted proxy, the last
+        X-Forwarded-For entry, which that proxy added."""
+        address = address_of(request)
+        forwarded = ",".join(request.headers.getall("X-Forwarded-For", ()))
+        host = ip_of(forwarded.rpartition(",")[2].strip()) if forwarded else None
+        return f"{host}:0" if host and self._has(address) else address
 
     def _has(self, address: str) -> bool:
         host = address.rpartition(":")[0]

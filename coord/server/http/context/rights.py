@@ -14,17 +14,18 @@ if TYPE_CHECKING:
 
 def require_operator(call: Call) -> None:
     """As for any other connection. Raises NoAuthError."""
-    authorization.require_operator(
-        call.asked.identities, _address(call), call.node.settings.super_digest
-    )
+    authorization.require_operator(_who(call), _address(call), call.node.settings.super_digest)
 
 
 def listed(call: Call, paths: list[str]) -> list[str]:
     """Those whose names the caller may know; the operator may know all."""
-    asked = call.asked
-    here = (*identities_of_address(asked.address), *asked.identities)
-    who = authorization.session_viewer(here, _address(call), call.node.settings.super_digest)
+    who = authorization.session_viewer(_who(call), _address(call), call.node.settings.super_digest)
     return authorization.visible_paths(call.node.reader, paths, who)
+
+
+def _who(call: Call) -> authorization.Who:
+    asked = call.asked
+    return (*identities_of_address(asked.address), *call.node.accounts.who(asked.identities))
 
 
 def _address(call: Call) -> str:

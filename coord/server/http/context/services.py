@@ -9,14 +9,12 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import web
 
 from coord.model.errors import NotReadyError
-from coord.node.gateway.identity import prove
 from coord.server.http.backend.as_of import Pasts
 from coord.server.http.backend.member_status import Gathering
 from coord.server.http.backend.pool import Callers
-from coord.server.http.common.errors import NotSecureError
 from coord.server.http.common.logins import Logins
-from coord.server.http.common.params import basic_of
 from coord.server.http.common.trust import Trust
+from coord.server.http.context.authentication import Authentication
 from coord.server.http.monitoring.samples import Samples
 
 if TYPE_CHECKING:
@@ -41,7 +39,8 @@ class Services:
         self.gathering = Gathering(node)
         self.samples = Samples(node)
         self.pasts = Pasts(node)
-        self.logins = Logins(node.clock.wall_ms)
+        self.logins = Logins(node.clock.wall_ms, self.is_current)
+        self.authentication = Authentication(node, self.trust, self.logins)
         self.feeds: set[Feed] = set()
         """Watches that are open."""
         self.large_bodies = asyncio.Semaphore(LARGE_BODIES_MAX)
@@ -57,15 +56,9 @@ class Services:
             asyncio.create_task(self.pasts.keep_up(), name="coord-http-pasts"),
         ]
 
-    def identities_of(self, request: web.Request) -> tuple[Identity, ...]:
-        """What the caller has proven, by HTTP Basic or by signing in. Raises CoordError."""
-        credential = basic_of(request)
-        if credential is not None:
-            if not self.trust.is_confidential(request):
-                raise NotSecureError
-            return prove("digest", credential, self.node.settings.super_digest)
-        login = self.logins.of(request)
-        return () if login is None else login.identities
+    def is_current(self, proven: tuple[Identity, ...]) -> bool:
+        """Whether the credential behind these identities is still valid."""
+        return self.node.accounts.is_current(proven, self.node.clock.wall_ms())
 
     async def stop(self) -> None:
         """End what is open."""

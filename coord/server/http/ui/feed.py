@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import Identity
@@ -72,7 +72,14 @@ class Token(NamedTuple):
 class Listener:
     """One page: what it wants to hear, and the messages that wait for it."""
 
-    def __init__(self, directories: Iterable[str], identities: tuple[Identity, ...]) -> None:
+    def __init__(
+        self,
+        directories: Iterable[str],
+        identities: tuple[Identity, ...],
+        is_current: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """``is_current``: whether the credential and the grants in ``identities`` still hold."""
+        self.is_current = is_current
         self.directories = tuple(dict.fromkeys(directories))
         self.identities = identities
         self._messages: list[bytes] = []
@@ -219,7 +226,9 @@ class Feed:
         for at, listener in enumerate(listeners):
             if at and not at % PAGES_A_STEP:
                 yield
-            if listener in self._listeners:
+            if not listener.is_current():
+                listener.end()  # The page reconnects and is authorized again.
+            elif listener in self._listeners:
                 for message in (news and news.message(listener), pulse):
                     if message:
                         self._put(listener, message)

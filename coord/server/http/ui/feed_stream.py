@@ -8,11 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
-from coord.model.acl import identities_of_address
 from coord.model.errors import BadArgumentsError, CoordError
 from coord.model.paths import check_path
 from coord.server.http.common.errors import problem, refusal
-from coord.server.http.common.params import address_of
 from coord.server.http.common.waiting import send
 from coord.server.http.ui.feed import Feed, Listener, Token
 
@@ -33,7 +31,7 @@ def add_routes(app: web.Application, services: Services) -> None:
         if len(feed) >= PAGES_MAX:
             return problem(503, f"too many web UI tabs (limit {PAGES_MAX}); close one")
         try:
-            listener = _listener(request, services)
+            listener = await _listener(request, services)
         except CoordError as error:
             return refusal(error)
         since = Token.parse(request.query.get("since", request.headers.get("Last-Event-ID", "")))
@@ -46,15 +44,20 @@ def add_routes(app: web.Application, services: Services) -> None:
     app.on_shutdown.append(close)
 
 
-def _listener(request: web.Request, services: Services) -> Listener:
+async def _listener(request: web.Request, services: Services) -> Listener:
     """Raises CoordError."""
     directories = request.query.getall("dir", [])
     if len(directories) > DIRECTORIES_MAX:
         raise BadArgumentsError(f"at most {DIRECTORIES_MAX} dir parameters are allowed")
     for path in directories:
         check_path(path)
-    identities = services.identities_of(request)
-    return Listener(directories, (*identities, *identities_of_address(address_of(request))))
+    proven = await services.authentication.proven(request)
+    who = services.authentication.who(request, proven)
+    return Listener(
+        directories,
+        who,
+        lambda: services.is_current(proven) and services.authentication.who(request, proven) == who,
+    )
 
 
 async def _serve(

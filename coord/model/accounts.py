@@ -1,0 +1,174 @@
+"""The replicated users, roles and tokens, and the identities that a login yields.
+
+A connection keeps what it has *proven*: ("sasl", user name) and a PROOF identity that names the
+credential. Both travel with its writes. ``Accounts.who`` adds the user's current grants, so
+revoking a credential or a grant takes effect wherever ``who`` is evaluated again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+import msgpack
+
+from coord.model.acl import ALL, PROOF, ROLE, SCOPE, SUPER, USER, X509, Identity
+from coord.model.authorization import Who, is_superuser, scope_identity
+from coord.model.passwords import PasswordHash
+from coord.model.paths import ROOT
+
+KEY_PREFIX: Final = b"accounts/"
+"""Of the records in the table ``facts``."""
+VERSION_KEY: Final = KEY_PREFIX + b"version"
+ADMIN_ROLE: Final = "admin"
+"""Built in: grants admin on the root."""
+_WHO_CACHED_MAX: Final = 4_096
+
+Edit = tuple[bytes, "bytes | None"]
+"""A record's key and its new body; None deletes it."""
+Grants = dict[str, int]
+"""ACL permission bits by path prefix."""
+
+
+class User(NamedTuple):
+    """The order of the fields is a disk format."""
+
+    roles: tuple[str, ...] = ()
+    password: PasswordHash | None = None
+    password_version: int = 0
+    """The version of the accounts that set the password. Never reused."""
+    sasl: tuple[bytes, ...] = ()
+    """DIGEST-MD5 secrets; empty unless the user has opted in."""
+    certificate: str = ""
+    """The subject of the client certificates that log in as this user."""
+
+
+class Token(NamedTuple):
+    """The order of the fields is a disk format."""
+
+    user: str
+    hash: bytes
+    created_ms: int
+    expires_ms: int
+    """Unix time; 0: never."""
+    description: str
+
+
+def edit(kind: str, name: str, record: User | Token | Grants | None) -> Edit:
+    """Store or delete a "user", "role" or "token"."""
+    key = KEY_PREFIX + f"{kind}/{name}".encode()
+    return key, None if record is None else msgpack.packb(record)
+
+
+def login(name: str, method: str, credential: object = "") -> tuple[Identity, ...]:
+    """What a successful login proves. ``credential``: the password version or the token id."""
+    return (USER, name), (PROOF, f"{method}:{credential}")
+
+
+def value_of(scheme: str, identities: Iterable[Identity]) -> str:
+    """The id of the first identity with this scheme; empty if there is none."""
+    return next((value for each, value in identities if each == scheme), "")
+
+
+def method_of(proven: Iterable[Identity]) -> str:
+    """The login method: password, sasl, token or certificate. Empty without a login."""
+    return value_of(PROOF, proven).partition(":")[0]
+
+
+def is_anonymous(proven: tuple[Identity, ...]) -> bool:
+    """A digest identity does not count as a login, because any password yields one."""
+    return not is_superuser(proven) and not value_of(PROOF, proven)
+
+
+class Accounts:
+    """One version of the records. It never changes: ``edited`` returns the next."""
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.users: dict[str, User] = {}
+        self.roles: dict[str, Grants] = {ADMIN_ROLE: {ROOT: ALL}}
+        self.tokens: dict[str, Token] = {}
+        self.subjects: dict[str, str] = {}
+        """User names by certificate subject."""
+        self._who: dict[tuple[Identity, ...], Who] = {}
+
+    def edited(self, edits: Iterable[Edit]) -> Accounts:
+        """A copy with these records replaced."""
+        new = Accounts()
+        new.version = self.version
+        new.users, new.roles, new.tokens = dict(self.users), dict(self.roles), dict(self.tokens)
+        tables: dict[str, dict[str, Any]] = {
+            "user": new.users,
+            "role": new.roles,
+            "token": new.tokens,
+        }
+        for key, body in edits:
+            kind, _, name = key.removeprefix(KEY_PREFIX).decode().partition("/")
+            if body is None:
+                tables[kind].pop(name, None)
+            elif key == VERSION_KEY:
+                new.version = msgpack.unpackb(body)
+            else:
+                tables[kind][name] = _decoded(kind, msgpack.unpackb(body, use_list=False))
+        new.subjects = {it.certificate: name for name, it in new.users.items() if it.certificate}
+        return new
+
+    def who(self, proven: tuple[Identity, ...]) -> Who:
+        """``proven`` with the user's roles and grants. A revoked credential has no grants."""
+        found = self._who.get(proven)
+        if found is None:
+            if len(self._who) >= _WHO_CACHED_MAX:
+                self._who.clear()
+            found = self._who[proven] = self._with_grants(proven)
+        return found
+
+    def _with_grants(self, proven: tuple[Identity, ...]) -> Who:
+        if is_superuser(proven) or not value_of(PROOF, proven):
+            return proven
+        user = self._user(proven)
+        roles = () if user is None else user.roles
+        grants: Grants = {}
+        for role in roles:
+            for prefix, perms in self.roles[role].items():
+                grants[prefix] = grants.get(prefix, 0) | perms
+        scope = SUPER if grants.get(ROOT) == ALL else scope_identity(grants)
+        own = [each for each in proven if each[0] not in (ROLE, SCOPE)]
+        return (*own, *[(ROLE, role) for role in roles], scope)
+
+    def _user(self, proven: tuple[Identity, ...]) -> User | None:
+        """The user that logged in, unless it or its credential has been revoked since."""
+        name = value_of(USER, proven)
+        method, _, credential = value_of(PROOF, proven).partition(":")
+        user = self.users.get(name)
+        if user is None:
+            return None
+        if method == "token":
+            is_valid = credential in self.tokens
+        elif method == "certificate":
+            is_valid = (X509, user.certificate) in proven
+        else:
+            is_enabled = method == "password" or bool(user.sasl)
+            is_valid = is_enabled and credential == str(user.password_version)
+        return user if is_valid else None
+
+    def expiry_ms(self, proven: tuple[Identity, ...]) -> int:
+        """When the token behind ``proven`` expires; 0: never, or there is none."""
+        token = self.tokens.get(value_of(PROOF, proven).removeprefix("token:"))
+        return 0 if token is None else token.expires_ms
+
+    def is_current(self, proven: tuple[Identity, ...], wall_ms: int) -> bool:
+        """Whether the same credentials would still prove these identities."""
+        if value_of(PROOF, proven):
+            return self._user(proven) is not None and not 0 < self.expiry_ms(proven) <= wall_ms
+        return is_superuser(proven) or not any(
+            (scheme == "digest" and value.partition(":")[0] in self.users)
+            or (scheme == X509 and value in self.subjects)
+            for scheme, value in proven
+        )
+
+
+def _decoded(kind: str, fields: Any) -> Any:
+    if kind == "user":
+        user = User(*fields[: len(User._fields)])
+        return user._replace(password=user.password and PasswordHash(*user.password))
+    return Token(*fields[: len(Token._fields)]) if kind == "token" else fields

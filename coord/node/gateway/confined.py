@@ -1,0 +1,89 @@
+"""Checks the reads and watches of a connection that its roles confine to parts of the tree.
+
+The check precedes the lookup, so a reply does not reveal whether a path outside the grants exists.
+Writes are checked by apply.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import authorization
+from coord.model import requests as rq
+from coord.model.acl import READ
+from coord.model.errors import NoAuthError, NoNodeError
+from coord.model.paths import join
+
+if TYPE_CHECKING:
+    from coord.node.gateway.connection import Connection
+    from coord.store.query.reader import TreeReader
+
+_BEFORE_LOGIN: Final = frozenset({rq.Auth, rq.Sasl, rq.Ping, rq.HangUp, rq.Connect, rq.Admin})
+"""The handlers of Connect and Admin check the login themselves."""
+_READS_PATH: Final = frozenset(
+    {rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.CountDescendants, rq.ListWatch}
+)
+_WATCHES_PATH: Final = frozenset({rq.Watch, rq.AddWatch})
+
+
+def screened(conn: Connection, request: Any) -> Any:
+    """The request to serve, or the NoAuthError to reply with."""
+    kind, who = type(request), conn.identities_here
+    if conn.needs_login and kind not in _BEFORE_LOGIN:
+        return NoAuthError(authorization.LOGIN_REQUIRED)
+    if kind is rq.SetWatches:
+        # Restoring a one-shot watch reports whether its znode exists.
+        data, exist, child = (
+            tuple(path for path in paths if authorization.role_allows(path, READ, who))
+            for paths in (request.data, request.exist, request.child)
+        )
+        return request._replace(data=data, exist=exist, child=child)
+    try:
+        if kind is rq.MultiRead:
+            for read in request.reads:
+                authorization.require_role(read.path, READ, who)
+        elif kind in _READS_PATH or (
+            kind in _WATCHES_PATH and not authorization.names_toward_grants(request.path, who)
+        ):
+            authorization.require_role(request.path, READ, who)
+    except NoAuthError as error:
+        return error
+    return request
+
+
+def ancestor_reply(reader: TreeReader, conn: Connection, xid: int, request: Any) -> bytes | None:
+    """Answer Exists and Children on an ancestor of a granted path; None for any other request.
+
+    Client libraries check each ancestor before they create a path, and browsing starts at the root.
+    """
+    kind = type(request)
+    if kind is not rq.Exists and kind is not rq.Children:
+        return None
+    try:
+        found = ancestor_listing(reader, request.path, conn.identities_here)
+    except (NoAuthError, NoNodeError) as error:
+        return conn.codec.error(xid, reader.revision, error)
+    if found is None:
+        return None
+    names, stat = found
+    if kind is rq.Exists:
+        return conn.codec.reply(xid, reader.revision, (stat,))
+    names = [name for name in names if name > request.after]
+    page = names[: request.limit or None]
+    body = (page, stat, len(page) < len(names), request.revision or reader.revision)
+    return conn.codec.reply(xid, reader.revision, body)
+
+
+def ancestor_listing(
+    reader: TreeReader, path: str, who: authorization.Who
+) -> tuple[list[str], bytes] | None:
+    """(children that lead to a grant, packed Stat); None unless ``path`` is only an ancestor of
+    granted paths. Raises NoNodeError, NoAuthError."""
+    names = authorization.names_toward_grants(path, who)
+    if not names:
+        return None
+    found = reader.acl(path)
+    if found is None:
+        raise NoNodeError(f"znode {path} does not exist")
+    authorization.require_acl(path, found[0], READ, who)
+    return [name for name in names if reader.stat(join(path, name))], found[1]

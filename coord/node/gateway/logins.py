@@ -1,0 +1,178 @@
+"""Keeps each connection's identities current: at login, and when accounts change.
+
+A connection that loses its credential or part of its grants is closed. Its client reconnects to the
+same session and is authorized again, so no watch or long request outlives a revocation.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from coord.model import authorization, commands
+from coord.model import requests as rq
+from coord.model.accounts import is_anonymous, value_of
+from coord.model.acl import PROOF, USER, identities_of_address
+from coord.model.errors import AuthFailedError, CoordError, OverloadedError
+from coord.node.gateway.connection import Pause, Phase
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.interfaces import Responder
+    from coord.node.gateway.verifier import Proven, Verifier
+    from coord.node.ports import Clock
+
+IDENTITIES_MAX: Final = 16
+"""Per connection: they travel with each of its writes."""
+LOGIN_MS_MAX: Final = 30_000
+"""How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
+credentials only after their session is open, and a person may have to type them."""
+
+
+class Logins:
+    """Serves Auth requests and tracks the connections that have identities."""
+
+    KINDS: ClassVar[tuple[type, ...]] = (rq.Auth,)
+
+    def __init__(
+        self,
+        verifier: Verifier,
+        clock: Clock,
+        revision: Callable[[], int],
+        propose: Callable[[bytes], None],
+        *,
+        is_required: bool,
+    ) -> None:
+        self.gateway: Responder
+        self.verifier = verifier
+        self.outcomes = verifier.outcomes
+        self.is_required = is_required
+        self._clock = clock
+        self._revision = revision
+        self._propose = propose
+        self._accounts = verifier.accounts()
+        self._identified: dict[Connection, None] = {}
+        self._anonymous: dict[Connection, int] = {}
+        """Login deadlines, earliest first. Empty unless a login is required."""
+        self._expiries: dict[Connection, int] = {}
+        """Unix time at which a connection's token expires."""
+
+    # --- logging in -----------------------------------------------------------------------------
+
+    def opened(self, conn: Connection) -> None:
+        """Called for a new connection if a login is required."""
+        self._anonymous[conn] = self._clock.monotonic_ms() + LOGIN_MS_MAX
+        self._authorize(conn)
+
+    def serve(self, conn: Connection, xid: int, request: rq.Auth) -> None:
+        """Later requests wait for the outcome."""
+        conn.pause(Pause.LOGIN)
+        logged_in = not is_anonymous(conn.identities or ())
+        done = partial(self._verified, conn, xid)
+        self.verifier.verify(request, conn.address, done, logged_in=logged_in)
+
+    def _verified(self, conn: Connection, xid: int, outcome: Proven | CoordError) -> None:
+        if conn.phase is Phase.CLOSED:
+            return
+        try:
+            if isinstance(outcome, CoordError):
+                raise outcome
+            self.adopt(conn, outcome)
+        except CoordError as error:
+            if isinstance(error, OverloadedError) and conn.is_zookeeper:
+                self._anonymous.pop(conn, None)  # The client comes back to this session.
+                conn.codec.error(xid, 0, error)  # Not sent, but the audit log records it.
+            else:
+                self.gateway.refuse(conn, xid, error)
+            if conn.is_zookeeper:
+                self.gateway.close(conn)
+        else:
+            self.gateway.send(conn, conn.codec.reply(xid, self._revision(), ()))
+        self.gateway.release(conn, Pause.LOGIN)
+
+    def certificate(self, conn: Connection, subject: str) -> None:
+        """The connection has presented a verified client certificate."""
+        self.adopt(conn, self.verifier.certificate(subject))
+
+    def sasl(self, conn: Connection, name: str, check: Callable[[bytes], bool]) -> bytes:
+        """Log in if ``check`` accepts one of the user's DIGEST-MD5 secrets, and return that secret.
+
+        Raises AuthFailedError, OverloadedError.
+        """
+        try:
+            secret, proven = self.verifier.sasl(conn.address, name, check)
+        except OverloadedError:
+            self._anonymous.pop(conn, None)  # The client comes back to this session.
+            raise
+        self.adopt(conn, proven)
+        return secret
+
+    def adopt(self, conn: Connection, proven: Proven) -> None:
+        """Add identities; a login replaces the previous one. Raises AuthFailedError."""
+        if not proven:
+            return
+        known = conn.identities or ()
+        if value_of(PROOF, proven):
+            known = tuple(each for each in known if each[0] not in (USER, PROOF))
+            self._expiries.pop(conn, None)
+        identities = tuple(dict.fromkeys((*known, *proven)))
+        if len(identities) > IDENTITIES_MAX:
+            raise AuthFailedError(f"a connection can have at most {IDENTITIES_MAX} identities")
+        conn.identities = identities
+        self._identified[conn] = None
+        if expiry_ms := self.verifier.accounts().expiry_ms(proven):
+            self._expiries[conn] = expiry_ms
+        self._authorize(conn)
+        if not conn.needs_login:
+            self._anonymous.pop(conn, None)
+
+    def _authorize(self, conn: Connection) -> None:
+        proven = conn.identities or ()
+        conn.needs_login = self.is_required and is_anonymous(proven)
+        who = (
+            (authorization.NO_GRANTS,) if conn.needs_login else self.verifier.accounts().who(proven)
+        )
+        conn.identities_here = (*identities_of_address(conn.address), *who)
+        conn.is_confined = authorization.is_confined(who)
+
+    # --- revocation -----------------------------------------------------------------------------
+
+    def reauthorize(self) -> list[Connection]:
+        """Apply a change of the accounts, if any; return the connections that must be closed."""
+        accounts = self.verifier.accounts()
+        if accounts is self._accounts:
+            return []
+        self._accounts, wall_ms = accounts, self._clock.wall_ms()
+        verdicts: dict[tuple[Proven, authorization.Who], bool] = {}
+        revoked = []
+        for conn in self._identified:
+            proven, before = conn.identities or (), conn.identities_here
+            self._authorize(conn)
+            if (proven, before) not in verdicts:
+                is_kept = authorization.covers(conn.identities_here, before)
+                verdicts[proven, before] = is_kept and accounts.is_current(proven, wall_ms)
+            if not verdicts[proven, before]:
+                revoked.append(conn)
+        return revoked
+
+    def expire(self) -> None:
+        """Called periodically: close connections with an expired token or an overdue login."""
+        if self._expiries:
+            wall_ms = self._clock.wall_ms()
+            for conn in [conn for conn, at_ms in self._expiries.items() if at_ms <= wall_ms]:
+                self.gateway.end(conn, "revoked", "the token has expired")
+        if self._anonymous:
+            now_ms = self._clock.monotonic_ms()
+            for conn in [conn for conn, at_ms in self._anonymous.items() if at_ms <= now_ms]:
+                self.gateway.end(conn, "idle", authorization.LOGIN_REQUIRED)
+
+    def lost(self, conn: Connection) -> None:
+        """End the session that an anonymous ZooKeeper client opened and never logged in to."""
+        self._identified.pop(conn, None)
+        self._expiries.pop(conn, None)
+        if self._anonymous.pop(conn, None) is None or conn.is_logging_in:
+            return
+        if conn.phase is Phase.ATTACHED and conn.generation == 1:
+            self._propose(commands.close_session(conn.session, conn.generation, 1, 0))

@@ -1,0 +1,75 @@
+"""Limits password guesses with token buckets.
+
+Every bucket belongs to a source address, so failures elsewhere never delay a user's login.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import Final, NamedTuple
+
+from coord.model.errors import OverloadedError
+from coord.model.networks import ip_of
+
+ENTRIES_MAX: Final = 50_000
+
+
+class _Rate(NamedTuple):
+    burst: int
+    interval_ms: int
+
+
+PER_USER: Final = _Rate(10, 5_000)
+"""Guesses for one user name from one source."""
+PER_SOURCE: Final = _Rate(50, 1_000)
+"""Guesses for all names that have not yet logged in from that source."""
+
+
+def source_of(address: str) -> str:
+    """The host of "host:port", or its /64 network, which one IPv6 client usually controls."""
+    host = ip_of(address.rpartition(":")[0]) or ""
+    return str(ipaddress.ip_network((host, 64), strict=False)) if ":" in host else host
+
+
+class Throttle:
+    """An attempt is charged before its check, so that parallel guesses count too."""
+
+    def __init__(self) -> None:
+        self._full_ms: dict[tuple[str, str | None], int] = {}
+        """When the bucket of (source, user name), or of (source, None), is full again."""
+        self._known: dict[tuple[str, str], None] = {}
+        """(source, user name) of successful logins, oldest first."""
+
+    def _buckets(self, source: str, name: str) -> list[tuple[tuple[str, str | None], _Rate]]:
+        buckets: list[tuple[tuple[str, str | None], _Rate]] = [((source, name), PER_USER)]
+        if (source, name) not in self._known:
+            buckets.append(((source, None), PER_SOURCE))
+        return buckets
+
+    def check(self, source: str, name: str, now_ms: int) -> None:
+        """Raise OverloadedError if a bucket is empty."""
+        for key, rate in self._buckets(source, name):
+            wait_ms = self._full_ms.get(key, now_ms) - now_ms - (rate.burst - 1) * rate.interval_ms
+            if wait_ms > 0:
+                raise OverloadedError(
+                    f"too many failed logins from this address; retry in {-(-wait_ms // 1_000)} s"
+                )
+
+    def charge(self, source: str, name: str, now_ms: int) -> None:
+        """Count one guess."""
+        for key, rate in self._buckets(source, name):
+            self._full_ms[key] = max(self._full_ms.pop(key, now_ms), now_ms) + rate.interval_ms
+        while len(self._full_ms) > ENTRIES_MAX:
+            del self._full_ms[next(iter(self._full_ms))]
+
+    def refund(self, source: str, name: str) -> None:
+        """The guess that was charged is correct."""
+        for key, rate in self._buckets(source, name):
+            if key in self._full_ms:
+                self._full_ms[key] -= rate.interval_ms
+
+    def succeeded(self, source: str, name: str) -> None:
+        """Exempt this user from the failures of others behind the same address."""
+        self._known[source, name] = None
+        if len(self._known) > ENTRIES_MAX:
+            del self._known[next(iter(self._known))]

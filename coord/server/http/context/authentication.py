@@ -1,0 +1,82 @@
+"""Finds out who sent a request: by Basic or Bearer credentials, login cookie or certificate."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+
+from aiohttp import web
+
+from coord.model.accounts import value_of
+from coord.model.acl import PROOF, X509, identities_of_address
+from coord.model.errors import CoordError, LimitError, OverloadedError
+from coord.server.http.audit import note_caller
+from coord.server.http.common.errors import NotSecureError
+from coord.server.http.common.params import address_of, credential_of
+
+if TYPE_CHECKING:
+    from coord.model.authorization import Who
+    from coord.model.requests import Auth
+    from coord.node.access import NodeAccess
+    from coord.node.gateway.verifier import Proven
+    from coord.server.http.common.logins import Logins
+    from coord.server.http.common.trust import Trust
+
+_PROVEN: Final[Any] = web.AppKey("proven", tuple)
+
+
+class Authentication:
+    """Uses the same verifier, and so the same rate limits, as the client port."""
+
+    def __init__(self, node: NodeAccess, trust: Trust, logins: Logins) -> None:
+        self._node = node
+        self._trust = trust
+        self._logins = logins
+
+    async def proven(self, request: web.Request) -> Proven:
+        """The caller's identities. Raises CoordError."""
+        if _PROVEN not in request:
+            credential = credential_of(request)
+            if credential is not None:
+                own = await self.verify(request, credential)
+            else:
+                login = self._logins.of(request)
+                own = () if login is None else login.identities
+            request[_PROVEN] = self.with_certificate(request, own)
+            note_caller(request, request[_PROVEN])
+        proven: Proven = request[_PROVEN]
+        return proven
+
+    def with_certificate(self, request: web.Request, own: Proven) -> Proven:
+        """An explicit login takes precedence over the certificate's user."""
+        subject = request.get_extra_info("subject")
+        if not subject:
+            return own
+        if value_of(PROOF, own):
+            return ((X509, subject), *own)
+        return (*self._node.logins.verifier.certificate(subject), *own)
+
+    async def verify(self, request: web.Request, credential: Auth) -> Proven:
+        """Check a password or a token. Raises CoordError."""
+        if credential.scheme == "digest":
+            name = credential.credential.partition(b":")[0]
+            note_caller(request, user=name.decode(errors="replace"))
+        if not self._trust.is_confidential(request):
+            raise NotSecureError
+        result: asyncio.Future[Proven | CoordError] = asyncio.get_running_loop().create_future()
+
+        def done(outcome: Proven | CoordError) -> None:
+            if not result.done():
+                result.set_result(outcome)
+
+        self._node.logins.verifier.verify(credential, self._trust.client_address(request), done)
+        outcome = await result
+        if isinstance(outcome, OverloadedError):
+            raise LimitError(str(outcome))  # Status 429: a 503 would fail a proxy's health check.
+        if isinstance(outcome, CoordError):
+            raise outcome
+        return outcome
+
+    def who(self, request: web.Request, proven: Proven) -> Who:
+        """What access decisions use: ``proven``, the address and the user's current grants."""
+        return (*identities_of_address(address_of(request)), *self._node.accounts.who(proven))
