@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from coord.server.http.common.logins import Logins
     from coord.server.http.common.trust import Trust
 
-_PROVEN: Final[Any] = web.AppKey("proven", tuple)
+_PROVEN: Final[Any] = getattr(web, "RequestKey", web.AppKey)("proven", tuple)
+"""Older versions of aiohttp have no RequestKey."""
 
 
 class Authentication:
