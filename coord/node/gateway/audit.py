@@ -38,6 +38,7 @@ Record = dict[str, Any]
 
 TEXT_CHARS_MAX: Final = 4_096
 """Longer text is cut: a request that is refused for its size must not fill the log."""
+ITEMS_MAX: Final = 256
 _DENIALS: Final = frozenset({NoAuthError.code, AuthFailedError.code})
 _WRITES: Final = frozenset({"create", "delete", "set", "set_acl", "multi", "reconfig"})
 _LOGINS: Final = frozenset({"auth", "sasl"})
@@ -45,9 +46,11 @@ _ADMIN_READS: Final = frozenset(
     {rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SESSIONS}
 )
 """Every other administrative call is always recorded, including any added later."""
-_ADMIN_ARGUMENTS: Final = frozenset(
-    {"action", "id", "name", "node", "path", "peer", "role", "session", "to", "user"}
-)
+_ADMIN_ARGUMENTS: Final = frozenset({
+    "access", "action", "add_roles", "certificate", "dry_run", "grants", "id", "joining", "kind",
+    "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "to", "ttl_ms",
+})  # fmt: skip
+_TOKEN: Final = re.compile(r"(coord_[0-9a-f]{16}_)[0-9a-f]+")
 _FIELDS: Final = ("path", "scheme", "joining", "leaving", "members")
 _OPCODES: Final = {number: name.lower() for name, number in vars(rq).items() if type(number) is int}
 
@@ -108,7 +111,7 @@ class Audit:
             return
         record = {**_origin(conn), **_what(request)}
         if kind is rq.Sasl and conn.sasl_user:
-            record["user"] = conn.sasl_user
+            record["user"] = clip(conn.sasl_user)
         record["result"] = "denied" if is_denied else "allowed"
         if code != OK:
             record["error"] = _name(BY_CODE.get(code, CoordError)).removesuffix("_error")
@@ -118,6 +121,11 @@ class Audit:
         self.sink.write(record)
 
 
+def clip(text: str) -> str:
+    """Shorten a client's text, and mask any token that was given in place of a name or an id."""
+    return _TOKEN.sub(r"\1***", text[:TEXT_CHARS_MAX])
+
+
 def who(identities: Iterable[Identity]) -> list[str]:
     """``scheme:name`` of each identity, without password hashes."""
     # The "name" of a digest credential without a colon is the whole credential.
@@ -125,7 +133,7 @@ def who(identities: Iterable[Identity]) -> list[str]:
         (scheme, "" if scheme == "digest" and digest_of(name.partition(":")[0]) == name else name)
         for scheme, name in identities
     ]
-    return [f"{scheme}:{name}" for scheme, name in user_names(safe)]
+    return [clip(f"{scheme}:{name}") for scheme, name in user_names(safe)]
 
 
 def _protocol(conn: Connection) -> str:
@@ -162,31 +170,41 @@ def _what(request: Any) -> Record:
         return {"op": "invalid"}
     if kind is rq.Admin:
         arguments = {
-            key: value[:TEXT_CHARS_MAX] if isinstance(value, str) else value
+            key: _argument(value)
             for key, value in request.arguments.items()
-            if key in _ADMIN_ARGUMENTS and isinstance(value, str | int)
+            if key in _ADMIN_ARGUMENTS and value is not None
         }
+        if request.arguments.get("password") is not None:
+            arguments["password"] = "***"  # noqa: S105
         return {"op": _OPCODES.get(request.op, str(request.op)), "arguments": arguments}
     what: Record = {"op": _name(kind)}
     for field in _FIELDS:
         if value := getattr(request, field, ""):
-            what[field] = value[:TEXT_CHARS_MAX]
+            what[field] = clip(value)
     if kind is rq.Multi or kind is rq.MultiRead:
         what["operations"] = [_what(operation) for operation in request[0]]
     elif kind is rq.SetAcl:
-        what["acl"] = [_entry(entry) for entry in request.acl if type(entry) is Acl]
+        what["acl"] = [_entry(entry) for entry in request.acl[:ITEMS_MAX] if type(entry) is Acl]
     elif kind is rq.Auth and request.scheme == "digest" and b":" in request.credential:
-        what["user"] = request.credential[:TEXT_CHARS_MAX].split(b":")[0].decode(errors="replace")
+        what["user"] = clip(request.credential.partition(b":")[0].decode(errors="replace"))
     return what
+
+
+def _argument(value: Any) -> Any:
+    if isinstance(value, list | tuple):
+        return [_argument(item) for item in value[:ITEMS_MAX]]
+    if isinstance(value, str):
+        return clip(value)
+    return value if isinstance(value, int) else None
 
 
 def _entry(entry: Acl) -> str:
     """ZooKeeper's notation, without a digest's hash or an auth id, which may be a password."""
-    name = "" if entry.scheme == "auth" else entry.id[:TEXT_CHARS_MAX]
+    name = "" if entry.scheme == "auth" else entry.id
     if entry.scheme == "digest":
         name = name.partition(":")[0]
     rights = "".join(letter for bit, letter in enumerate("rwcda") if entry.perms >> bit & 1)
-    return f"{entry.scheme[:TEXT_CHARS_MAX]}:{name}:{rights}"
+    return f"{clip(entry.scheme)}:{clip(name)}:{rights}"
 
 
 def _name_created(what: Record, request: Any, body: Any) -> None:

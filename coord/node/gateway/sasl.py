@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from coord.model import requests as rq
 from coord.model.errors import AuthFailedError, OverloadedError
+from coord.node.gateway.audit import clip
 from coord.protocol.zookeeper import sasl
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ class SaslLogins:
         try:
             token = self._step(conn, request.token)
         except (AuthFailedError, OverloadedError) as error:
-            facts = {"address": conn.address, "user": conn.sasl_user[:64], "reason": str(error)}
+            facts = {"address": conn.address, "user": clip(conn.sasl_user), "reason": str(error)}
             log.warning("SASL login failed", extra=facts)
             refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
             # The Java client never retries after a refusal. If the rate limit kept the password

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from coord.node.gateway.audit import TEXT_CHARS_MAX, Audit, Record, who
+from coord.node.gateway.audit import Audit, Record, clip, who
 from coord.server.http.common.params import address_of
 
 if TYPE_CHECKING:
@@ -18,8 +18,8 @@ _DENIED: Final = frozenset({401, 403, 421, 429})
 _READS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _HEARTBEATS: Final = re.compile(r"/livez|/readyz|/v1/sessions/\w+/keep-alive")
 _BACKUP: Final = "/v1/backup"
-_CALLER: Final[Any] = web.AppKey("caller", tuple)
-"""Not a RequestKey, which older versions of aiohttp lack."""
+_CALLER: Final[Any] = getattr(web, "RequestKey", web.AppKey)("caller", tuple)
+"""Older versions of aiohttp have no RequestKey."""
 
 
 def note_caller(request: web.Request, identities: Sequence[Identity] = (), user: str = "") -> None:
@@ -47,10 +47,10 @@ def add_audit(app: web.Application, audit: Audit | None) -> None:
             "who": who(identities),
             "op": "request",
             "method": request.method,
-            "url": request.path[:TEXT_CHARS_MAX],
+            "url": clip(request.path),
         }
         if user:
-            line["user"] = user[:TEXT_CHARS_MAX]
+            line["user"] = clip(user)
         line |= {"result": "denied" if is_denied else "allowed", "status": answer.status}
         audit.sink.write(line)
 

@@ -1,0 +1,144 @@
+"""What the audit log records of native and ZooKeeper requests."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import Acl
+from coord.node.gateway.audit import Audit
+from coord.node.gateway.identity import digest_of
+from coord.protocol.native.server import NativeCodec
+from tests.node import zookeeper as zk
+from tests.node.single import Single, create, get, put
+
+PRIVATE = (Acl(31, "digest", digest_of("ann:hunter2")),)
+
+
+class Records(list):
+    """A sink in memory."""
+
+    write = list.append
+
+    def outline(self):
+        """(op, path, result) of each record."""
+        return [(one["op"], one.get("path"), one["result"]) for one in self]
+
+
+def _audited(*, reads=False, **settings):
+    single, records = Single(**settings), Records()
+    assert single.client().call(rq.Create("/private", b"", PRIVATE, 0, 0)).code == 0
+    single.node.gateway.audit = Audit(records, reads=reads)
+    return single, records
+
+
+def test_off_by_default():
+    """Without an audit log, connections keep their plain codec."""
+    peer = Single().client()
+    peer.call(create("/a"))
+    assert type(peer.conn.codec) is NativeCodec
+
+
+def test_a_write_names_who_where_and_what():
+    """The record has the final path of a sequential znode, and neither value nor password."""
+    single, records = _audited()
+    peer = single.client()
+    peer.call(rq.Auth("digest", b"ann:hunter2"))
+    reply = peer.call(rq.Create("/private/job-", b"a value", PRIVATE, 2, 0))
+    origin = {
+        "protocol": "native",
+        "address": "198.51.100.7:4000",
+        "session": peer.conn.session,
+        "who": ["digest:ann"],
+        "result": "allowed",
+    }
+    assert records == [
+        origin | {"op": "auth", "scheme": "digest", "user": "ann"},
+        origin | {"op": "create", "path": "/private/job-0000000000", "revision": reply.revision},
+    ]
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_denials_always_and_allowed_reads_on_request(reads):
+    """A write that fails for another reason than access counts as allowed, with its error."""
+    single, records = _audited(reads=reads)
+    peer = single.client()
+    records.clear()
+    for request in (get("/"), get("/private"), put("/private", b""), put("/missing", b"")):
+        peer.call(request)
+    peer.call(rq.Ping())
+    assert records.outline() == [
+        *[("get", "/", "allowed")] * reads,
+        ("get", "/private", "denied"),
+        ("set", "/private", "denied"),
+        ("set", "/missing", "allowed"),
+    ]
+    assert [one["error"] for one in records[reads:]] == ["no_auth", "no_auth", "no_node"]
+
+
+def test_denials_inside_transactions():
+    """One denied operation makes a multi or multiRead denied, on either protocol."""
+    single, records = _audited()
+    single.client().call(rq.Multi((create("/a"), put("/private", b""))))
+    peer = zk.zoo(single)
+    peer.call(zk.multi(zk.create("/a"), zk.put("/private", b"")))
+    peer.call(zk.multi_read(zk.get("/"), zk.get("/private")))
+    assert [(one["protocol"], one["op"], one["result"]) for one in records] == [
+        ("native", "multi", "denied"),
+        ("zookeeper", "multi", "denied"),
+        ("zookeeper", "multi_read", "denied"),
+    ]
+    assert records[0]["operations"] == [
+        {"op": "create", "path": "/a"},
+        {"op": "set", "path": "/private"},
+    ]
+
+
+def test_reusing_an_xid_hides_nothing():
+    """ZooKeeper clients choose their xids, and exists and setData share a reply format."""
+    single, records = _audited()
+    peer = zk.zoo(single)
+    sent = (zk.exists("/"), zk.put("/", b""), zk.exists("/private"), zk.put("/private", b""))
+    peer.send(*(request._replace(xid=7) for request in sent))
+    single.run()
+    assert records.outline() == [
+        ("set", "/", "allowed"),
+        ("exists", "/private", "denied"),
+        ("set", "/private", "denied"),
+    ]
+    assert not peer.conn.codec.pending
+
+
+def test_hanging_up_hides_nothing():
+    """A write still commits after its client has gone."""
+    single, records = _audited()
+    peer = single.client()
+    peer.send(create("/a"))
+    single.node.gateway.lost(peer.conn)
+    single.run()
+    assert single.client().call(get("/a")).code == 0
+    assert records.outline() == [("create", "/a", "unknown")]
+
+
+def test_administrative_calls():
+    """Changes and refusals are recorded with their harmless arguments only."""
+    single, records = _audited(super_digest=digest_of("super:secret"))
+    peer = single.client()
+    peer.call(rq.Admin(rq.STATUS, {}))
+    peer.call(rq.Admin(rq.TRANSFER, {"to": 2, "secret": "hunter2"}))
+    assert records.outline() == [("transfer", None, "denied")]
+    assert records[0]["arguments"] == {"to": 2}
+
+
+def test_credentials_in_odd_places_stay_out():
+    """A credential without a colon, an auth ACL's id and a digest's hash are all secrets."""
+    single, records = _audited()
+    peer = zk.zoo(single)
+    peer.ok(zk.auth("digest", b"hunter2"))
+    peer.ok(zk.set_acl("/", [(31, "auth", "ann:hunter2"), (3, *PRIVATE[0][1:])]))
+    peer.call(zk.auth("nonsense", b"ann:hunter2"))
+    assert [one["result"] for one in records] == ["allowed", "allowed", "denied"]
+    assert records[1]["acl"] == ["auth::rwcda", "digest:ann:rw"]
+    assert "hunter2" not in json.dumps(records)
