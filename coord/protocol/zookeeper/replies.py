@@ -16,6 +16,7 @@ from coord.model.errors import BY_CODE, OK, CoordError
 from coord.model.limits import SECRET_BYTES
 from coord.protocol.zookeeper.jute import (
     INT,
+    NULL,
     packed_acl,
     packed_buffer,
     packed_pairs,
@@ -47,6 +48,7 @@ class Shape(IntEnum):
     AUTH = 13
     HANDSHAKE = 14
     """No header at all."""
+    SASL = 15
 
 
 XID_MASK: Final = 0xFFFF_FFFF
@@ -65,6 +67,7 @@ _NO_ZXID: Final = 0
 _MULTI: Final = int(Shape.MULTI)
 _PING: Final = int(Shape.PING)
 _AUTH: Final = int(Shape.AUTH)
+_SASL: Final = int(Shape.SASL)
 
 _NEGOTIATED: Final = struct.Struct(">iiq")
 _INVALID_SESSION: Final = _NEGOTIATED.pack(0, 0, 0) + packed_buffer(bytes(SECRET_BYTES))
@@ -128,6 +131,7 @@ _RECORDS: Final[dict[int, Callable[[Body], bytes]]] = {
     Shape.ZERO: lambda _body: INT.pack(0),
     Shape.PING: lambda _body: b"",
     Shape.AUTH: lambda _body: b"",
+    Shape.SASL: lambda body: packed_buffer(body[0]),
 }
 
 
@@ -137,7 +141,7 @@ def success(token: int, revision: int, body: Body) -> bytes:
     record = _results(_kinds_of(token), body) if shape == _MULTI else _RECORDS[shape](body)
     if shape == _PING:
         xid = PING_XID
-    elif shape == _AUTH:
+    elif shape in (_AUTH, _SASL):
         revision = _NO_ZXID
     return HEADER.pack(HEADER_BYTES + len(record), xid, revision, OK) + record
 
@@ -166,7 +170,13 @@ def zookeeper_code(code: int) -> int:
 
 
 def failure(token: int, revision: int, code: int) -> bytes:
-    """Frame of an error: a bare header."""
+    """Frame of an error: a bare header, except for SASL."""
+    if shape_of(token) == _SASL:
+        # The Java client ignores the code and reads a token. A null one means failure; without
+        # the field it sees a broken connection and reconnects for ever.
+        return HEADER.pack(HEADER_BYTES + INT.size, token & XID_MASK, _NO_ZXID, code) + INT.pack(
+            NULL
+        )
     zxid = _NO_ZXID if shape_of(token) == _AUTH else revision
     return HEADER.pack(HEADER_BYTES, token & XID_MASK, zxid, code)
 

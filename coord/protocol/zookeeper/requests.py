@@ -40,7 +40,6 @@ from coord.protocol.zookeeper.operations import (
 from coord.protocol.zookeeper.replies import Shape, token_of
 
 SET_WATCHES_OLD: Final = 101
-SASL: Final = 102
 
 _ADD_WATCH_MODES: Final = 2
 _WATCHER_KINDS: Final = range(1, 6)
@@ -167,8 +166,11 @@ def _reconfig(body: Body) -> rq.Reconfig:
     return rq.Reconfig(joining, leaving, members, body.long())
 
 
-def _refuse_sasl(_body: Body) -> rq.Request:
-    raise AuthFailedError("SASL is not supported; authenticate with scheme digest")
+def _sasl(body: Body) -> rq.Sasl | rq.HangUp:
+    try:
+        return rq.Sasl(body.buffer() or b"")
+    except ProtocolError as error:
+        return rq.HangUp(AuthFailedError(f"malformed SASL request: {error}"))
 
 
 _Decode = Callable[[Body], rq.Request]
@@ -193,7 +195,7 @@ OPERATIONS: Final[dict[int, tuple[int, _Decode]]] = {
     CREATE_TTL: (token_of(Shape.PATH_STAT), _create_ttl),
     rq.AUTH: (token_of(Shape.AUTH), _auth),
     SET_WATCHES_OLD: (token_of(Shape.NOTHING), _set_watches_old),
-    SASL: (token_of(Shape.AUTH), _refuse_sasl),
+    rq.SASL: (token_of(Shape.SASL), _sasl),
     rq.EPHEMERALS: (token_of(Shape.NAMES), _ephemerals),
     rq.COUNT_DESCENDANTS: (token_of(Shape.COUNT), _count_descendants),
     rq.SET_WATCHES: (token_of(Shape.NOTHING), _set_watches),

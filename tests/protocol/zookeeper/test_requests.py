@@ -431,8 +431,10 @@ def test_unknown_operations_end_the_connection(operation: int) -> None:
 
 
 def test_sasl() -> None:
-    """−115, and the connection stays."""
-    assert isinstance(decoded(102, buffer(b"token")), AuthFailedError)
+    """A null token counts as empty; a truncated one ends the connection with −115."""
+    assert decoded(102, buffer(b"token")) == rq.Sasl(b"token")
+    assert decoded(102, buffer(None)) == rq.Sasl(b"")
+    assert isinstance(decoded(102, i32(5)).error, AuthFailedError)
 
 
 @pytest.mark.parametrize(
