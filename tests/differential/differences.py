@@ -163,13 +163,6 @@ DIFFERENCES: Final = (
         coord=-5,
     ),
     Difference(
-        "SASL",
-        "coord: not spoken, and refused as such",
-        provocations.sasl,
-        zookeeper_38=0,
-        coord=-115,
-    ),
-    Difference(
         "a TTL of −1 with a mode that has none",
         "coord: bad arguments; 3.8.0 does not survive it",
         provocations.ttl_without_mode,

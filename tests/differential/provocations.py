@@ -194,12 +194,6 @@ def garbled_auth(address: Address) -> Any:
         return error
 
 
-def sasl(address: Address) -> Any:
-    """The error of a SASL request."""
-    with Wire(address) as wire:
-        return wire.call("sasl", {"token": ""}).err
-
-
 def ttl_without_mode(address: Address) -> Any:
     """The error of a TTL of −1 with the flags of a plain node."""
     return _errors(address, Step(0, "createTTL", _node("~/a") | {"ttl": -1}))[0]

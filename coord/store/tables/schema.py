@@ -21,7 +21,10 @@ from coord.model.paths import REMEMBERED_MAX
 from coord.store.engine.kv import Environment, Table
 
 FORMAT_VERSION: Final = 1
-"""Layout of the tree environment; a newer one is refused."""
+"""Layout of the tree environment."""
+ACCOUNTS_FORMAT: Final = 2
+"""The format in the state record from feature level 2 on; a newer one is refused. The layout is the
+same, but 0.1.0 checks only this number, and would serve the tree without its users and roles."""
 
 CRC_BYTES: Final = 4
 NO_CRC: Final = bytes(CRC_BYTES)

@@ -9,7 +9,7 @@ import msgpack
 from coord.model.decoding import checked_fields, unpack
 from coord.model.errors import CorruptionError, NewerFormatError
 from coord.store.engine.kv import ReadTxn
-from coord.store.tables.schema import FORMAT_VERSION, STATE, Tables, seal, unseal
+from coord.store.tables.schema import ACCOUNTS_FORMAT, STATE, Tables, seal, unseal
 
 _FIELD_TYPES: Final[tuple[Any, ...]] = (*[int] * 8, (int, type(None)), (int, type(None)))
 
@@ -51,9 +51,10 @@ def load_state(txn: ReadTxn, tables: Tables) -> State | None:
     try:
         fields = unpack(unseal("meta", STATE, record))
         version = fields[0] if type(fields) is list and fields else None
-        if type(version) is int and version > FORMAT_VERSION:
+        if type(version) is int and version > ACCOUNTS_FORMAT:
             raise NewerFormatError(
-                f"the tree has format {version}, this version knows {FORMAT_VERSION}: upgrade coord"
+                f"the tree has format {version}, this version knows {ACCOUNTS_FORMAT}: "
+                "upgrade coord"
             )
         return State(*checked_fields(fields, *_FIELD_TYPES, signed=True))
     except ValueError as error:

@@ -13,7 +13,7 @@ from tests.protocol import jute
 NONCE = b"0123abcd"
 
 
-def _exchange(user="bob", password="secret"):
+def _exchange(user, password):
     client = SASLClient("zk-sasl-md5", "zookeeper", "DIGEST-MD5", username=user, password=password)
     return client, client.process(sasl.challenge(b"", NONCE))
 
@@ -46,7 +46,7 @@ def test_both_sides_prove_the_password(user, password):
 def test_refused_responses(old, new, reason):
     """Replays, impersonation and security layers each get their own reason."""
     with pytest.raises(AuthFailedError, match=reason):
-        sasl.parse_response(_exchange()[1].replace(old, new), NONCE)
+        sasl.parse_response(_exchange("bob", "secret")[1].replace(old, new), NONCE)
 
 
 @pytest.mark.parametrize(
