@@ -17,6 +17,7 @@ from typing import Final
 import click
 import pytest
 
+from coord.cli.agent import config as agent_config
 from coord.cli.root import root
 from coord.config import load
 from coord.server.http.api.routes import ENDPOINTS
@@ -130,7 +131,10 @@ def test_configurations_are_valid(page: Path, tmp_path: Path) -> None:
     for number, block in enumerate(blocks(page, "toml")):
         file = tmp_path / f"{number}.toml"
         file.write_text(block, encoding="utf-8")
-        load({}, {}, file)
+        if any(f"[[{kind}]]" in block for kind in agent_config.KINDS):
+            agent_config.load(file, {})
+        else:
+            load({}, {}, file)
 
 
 def _has(module: ModuleType, name: str) -> bool:

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import re
 import tomllib
+import unicodedata
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from coord.model.errors import ConfigError
 from coord_client.files import read_text
 
 Key = tuple[str | int, ...]
 """The names and array indexes that lead to a value."""
+
+_PASTED: Final = re.compile("[\u00a0\u2000-\u200b\u2018-\u201e\u202f\u3000]")
+"""Spaces and quotes that come from web pages and look like the ones that TOML needs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +40,9 @@ class Document:
             reason, _, place = str(error).partition(" (at ")
             found = re.match(r"line (\d+)", place)
             # tomllib notices an unclosed string or array only at the end of the file.
-            line = found[1] if found else [line for line, _ in _statements(text)][-1]
+            line = int(found[1]) if found else [line for line, _ in _statements(text)][-1]
+            if pasted := _PASTED.search(text.split("\n")[line - 1]):
+                reason += f" (the line contains a {unicodedata.name(pasted[0]).lower()})"
             raise ConfigError(f"{path}, line {line}: invalid TOML: {reason}") from None
 
     def error(self, key: Key, message: str) -> ConfigError:

@@ -92,7 +92,7 @@ async def read_history(client: Client, path: str) -> tuple[History, int, set[int
 async def run(
     client: Client, settings: CronSettings, report: Report, clock: Callable[[], float] = time.time
 ) -> None:
-    """Take part in the job until cancelled. Raises NoAuthError, ForeignPathError or ConfigError."""
+    """Take part in the job until cancelled. Raises NoAuthError or ConfigError."""
     await _Scheduler(client, settings, report, clock).run()
 
 
@@ -120,7 +120,10 @@ class _Scheduler:
                     wait_s, problem = await self._directory.run(self._step), None
                 except CompareError:
                     wait_s = 0  # Another host wrote first.
-                except (NoAuthError, ForeignPathError, ConfigError):
+                except ForeignPathError:
+                    text = f"{self._settings.path} holds other data; give the job a path of its own"
+                    raise ConfigError(text) from None
+                except (NoAuthError, ConfigError):
                     raise
                 except CoordError as error:
                     if problem is not type(error):
@@ -140,6 +143,8 @@ class _Scheduler:
     async def _step(self) -> float:
         """Account for what is due. Returns the seconds until the next due time."""
         stored, mzxid, active = await read_history(self._client, self._settings.path)
+        if await self._remove_abandoned(active):
+            return 0
         now, settings = self._clock(), self._settings
         if self._has_joined and now < (due := self._next(stored.settled)):
             return due - now
@@ -171,6 +176,15 @@ class _Scheduler:
                 raise cause_of(error) from None
         self._announce(stored, history, runs)
         return self._next(history.settled) - now - (time.monotonic() - checked_at)
+
+    async def _remove_abandoned(self, active: set[int]) -> bool:
+        """A claim whose outcome was unknown may have left a znode that blocks every later run."""
+        for due in () if self._jobs else active:
+            stat = await self._client.exists(path := self._directory / f"run-{due}")
+            if stat is not None and stat.ephemeral_owner == self._client.session_id:
+                await self._client.delete(path)
+                return True
+        return False
 
     def _next(self, after: float) -> float:
         return next(self._schedule.after(after), math.inf)

@@ -6,6 +6,7 @@ import contextlib
 import difflib
 import importlib
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -68,12 +69,14 @@ def load(path: Path, overrides: Mapping[str, Any]) -> Config:
         except CoordError as error:
             raise click.UsageError(f"--hosts: {error}") from None
     tasks: list[NamedTask] = []
+    uses: Counter[str] = Counter()
     for kind, key, values in _task_tables(document):
         name, task = _task(document, kind, key, values)
-        is_taken = any(each.name == name for each in tasks)
+        uses[name] += 1
+        is_taken = uses[name] > 1
         if any(each.task == task for each in tasks) or (is_taken and kind not in _REPEATABLE_NAMES):
             raise document.error(key, f"an earlier table already defines {name}")
-        tasks.append(NamedTask(f"{name} #{len(tasks) + 1}" if is_taken else name, task))
+        tasks.append(NamedTask(f"{name} #{uses[name]}" if is_taken else name, task))
     if not tasks:
         # An editor or a failed copy can leave the file empty. That must not stop every task.
         tables = ", ".join(f"[[{kind}]]" for kind in KINDS)

@@ -1,0 +1,212 @@
+"""Schedules, the history's rules, and hosts that share a job."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import time
+from datetime import datetime
+
+import pytest
+
+from coord.agent.cron import task
+from coord.agent.cron.history import COUNT_MAX, History, Run
+from coord.agent.cron.schedule import Schedule
+from coord.agent.tasks import Report
+from coord.model.errors import ConfigError
+from coord.model.znode import CreateMode
+from coord_client import connect
+from tests.polling import until
+
+MINUTELY = Schedule.parse("* * * * *")
+EVERY_SECOND = Schedule.parse("* * * * * *")
+
+
+@pytest.mark.parametrize(
+    ("expression", "start", "expected"),
+    [
+        ("30 2 * * *", "2030-03-30 12:00+01", ["03-31 03:00:00+02", "04-01 02:30:00+02"]),
+        ("0,30 2,3 * * *", "2030-03-31 01:00+01", ["03-31 03:00:00+02", "03-31 03:30:00+02"]),
+        ("30 2 * * *", "2030-10-26 12:00+02", ["10-27 02:30:00+02", "10-28 02:30:00+01"]),
+        ("30 2 * * *", "2030-10-27 02:10+01", ["10-28 02:30:00+01"]),
+        ("15 30 2 * * *", "2030-10-26 12:00+02", ["10-27 02:30:15+02", "10-28 02:30:15+01"]),
+        ("@hourly", "2030-10-27 01:30+02", ["10-27 02:00:00+02", "10-27 02:00:00+01"]),
+    ],
+)
+def test_clock_changes(expression, start, expected):
+    """A fixed time runs once on the day of a clock change; a wildcard follows real time."""
+    schedule = Schedule.parse(expression, "Europe/Paris")
+    begin = datetime.fromisoformat(start).timestamp()
+    times = list(itertools.islice(schedule.after(begin), len(expected)))
+
+    assert [schedule.show(each)[5:-3] for each in times] == expected
+    # Hosts ask from different moments, and must agree.
+    for now in range(int(begin), times[-1] + 1, 599):
+        assert schedule.latest(begin, now) == max((t for t in times if t <= now), default=None)
+
+
+@pytest.mark.parametrize(
+    ("expression", "zone", "message"),
+    [
+        ("* * *", "UTC", "expected MINUTE"),
+        ("@reboot", "UTC", "expected MINUTE"),
+        ("61 * * * *", "UTC", "bad minute"),
+        ("61 * * * * *", "UTC", "bad second"),
+        ("0 0 30 2 *", "UTC", "bad day-of-month"),
+        ("0 0 */30 2 MON#2", "UTC", "no date matches"),
+        ("@daily", "Mars/Olympus", "--timezone"),
+        ("@daily", "Europe", "--timezone"),
+    ],
+)
+def test_invalid_schedules(expression, zone, message):
+    """The error says which part is wrong."""
+    with pytest.raises(ConfigError, match=message):
+        Schedule.parse(expression, zone)
+
+
+def test_only_the_latest_run_starts_after_a_gap():
+    """Earlier runs are one missed entry, and a run beyond the delay is missed too."""
+    history = History(last=60)
+
+    assert history.plan(MINUTELY, 119, 30, is_blocked=False) == []
+    assert history.plan(MINUTELY, 120, 30, is_blocked=True) == [Run(120, "skipped")]
+    assert history.plan(MINUTELY, 310, 600, is_blocked=False) == [
+        Run(120, "missed", until=240, count=3),
+        Run(300, "running"),
+    ]
+    assert history.plan(MINUTELY, 340, 30, is_blocked=False) == [
+        Run(120, "missed", until=300, count=4)
+    ]
+    assert history.missed(EVERY_SECOND, 10**9) == Run(
+        61, "missed", until=10**9, count=COUNT_MAX, count_is_exact=False
+    )
+
+
+def test_a_new_schedule_has_missed_nothing():
+    """Times before a change of schedule are not reported."""
+    history = History(last=60).adopt(MINUTELY, since=1_000)
+
+    assert history.plan(MINUTELY, 1_020, 30, is_blocked=False) == [Run(1_020, "running")]
+
+
+def test_history_is_bounded():
+    """Old entries go, except active runs; consecutive skips share an entry."""
+    runs = [Run(1, "running"), Run(2, "failed"), Run(3, "failed"), Run(4, "skipped")]
+    history = History().add([*runs, Run(5, "skipped")], keep=2)
+
+    assert history.runs == (runs[0], runs[2], Run(4, "skipped", until=5, count=2))
+    assert history.last == 5
+    assert History.decode(history.encode(), "/h") == history
+    assert history.mark_lost({1}) == history
+    assert history.mark_lost(set()).runs[0].status == "lost"
+
+
+@contextlib.asynccontextmanager
+async def _host(cluster, script, name="h", skew_s=0, schedule=EVERY_SECOND, **options):
+    settings = task.CronSettings(schedule, "/job", ("sh", "-c", script), name, **options)
+    events = []
+    async with connect(cluster.hosts, client_name=name) as client:
+        report = Report(events.append)
+        running = asyncio.create_task(
+            task.run(client, settings, report, lambda: time.time() + skew_s)
+        )
+        try:
+            yield events
+        finally:
+            running.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await running
+
+
+def _named(events, name):
+    return [each.fields for each in events if each.name == name]
+
+
+async def _runs(cluster):
+    async with connect(cluster.hosts) as client:
+        return (await task.read_history(client, "/job"))[0].runs
+
+
+async def test_each_run_starts_once(coord_cluster, tmp_path):
+    """Hosts with different clocks share the runs, also through a failover."""
+    log = tmp_path / "log"
+    log.touch()
+    script = f"echo $COORD_SCHEDULED >>{log}"
+    async with (
+        _host(coord_cluster, script, "a", allow_overlap=True),
+        _host(coord_cluster, script, "b", allow_overlap=True),
+        _host(coord_cluster, script, "c", skew_s=-0.5, allow_overlap=True),
+    ):
+        await until(log.read_text)
+        coord_cluster.kill_leader()
+        await until(lambda: len(log.read_text().split()) >= 3)
+
+    started, runs = log.read_text().split(), await _runs(coord_cluster)
+    assert len(started) == len(set(started))
+    assert (
+        sum(run.count for run in runs)
+        == (runs[-1].until or runs[-1].scheduled) - runs[0].scheduled + 1
+    )
+
+
+async def test_a_clock_far_ahead_claims_nothing(coord_cluster):
+    """Otherwise the host would take a future run and suppress all runs before it."""
+    yearly = Schedule.parse("@yearly")
+    async with _host(coord_cluster, "true", skew_s=400 * 86_400, schedule=yearly) as events:
+        await until(lambda: _named(events, "scheduled"))
+
+    assert [each.name for each in events] == ["clock_skew", "scheduled"]
+    assert events[1].fields["next"] == next(yearly.after(time.time()))
+
+
+async def test_overlap_is_skipped_until_the_session_is_lost(coord_cluster):
+    """An active run blocks the next. Its host terminates it when the session ends, and says so."""
+    async with _host(coord_cluster, "exec sleep 300") as events:
+        await until(lambda: _named(events, "run_skipped"))
+        assert len(_named(events, "run_started")) == 1
+        coord_cluster.expire_all()
+        await until(lambda: _named(events, "run_stopped"))
+
+    first = (await _runs(coord_cluster))[0]
+    assert (first.status, first.detail) == ("stopped", "the session was lost or about to expire")
+
+
+@pytest.mark.parametrize(
+    ("script", "options", "status", "code"),
+    [("exit 3", {}, "failed", 3), ("exec sleep 300", {"max_runtime_s": 0.1}, "timed_out", None)],
+)
+async def test_results_are_recorded(coord_cluster, script, options, status, code):
+    """The history has the host, the outcome and the duration."""
+    async with _host(coord_cluster, script, **options) as events:
+        await until(lambda: _named(events, f"run_{status}"))
+
+    run = next(each for each in await _runs(coord_cluster) if each.host)
+    assert (run.host, run.status, run.exit_code) == ("h", status, code)
+    assert run.duration_s > 0
+
+
+async def test_an_abandoned_claim_blocks_nothing(coord_cluster):
+    """A claim that was applied but not acknowledged would last as long as the session."""
+    events = []
+    async with connect(coord_cluster.hosts) as client:
+        await client.create("/job", b"coord recipe cron")
+        await client.create("/job/run-1", mode=CreateMode.EPHEMERAL)
+        settings = task.CronSettings(Schedule.parse("@yearly"), "/job", ("true",), "h")
+        running = asyncio.create_task(task.run(client, settings, Report(events.append)))
+        await until(lambda: _named(events, "scheduled"))
+        running.cancel()
+        await asyncio.wait([running])
+
+        assert await client.children("/job") == ["clock", "history"]
+
+
+async def test_a_path_with_other_data_is_refused(coord_cluster):
+    """A mistyped path loses nothing."""
+    async with connect(coord_cluster.hosts) as client:
+        await client.create("/job", b"mine")
+        settings = task.CronSettings(MINUTELY, "/job", ("true",), "h")
+        with pytest.raises(ConfigError, match="/job holds other data"):
+            await task.run(client, settings, Report(print))
+
+        assert (await client.get("/job")).data == b"mine"

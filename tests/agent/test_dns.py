@@ -1,0 +1,231 @@
+"""The DNS zone, its wire format, and the server on real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import socket
+
+import dns.asyncquery
+import dns.flags
+import dns.message
+import dns.name
+import dns.rcode
+import dns.update
+import pytest
+
+from coord.agent.dns import listener, task
+from coord.agent.dns.wire import reply_to
+from coord.agent.dns.zone import Zone
+from coord.agent.tasks import Report
+from coord.model.errors import ConfigError
+from coord_client import connect
+from coord_client.discovery import Instance, Service, ServiceState
+from tests.integration.processes import free_port
+from tests.polling import until
+
+ORIGIN = dns.name.from_text("coord")
+
+
+def _state(name, *instances):
+    return ServiceState(name, tuple(Instance(service=name, **{"port": 80, **i}) for i in instances))
+
+
+SERVICES = {
+    "Web": _state(
+        "Web",
+        {"address": "10.0.0.1", "tags": ("Blue", "v1.2"), "weight": 7},
+        {"address": "10.0.0.1", "port": 81},
+        {"address": "10.0.0.2", "healthy": False, "tags": ("green",)},
+        {"address": "10.0.0.3", "draining": True},
+        {"address": "10.0.0.4", "backup": True},
+        {"address": "fd00::1"},
+    ),
+    "db": _state("db", {"address": "db.example.com"}),
+    "big": _state("big", *({"address": f"10.1.0.{n}"} for n in range(200))),
+    "gone": ServiceState("gone", lost=(Instance(service="gone", address="10.0.0.9", port=80),)),
+}
+ZONE = Zone(ORIGIN, SERVICES, ttl_s=5, own_addresses=["127.0.0.1"])
+
+
+def _send(wire, zone=ZONE, *, is_tcp=False):
+    return reply_to(wire, ORIGIN, zone, ttl_s=5, is_tcp=is_tcp)
+
+
+def _ask(name, kind="A", zone=ZONE, *, is_tcp=False, **options):
+    query = dns.message.make_query(name, kind, **options)
+    reply = dns.message.from_wire(_send(query.to_wire(), zone, is_tcp=is_tcp))
+    assert query.is_response(reply)
+    return reply
+
+
+def _data(section):
+    return sorted(each.to_text() for rrset in section for each in rrset)
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "expected"),
+    [
+        ("wEB.Service.COORD", "A", ["10.0.0.1"]),
+        ("web.service.coord", "AAAA", ["fd00::1"]),
+        ("blue.web.service.coord", "SRV", ["1 7 80 0a000001.addr.coord."]),
+        ("v1.2.web.service.coord", "A", ["10.0.0.1"]),
+        ("_db._tcp.service.coord", "SRV", ["1 1 80 db.example.com."]),
+        ("0A000001.addr.coord", "A", ["10.0.0.1"]),
+        ("coord", "NS", ["ns.coord."]),
+        ("ns.coord", "A", ["127.0.0.1"]),
+    ],
+)
+def test_answers(name, kind, expected):
+    """Only available instances are answered, once each, under the name as it was asked."""
+    reply = _ask(name, kind)
+
+    assert _data(reply.answer) == expected
+    assert reply.answer[0].name.to_text() == f"{name}."
+    assert reply.answer[0].ttl == 5
+    assert dns.flags.to_text(reply.flags) == "QR AA RD"
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "code"),
+    [
+        ("web.service.coord", "TXT", "NOERROR"),
+        ("green.web.service.coord", "A", "NOERROR"),
+        ("gone.service.coord", "A", "NOERROR"),
+        ("db.service.coord", "A", "NOERROR"),
+        ("2.web.service.coord", "A", "NOERROR"),
+        ("service.coord", "A", "NOERROR"),
+        ("_tcp.service.coord", "A", "NOERROR"),
+        ("addr.coord", "A", "NOERROR"),
+        ("red.web.service.coord", "A", "NXDOMAIN"),
+        ("other.service.coord", "A", "NXDOMAIN"),
+        ("_other._tcp.service.coord", "SRV", "NXDOMAIN"),
+        ("7f000001.addr.coord", "A", "NXDOMAIN"),
+        ("\\255.coord", "A", "NXDOMAIN"),
+    ],
+)
+def test_negative_answers(name, kind, code):
+    """A name that exists, or has names below it, is NODATA. Both kinds carry the SOA."""
+    reply = _ask(name, kind)
+
+    assert (dns.rcode.to_text(reply.rcode()), reply.answer) == (code, [])
+    assert _data(reply.authority) == ["ns.coord. hostmaster.coord. 1 3600 600 86400 5"]
+
+
+def test_lost_instances_are_served_only_on_request():
+    """After an outage, a service whose sessions all expired keeps its addresses."""
+    zone = Zone(ORIGIN, SERVICES, ttl_s=5, with_lost=True)
+
+    assert _data(_ask("gone.service.coord", zone=zone).answer) == ["10.0.0.9"]
+
+
+def test_srv_targets_have_glue_and_are_not_compressed():
+    """Some resolvers reject a compressed SRV target."""
+    wire = _send(dns.message.make_query("web.service.coord", "SRV").to_wire())
+
+    assert wire.count(b"\x080a000001\x04addr\x05coord\x00") == 2
+    assert _data(dns.message.from_wire(wire).additional) == ["10.0.0.1", "fd00::1"]
+
+
+def test_errors():
+    """Queries that this server cannot answer get the code that says why."""
+    update = dns.message.from_wire(_send(dns.update.UpdateMessage("coord").to_wire()))
+
+    assert _ask("example.com").rcode() == dns.rcode.REFUSED
+    assert _ask("coord", "AXFR", is_tcp=True).rcode() == dns.rcode.REFUSED
+    assert _ask("coord", "TXT", rdclass="CH").rcode() == dns.rcode.REFUSED
+    assert _ask("web.service.coord", zone=None).rcode() == dns.rcode.SERVFAIL
+    assert _ask("coord", use_edns=1).rcode() == dns.rcode.BADVERS
+    assert update.rcode() == dns.rcode.NOTIMP
+
+
+@pytest.mark.parametrize(("payload", "limit"), [(None, 512), (100, 512), (800, 800), (9000, 1232)])
+def test_truncation(payload, limit):
+    """A UDP reply is filled up to the negotiated size and marked; TCP has every record."""
+    query = dns.message.make_query("big.service.coord", "A", payload=payload)
+    wire = _send(query.to_wire())
+    reply, whole = dns.message.from_wire(wire), _ask("big.service.coord", is_tcp=True)
+
+    assert limit - 16 < len(wire) <= limit
+    assert reply.flags & dns.flags.TC
+    assert reply.edns == query.edns
+    assert (len(whole.answer[0]), whole.flags & dns.flags.TC) == (200, 0)
+
+
+def test_damaged_queries():
+    """A damaged query is ignored or gets a valid reply with its id; replies are never answered."""
+    good = dns.message.make_query("web.service.coord", "SRV", use_edns=0, pad=8).to_wire()
+    rng = random.Random(1)
+    for _ in range(1_000):
+        wire = bytearray(good[: rng.choice([len(good), rng.randrange(1, len(good))])])
+        for _ in range(rng.randrange(3)):
+            wire[rng.randrange(len(wire))] = rng.randrange(256)
+        reply = _send(bytes(wire))
+        assert (reply is None) == (len(wire) < 12 or wire[2] >= 0x80)
+        assert reply is None or (reply[:2] == wire[:2] and _send(reply) is None)
+    assert dns.message.from_wire(_send(good[:20])).rcode() == dns.rcode.FORMERR
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [{"listen": ("a.example:53",)}, {"listen": ("::1]:0x",)}, {"domain": "a..b"}, {"ttl_s": 0.5}],
+)
+def test_invalid_settings(bad):
+    """The error names the option."""
+    with pytest.raises(ConfigError, match=f"--{next(iter(bad)).removesuffix('_s')}"):
+        task.DnsSettings(**bad)
+
+
+@pytest.mark.needs("dig")
+async def test_dig_follows_the_service_through_an_outage(coord_cluster):
+    """Answers follow health, survive the loss of every server, and the port is freed at the end."""
+    port, events = free_port(), []
+    settings = task.DnsSettings(listen=(f"127.0.0.1:{port}",))
+
+    async def dig(*options):
+        command = ["dig", "@127.0.0.1", f"-p{port}", "+short", "web.service.coord", *options]
+        process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+        return sorted((await process.communicate())[0].decode().split())
+
+    async with (
+        connect(coord_cluster.hosts) as client,
+        Service(client, "web", address="10.0.0.1", port=80),
+        Service(client, "web", address="10.0.0.2", port=80) as second,
+    ):
+        server = asyncio.create_task(task.run(client, settings, Report(events.append)))
+        await until(lambda: any(each.name == "loaded" for each in events))
+        assert await dig() == ["10.0.0.1", "10.0.0.2"]
+        with pytest.raises(ConfigError, match="Address already in use"):
+            await task.run(client, settings, Report(events.append))
+
+        await second.set_health(False, "down")
+        while await dig() != ["10.0.0.1"]:
+            await asyncio.sleep(0.01)
+        coord_cluster.kill_all()
+        await until(lambda: events[-1].name == "disconnected")
+        assert await dig("+tcp") == ["10.0.0.1"]
+
+        coord_cluster.heal()
+        server.cancel()
+        await asyncio.wait([server])
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.bind(("127.0.0.1", port))
+
+
+async def test_idle_connections_do_not_lock_clients_out(monkeypatch):
+    """At the limit the least recently used connection closes, and so does one that stalls."""
+    monkeypatch.setattr(listener, "TCP_CONNECTIONS_MAX", 1)
+    port, query = free_port(), dns.message.make_query("web.service.coord", "A")
+    async with listener.listening("127.0.0.1", port, lambda wire, _: _send(wire)):
+        idle, writer = await asyncio.open_connection("127.0.0.1", port)
+        with contextlib.closing(writer):
+            reply = await dns.asyncquery.tcp(query, "127.0.0.1", port=port)
+            assert _data(reply.answer) == ["10.0.0.1"]
+            assert await idle.read() == b""
+
+        monkeypatch.setattr(listener, "TCP_IDLE_S", 0.05)
+        stalled, writer = await asyncio.open_connection("127.0.0.1", port)
+        with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+            writer.write(b"\x00")
+            assert await stalled.read() == b""

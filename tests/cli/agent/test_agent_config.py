@@ -1,0 +1,173 @@
+"""The agent's file, its process and its systemd unit."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from coord.cli.agent import config
+from coord.model.errors import ConfigError
+from coord_client import connect
+from tests.integration.processes import free_port
+
+ROOT = Path(__file__).parents[3]
+WEB = '[[register]]\nname = "web"\naddress = "10.0.0.1"\nport = 80\n'
+CRON = '[[cron]]\nschedule = "@daily"\npath = "/job"\ncommand = "true"\n'
+RENDER = '[[render]]\ntemplate = "t.j2"\ndest = "out"\n'
+
+
+@pytest.fixture
+def load(tmp_path):
+    """Load a file with the given text."""
+
+    def loaded(text, **overrides):
+        (tmp_path / "a.toml").write_text(text)
+        return config.load(tmp_path / "a.toml", overrides)
+
+    return loaded
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", "a.toml: there are no tasks"),
+        ("[dns]\nttl = \n", "line 2: invalid TOML"),
+        ('[dns]\nlisten = [\n"a",\n\n', "line 2: invalid TOML"),
+        ("\n[[regster]]\n", "line 2: unknown key 'regster'; did you mean 'register'"),
+        (f"{WEB}{WEB}wieght = 2", "line 9: [register] unknown key 'wieght'; did you mean 'weight'"),
+        (f"{WEB}hosts = 'h'", "line 5: [register] unknown key 'hosts'; connection settings go"),
+        (f"{WEB}weight = 0", "line 5: [register]"),
+        (f"{WEB}weight = true", "line 5: [register] weight must be a string or a number"),
+        (f"{WEB}backup = 'no'", "line 5: [register] backup must be true or false"),
+        (f"{WEB}tags = ['a b']", "line 5: [register] tag: invalid tag"),
+        (f"{WEB}rise = 2", "line 5: [register] rise needs check_tcp"),
+        (f"{WEB}[register.check]\n\nhtp = 'x'", "line 7: [register] unknown key 'check_htp'"),
+        (f"{WEB}command = '''\nrise = 1\n[dns]\n'''\nrise = 'x'", "line 9: [register] rise:"),
+        (f"{CRON}{WEB.replace('port = 80', '')}", "line 5: [register] missing key port"),
+        (CRON.replace("@daily", "* *"), "line 2: [cron] invalid schedule"),
+        (CRON.replace("/job", "job"), "line 3: [cron] path:"),
+        (CRON.replace('"true"', "[]"), "line 4: [cron] command must not be empty"),
+        (f"{CRON}timezone = 'X'", "line 5: [cron] timezone 'X' is unknown"),
+        (f"{CRON}max-delay = 1\nmax_delay = 2", "line 6: [cron] max_delay is set twice"),
+        (f"{CRON}{CRON}keep = 1", "line 5: an earlier table already defines cron /job"),
+        ("\ndns = [{ttl = 'soon'}]", "line 2: [dns] ttl:"),
+        ("[dns]\nttl =\u00a01", "line 2: invalid TOML: Invalid value (the line contains a no-break"),
+        ("dns = 1", "line 1: dns must be a table"),
+        ("timeout = 1\nhosts = 'h:x'\n[dns]", "line 2: hosts:"),
+        ("timeout = 1\nauth_file = 'none'\n[dns]", "line 2: auth_file:"),
+    ],
+)
+def test_errors_name_their_line(load, text, expected):
+    """Syntax errors, unknown keys and bad values all point at the place to fix."""
+    with pytest.raises(ConfigError, match=re.escape(expected)):
+        load(text)
+
+
+def test_equivalent_spellings(load):
+    """Rewriting a table without changing its meaning restarts nothing."""
+    first = load(f"{WEB}tag = 'a'\ncheck_tcp = '10.0.0.1:80'\ndrain_time = 60")
+    second = load(f"{WEB}tags = ['a']\ncheck.tcp = true\ndrain-time = '1m'\nbackup = false")
+
+    assert first.tasks == second.tasks
+
+
+def test_values_are_never_options(load):
+    """A value that starts with a dash stays a value."""
+    text = CRON.replace('"true"', '["--keep", "--", "1"]') + "identity = '--keep'"
+    settings = load(text).tasks[0].task.settings
+
+    assert (settings.command, settings.identity) == (("--keep", "--", "1"), "--keep")
+
+
+def test_connection_settings(load, tmp_path):
+    """Files are relative to the configuration, and the command line overrides it."""
+    (tmp_path / "auth").write_text("digest:a:b\n")
+    text = "hosts = ['a:1', 'b:2/app']\ntimeout = 3\nauth_file = 'auth'\n[dns]"
+    target = load(text).target
+
+    assert (target.hosts, target.timeout_s) == ("a:1,b:2/app", 3)
+    assert target.auth == (("digest", "a:b"),)
+    assert load(text, hosts="c:3").target.hosts == "c:3"
+
+
+def test_templates(load, tmp_path):
+    """A changed template changes the task, and a broken one is reported with both lines."""
+    (tmp_path / "t.j2").write_text("one")
+    first = load(RENDER).tasks
+    (tmp_path / "t.j2").write_text("two")
+    assert load(RENDER).tasks != first
+
+    (tmp_path / "t.j2").write_text("\n\n{% if %}")
+    with pytest.raises(ConfigError, match=r"a\.toml, line 2: .*t\.j2\D+3"):
+        load(RENDER)
+
+    shipped = load(RENDER.replace("t.j2", "haproxy") + "var = {service = 'web'}").tasks[0].task
+    assert shipped.settings.variables == (("service", "web"),)
+    assert shipped.settings.dest == tmp_path / "out"
+
+
+def test_tls_table(load):
+    """The keys of [tls] are the --tls-* options."""
+    assert load("tls = true\n[dns]").target.tls is not None
+    with pytest.raises(ConfigError, match=r"line 3: .*missing\.crt"):
+        load("[dns]\n[tls]\nca = 'missing.crt'")
+
+
+@pytest.mark.integration
+async def test_reload_and_stop(coord_cluster, tmp_path):
+    """SIGHUP applies a valid file and rejects an invalid one; SIGTERM deregisters."""
+    file = tmp_path / "a.toml"
+    web = f"{WEB}drain_time = 0\n"
+    file.write_text(f"hosts = '{coord_cluster.hosts}'\n{web}")
+    command = [sys.executable, "-m", "coord", "agent", "--config", file, "--json"]
+    agent = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
+
+    async def event(*names):
+        while (found := json.loads(await agent.stdout.readline()))["event"] not in names:
+            pass
+        return found
+
+    async def reload(text, hosts=coord_cluster.hosts):
+        file.write_text(f"hosts = '{hosts}'\n{text}")
+        agent.send_signal(signal.SIGHUP)
+        return await event("reloaded", "reload_failed")
+
+    try:
+        async with connect(coord_cluster.hosts) as client:
+            await event("registered")
+            before = await client.exists("/services/web/10.0.0.1:80")
+            assert "line 7" in (await reload(f"{web}x = 1"))["error"]
+            nowhere = f"127.0.0.1:{free_port()}"
+            assert nowhere in (await reload(f"timeout = 0.1\n{web}", nowhere))["error"]
+            counts = await reload(web + CRON)
+            assert (counts["started"], counts["stopped"], counts["unchanged"]) == (1, 0, 1)
+            assert (await client.exists("/services/web/10.0.0.1:80")).czxid == before.czxid
+
+            assert (await reload(f"timeout = 20\n{web}"))["stopped"] == 2
+            await event("registered")
+            agent.terminate()
+            await event("stopped")
+            assert await agent.wait() == 0
+            assert await client.exists("/services/web/10.0.0.1:80") is None
+    finally:
+        if agent.returncode is None:
+            agent.kill()
+        await agent.communicate()
+
+
+@pytest.mark.needs("systemd-analyze")
+def test_systemd_accepts_the_unit(tmp_path):
+    """systemd-analyze knows every directive."""
+    unit = tmp_path / "coord-agent.service"
+    text = (ROOT / "deploy" / "systemd" / unit.name).read_text()
+    unit.write_text(text.replace("/opt/coord/bin/coord", "/bin/true"))
+    run = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=False)
+
+    assert (run.returncode, run.stdout, run.stderr) == (0, b"", b"")
