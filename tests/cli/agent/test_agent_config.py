@@ -58,7 +58,10 @@ def load(tmp_path):
         (f"{CRON}max-delay = 1\nmax_delay = 2", "line 6: [cron] max_delay is set twice"),
         (f"{CRON}{CRON}keep = 1", "line 5: an earlier table already defines cron /job"),
         ("\ndns = [{ttl = 'soon'}]", "line 2: [dns] ttl:"),
-        ("[dns]\nttl =\u00a01", "line 2: invalid TOML: Invalid value (the line contains a no-break"),
+        (
+            "[dns]\nttl =\u00a01",
+            "line 2: invalid TOML: Invalid value (the line contains a no-break",
+        ),
         ("dns = 1", "line 1: dns must be a table"),
         ("timeout = 1\nhosts = 'h:x'\n[dns]", "line 2: hosts:"),
         ("timeout = 1\nauth_file = 'none'\n[dns]", "line 2: auth_file:"),
