@@ -1,11 +1,13 @@
-"""Administrative requests: status, membership, sessions and history."""
+"""Administrative requests: status, membership, sessions, history and accounts."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+import math
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any
 
 from coord.model import requests as rq
+from coord.model.errors import BadArgumentsError, NoAuthError
 from coord.model.znode import Stat
 from coord_client.operations import Kind
 from coord_client.values import Digest, LogRun, Members
@@ -37,6 +39,8 @@ class Admin:
     async def status(self, timeout_s: float | None = None) -> dict[str, Any]:
         """Return the server's role, term, leader, revisions, members and counters."""
         (status,) = await self._call(rq.STATUS, timeout_s=timeout_s)
+        if status.get("login_required"):
+            raise NoAuthError("authentication required: this server denies anonymous clients")
         return dict(status)
 
     async def digest(self) -> Digest:
@@ -119,3 +123,121 @@ class Admin:
         """Describe an open session, or report why it ended (retained for ten minutes)."""
         (story,) = await self._call(rq.WHY_SESSION, {"session": session_id})
         return dict(story)
+
+    # --- users, roles and tokens ----------------------------------------------------------------
+
+    async def _change_accounts(self, action: str, **arguments: object) -> str:
+        given = {key: value for key, value in arguments.items() if value is not None}
+        (token,) = await self._call(rq.ACCOUNT_CHANGE, {"action": action, **given}, kind=Kind.ONCE)
+        return str(token)
+
+    async def _list_accounts(self, kind: str, key: str, user: str = "") -> list[dict[str, Any]]:
+        found: list[dict[str, Any]] = []
+        more = True
+        while more:
+            after = found[-1][key] if found else ""
+            page, more = await self._call(rq.ACCOUNTS, {"kind": kind, "after": after, "name": user})
+            found += page
+        return found
+
+    async def users(self) -> list[dict[str, Any]]:
+        """Return the users: name, roles, certificate, and whether password and sasl are enabled."""
+        return await self._list_accounts("users", "name")
+
+    async def add_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        roles: Iterable[str] = (),
+        sasl: bool = False,
+        certificate: str | None = None,
+    ) -> None:
+        """Create a user. Raises NodeExistsError, or NoNodeError for an unknown role.
+
+        ``sasl`` also allows SASL DIGEST-MD5, for which servers store an MD5 hash of the password.
+        ``certificate`` is the subject of the client certificates that log in as this user.
+        """
+        await self._change_accounts(
+            "add_user",
+            name=name,
+            password=password,
+            add_roles=_names(roles),
+            sasl=sasl,
+            certificate=certificate,
+        )
+
+    async def update_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        add_roles: Iterable[str] = (),
+        remove_roles: Iterable[str] = (),
+        sasl: bool | None = None,
+        certificate: str | None = None,
+    ) -> None:
+        """Change a user atomically. None keeps a value; "" disables a password or certificate.
+
+        Enabling ``sasl`` requires ``password``.
+        """
+        await self._change_accounts(
+            "update_user",
+            name=name,
+            password=password,
+            add_roles=_names(add_roles),
+            remove_roles=_names(remove_roles),
+            sasl=sasl,
+            certificate=certificate,
+        )
+
+    async def delete_user(self, name: str) -> None:
+        """Delete a user and its tokens, and close its connections."""
+        await self._change_accounts("delete_user", name=name)
+
+    async def roles(self) -> list[dict[str, Any]]:
+        """Return the roles: name, and grants as {path: access}."""
+        return await self._list_accounts("roles", "name")
+
+    async def add_role(self, name: str, grants: Mapping[str, str] | None = None) -> None:
+        """Create a role. ``grants`` maps paths to "read", "write" or "admin".
+
+        Granted paths are absolute: the client's chroot is not added.
+        """
+        pairs = [list(pair) for pair in (grants or {}).items()]
+        await self._change_accounts("add_role", role=name, grants=pairs)
+
+    async def grant(self, role: str, access: str, path: str) -> None:
+        """Set the role's access to ``path`` and its descendants: "read", "write" or "admin"."""
+        await self._change_accounts("grant", role=role, access=access, path=path)
+
+    async def revoke(self, role: str, path: str) -> None:
+        """Remove the role's grant on ``path``. Raises NoNodeError if there is none."""
+        await self._change_accounts("revoke", role=role, path=path)
+
+    async def delete_role(self, name: str) -> None:
+        """Delete a role. Raises BadArgumentsError while a user has it."""
+        await self._change_accounts("delete_role", role=name)
+
+    async def tokens(self, user: str | None = None) -> list[dict[str, Any]]:
+        """Return all tokens, or one user's: id, user, created_ms, expires_ms, description."""
+        return await self._list_accounts("tokens", "id", user or "")
+
+    async def create_token(
+        self, user: str, *, ttl_s: float | None = None, description: str = ""
+    ) -> str:
+        """Return a new bearer token, for use as ``auth=[("token", token)]``."""
+        if ttl_s is not None and not 0 < ttl_s < 2**40:
+            raise BadArgumentsError("a token's lifetime must be positive and at most 100 years")
+        ttl_ms = None if ttl_s is None else math.ceil(ttl_s * 1_000)
+        return await self._change_accounts(
+            "create_token", name=user, ttl_ms=ttl_ms, description=description
+        )
+
+    async def revoke_token(self, token_id: str) -> None:
+        """Revoke a token and close its connections. A token has the form coord_ID_SECRET."""
+        await self._change_accounts("revoke_token", id=token_id)
+
+
+def _names(roles: Iterable[str]) -> list[str]:
+    return [roles] if isinstance(roles, str) else list(roles)

@@ -235,7 +235,7 @@ class Admin:
             # Clients identify the cluster before they send it their credentials.
             probe = {key: status[key] for key in ("cluster", "node", "leader")}
             return [{**probe, "members": [], "login_required": True}]
-        return [status]
+        return [{**status, "auth_required": self.gateway.logins.is_required}]
 
     def _do_digest(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         del conn, arguments

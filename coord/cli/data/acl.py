@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
 
@@ -15,8 +14,6 @@ from coord.cli.data import acl_syntax, reading
 from coord.model.acl import ADMIN, Acl
 from coord.model.errors import BadArgumentsError
 from coord.model.types import ReadLevel
-
-PASSWORD_VARIABLE: Final = "COORD_PASSWORD"  # noqa: S105 - the name of a variable
 
 
 class EntryType(click.ParamType[Acl]):
@@ -80,6 +77,8 @@ def set_command(target: Target, path: str, entries: tuple[Acl, ...], version: in
       world:anyone:r          anyone can read
       auth::cdrwa             full access for this command's authenticated identities
       digest:USER:HASH:cdrwa  full access for one user (see `coord acl digest`)
+      sasl:alice:rw           the user alice can read and write (see `coord user`)
+      x509:CN=web:r           clients with this TLS certificate can read
       ip:10.0.0.0/8:rw        clients in this network can read and write
     """
     stat = context.call(target, lambda client: client.set_acl(path, entries, version=version))
@@ -93,11 +92,7 @@ def set_command(target: Target, path: str, entries: tuple[Acl, ...], version: in
 
 @acl_group.command("digest")
 @click.argument("user")
-@click.option(
-    "--password-file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help=f"Read the password from this file's first line instead of {PASSWORD_VARIABLE}.",
-)
+@credentials.password_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def digest_command(user: str, password_file: Path | None, as_json: bool) -> None:
     r"""Print the ACL identity digest:USER:HASH for a user and password.
@@ -112,15 +107,8 @@ def digest_command(user: str, password_file: Path | None, as_json: bool) -> None
     from coord_client import digest_id
 
     click.get_current_context().find_root().meta["coord.json"] = as_json
-    found = digest_id(user, _password(user, password_file))
+    found = digest_id(user, credentials.new_password(user, password_file))
     if as_json:
         output.json_line({"scheme": "digest", "id": found})
     else:
         output.echo(f"digest:{found}")
-
-
-def _password(user: str, file: Path | None) -> str:
-    if file is not None:
-        return credentials.text_of(file).partition("\n")[0].removesuffix("\r")
-    given = os.environ.get(PASSWORD_VARIABLE)
-    return given if given is not None else credentials.asked_password(user, confirm=True)

@@ -93,7 +93,18 @@ def _ip(who: str) -> str:
 
 
 def _x509(who: str) -> str:
-    return "" if who else "an x509 id must be a certificate subject"
+    return "" if "=" in who else "an x509 id must be a certificate subject, such as CN=alice"
 
 
-_CHECKS: Final = {"world": _world, "auth": _auth, "digest": _digest, "ip": _ip, "x509": _x509}
+def _sasl(who: str) -> str:
+    return "" if who else "a sasl id must be a user name"
+
+
+_CHECKS: Final = {
+    "world": _world,
+    "auth": _auth,
+    "digest": _digest,
+    "ip": _ip,
+    "sasl": _sasl,
+    "x509": _x509,
+}

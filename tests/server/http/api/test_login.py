@@ -178,6 +178,6 @@ async def test_a_password_that_anybody_could_read_is_not_taken(
     basic = {"Authorization": "Basic YW5uOnNlY3JldA==", **headers}
     assert (await api.refused("GET", "/v1/nodes/", headers=basic)).status == 403
     assert (await api.get("/v1/login", headers=headers))["possible"] is False
-    for wrong in ("Bearer x", "Basic", "Basic ?", "x"):
+    for wrong in ("Bearer", "Basic", "Basic ?", "x"):
         header = {"Authorization": wrong}
         assert (await api.refused("GET", "/v1/nodes/", headers=header)).status == 400

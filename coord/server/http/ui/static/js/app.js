@@ -11,13 +11,17 @@ class App extends EventTarget {
     this.live = new Live();
     /** The newest pulse: node, leader, term, revision, members …; null before the first. */
     this.pulse = null;
-    /** { user, super, csrf, possible } as /v1/login says. */
-    this.login = { user: null, super: false, csrf: null, possible: false };
+    /** { user, super, csrf, possible, required } as /v1/login says. */
+    this.login = { user: null, super: false, csrf: null, possible: false, required: false };
     /** The revision at which the tree is looked at; null is now. */
     this.asOf = null;
     this.live.addEventListener("pulse", ({ detail }) => {
       this.pulse = detail;
       this.dispatchEvent(new Event("pulse"));
+    });
+    // The server ends the stream when a login expires or is revoked.
+    this.live.addEventListener("state", () => {
+      if (this.live.state === "lost") this.refreshLogin().catch(() => {});
     });
   }
 
@@ -30,7 +34,7 @@ class App extends EventTarget {
   }
 
   setLogin(login) {
-    const changed = login.user !== this.login.user;
+    const changed = login.user !== this.login.user || login.required !== this.login.required;
     this.login = login;
     if (!changed) return;
     this.live.renew();

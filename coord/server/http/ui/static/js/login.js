@@ -32,7 +32,9 @@ export function signIn() {
       h(
         "p.muted",
         {},
-        "Enter the credentials of a digest ACL entry. There are no accounts: a wrong password signs in without that user's permissions.",
+        app.login.required
+          ? "This cluster requires a login."
+          : "Enter a user's name and password. Any other name signs in as a digest identity, whose password only ACLs check.",
       ),
       field("User", user),
       field("Password", password),

@@ -1,8 +1,9 @@
 // Starts the page and shows the view that the address names.
 
 import { app, toast } from "/page/js/app.js";
-import { replace } from "/page/js/dom.js";
+import { h, replace } from "/page/js/dom.js";
 import { renewTimes } from "/page/js/format.js";
+import { signIn } from "/page/js/login.js";
 import { parseAddress } from "/page/js/paths.js";
 import { Shell } from "/page/js/shell.js";
 import { ClusterView } from "/page/js/views/cluster.js";
@@ -22,7 +23,19 @@ function viewOf(name) {
   return views.get(name);
 }
 
+/** Replaces the views while the cluster requires a login. */
+function showSignIn() {
+  shown?.leave();
+  shown = null;
+  const button = h("button.primary", { type: "button", onclick: () => signIn() }, "Sign in");
+  replace(main, h("div.empty", {}, h("h1", {}, "Sign in required"), h("p", {}, "This cluster denies anonymous access."), button));
+}
+
 function route() {
+  if (app.login.required) {
+    showSignIn();
+    return;
+  }
   const place = parseAddress(location.hash);
   const name = place.view in MAKERS ? place.view : "tree";
   const view = viewOf(name);
@@ -54,6 +67,9 @@ document.addEventListener("keydown", (event) => {
 
 setInterval(() => document.hidden || renewTimes(main), 5000);
 window.addEventListener("hashchange", route);
-app.refreshLogin().catch(() => {});
-app.live.schedule(0);
+// What the page has loaded depends on the user's roles, so it starts afresh when they may differ.
+await app.refreshLogin().catch(() => {});
+const wasRequired = app.login.required;
+app.addEventListener("login", () => app.login.required !== wasRequired && location.reload());
+if (!wasRequired) app.live.schedule(0);
 route();

@@ -77,7 +77,7 @@ export class Shell {
   }
 
   draw() {
-    const [tone, word] = standing(app.pulse, app.live.state);
+    const [tone, word] = app.login.required ? ["doubt", "signed out"] : standing(app.pulse, app.live.state);
     replace(
       this.pulse,
       h(`span.dot.is-${tone}`, { "aria-hidden": "true" }),

@@ -1,0 +1,88 @@
+"""``coord role``: manage roles and their grants."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from coord.cli.common import context
+from coord.cli.common.arguments import PATH, path_argument
+from coord.cli.common.context import Target
+from coord.cli.security import accounts
+
+
+@click.group("role")
+def role_group() -> None:
+    r"""Manage roles and their grants.
+
+    A grant covers a path and everything below it. ACLs still apply to read and write grants.
+    The built-in role admin has admin access to /, which includes users and the cluster.
+
+    \b
+    Access levels:
+      read   get, list and watch
+      write  also create, set and delete
+      admin  also change ACLs, whatever the current ACLs say
+    """
+
+
+@role_group.command("add")
+@click.argument("name")
+@click.option("--read", multiple=True, type=PATH, help="Grant read access. Repeatable.")
+@click.option("--write", multiple=True, type=PATH, help="Grant write access. Repeatable.")
+@click.option("--admin", multiple=True, type=PATH, help="Grant admin access. Repeatable.")
+@context.data_options
+def add_command(target: Target, name: str, **paths: tuple[str, ...]) -> None:
+    r"""Create the role NAME.
+
+    \b
+    Example:
+      coord role add app --write /app --read /config
+    """
+    grants = {path: access for access in ("read", "write", "admin") for path in paths[access]}
+    accounts.call(target, lambda admin: admin.add_role(name, grants))
+    accounts.report(target, "role", name, "created")
+
+
+@role_group.command("grant")
+@click.argument("name")
+@click.argument("access", type=click.Choice(["read", "write", "admin"]))
+@path_argument
+@context.data_options
+def grant_command(target: Target, name: str, access: str, path: str) -> None:
+    """Give the role NAME access to PATH, replacing its previous grant on PATH."""
+    accounts.call(target, lambda admin: admin.grant(name, access, path))
+    accounts.report(target, "role", name, "updated")
+
+
+@role_group.command("revoke")
+@click.argument("name")
+@path_argument
+@context.data_options
+def revoke_command(target: Target, name: str, path: str) -> None:
+    """Remove the grant on PATH from the role NAME. Open connections are affected immediately."""
+    accounts.call(target, lambda admin: admin.revoke(name, path))
+    accounts.report(target, "role", name, "updated")
+
+
+@role_group.command("delete")
+@click.argument("name")
+@context.data_options
+def delete_command(target: Target, name: str) -> None:
+    """Delete the role NAME. Fails while a user has it."""
+    accounts.call(target, lambda admin: admin.delete_role(name))
+    accounts.report(target, "role", name, "deleted")
+
+
+@role_group.command("list")
+@context.data_options
+def list_command(target: Target) -> None:
+    """List the roles and their grants."""
+
+    def rows(role: dict[str, Any]) -> list[tuple[str, ...]]:
+        grants = role["grants"] or {"": "-"}
+        return [(role["name"], access, path) for path, access in grants.items()]
+
+    roles = accounts.call(target, lambda admin: admin.roles())
+    accounts.show(target, roles, ("role", "access", "path"), rows)

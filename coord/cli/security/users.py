@@ -1,0 +1,153 @@
+"""``coord user``: manage the replicated users."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from coord.cli.common import context, credentials, output
+from coord.cli.common.context import Target
+from coord.cli.security import accounts
+
+if TYPE_CHECKING:
+    from coord_client.admin import Admin
+
+_SASL_HELP: Final = "Also allow SASL DIGEST-MD5. This stores an MD5 hash of the password."
+_CERTIFICATE_HELP: Final = (
+    "Log in clients whose TLS certificate has this subject, such as CN=alice."
+)
+
+
+@click.group("user")
+def user_group() -> None:
+    """Manage users and their passwords.
+
+    A user can access only the paths that its roles grant; see `coord role`.
+    """
+
+
+@user_group.command("add")
+@click.argument("name")
+@click.option("--role", "roles", multiple=True, metavar="ROLE", help="Assign a role. Repeatable.")
+@credentials.password_option
+@click.option("--no-password", is_flag=True, help="The user logs in with tokens only.")
+@click.option("--sasl", is_flag=True, help=_SASL_HELP)
+@click.option("--certificate", metavar="SUBJECT", help=_CERTIFICATE_HELP)
+@context.data_options
+def add_command(
+    target: Target,
+    name: str,
+    roles: tuple[str, ...],
+    password_file: Path | None,
+    no_password: bool,
+    sasl: bool,
+    certificate: str | None,
+) -> None:
+    r"""Create the user NAME.
+
+    Prompts for the password unless --password-file, COORD_PASSWORD, --no-password or --certificate
+    is given.
+
+    \b
+    Examples:
+      coord user add root --role admin
+      coord user add web --role app --certificate CN=web
+    """
+    if no_password and (password_file or sasl):
+        raise click.UsageError("--no-password cannot be combined with --password-file or --sasl")
+    has_password = bool(password_file or sasl) or not (no_password or certificate)
+    password = credentials.new_password(name, password_file) if has_password else None
+
+    async def add(admin: Admin) -> dict[str, Any]:
+        status = await admin.status()
+        await admin.add_user(
+            name, password=password, roles=roles, sasl=sasl, certificate=certificate
+        )
+        return status
+
+    status = accounts.call(target, add)
+    accounts.report(target, "user", name, "created")
+    if not roles:
+        output.note(f"{name} has no access yet: run `coord user update {name} --add-role ROLE`")
+    if not status.get("auth_required"):
+        output.note("roles do not restrict anonymous clients: set auth.required on every server")
+
+
+@user_group.command("passwd")
+@click.argument("name")
+@credentials.password_option
+@click.option("--sasl", is_flag=True, help=_SASL_HELP)
+@context.data_options
+def passwd_command(target: Target, name: str, password_file: Path | None, sasl: bool) -> None:
+    """Set the password of NAME and disconnect the clients that used the old one.
+
+    Users can change their own password. Tokens stay valid.
+    """
+    password = credentials.new_password(name, password_file)
+    accounts.call(target, lambda it: it.update_user(name, password=password, sasl=sasl or None))
+    accounts.report(target, "user", name, "updated")
+
+
+@user_group.command("update")
+@click.argument("name")
+@click.option("--add-role", multiple=True, metavar="ROLE", help="Assign a role. Repeatable.")
+@click.option("--remove-role", multiple=True, metavar="ROLE", help="Remove a role. Repeatable.")
+@click.option("--certificate", metavar="SUBJECT", help=_CERTIFICATE_HELP)
+@click.option("--no-certificate", is_flag=True, help="Disable login by certificate.")
+@click.option("--no-password", is_flag=True, help="Disable login by password.")
+@click.option("--no-sasl", is_flag=True, help="Disable SASL and delete its password hash.")
+@context.data_options
+def update_command(target: Target, name: str, **given: Any) -> None:
+    """Change the roles or login methods of NAME. Open connections are affected immediately."""
+    if not any(given.values()):
+        raise click.UsageError("nothing to change: give at least one option")
+    if given["certificate"] and given["no_certificate"]:
+        raise click.UsageError("--certificate cannot be combined with --no-certificate")
+    accounts.call(
+        target,
+        lambda admin: admin.update_user(
+            name,
+            add_roles=given["add_role"],
+            remove_roles=given["remove_role"],
+            certificate="" if given["no_certificate"] else given["certificate"],
+            password="" if given["no_password"] else None,
+            sasl=False if given["no_sasl"] else None,
+        ),
+    )
+    accounts.report(target, "user", name, "updated")
+
+
+@user_group.command("delete")
+@click.argument("name")
+@context.data_options
+def delete_command(target: Target, name: str) -> None:
+    """Delete NAME and its tokens, and disconnect its clients."""
+    accounts.call(target, lambda admin: admin.delete_user(name))
+    accounts.report(target, "user", name, "deleted")
+
+
+@user_group.command("list")
+@context.data_options
+def list_command(target: Target) -> None:
+    """List the users with their roles and login methods."""
+
+    def rows(user: dict[str, Any]) -> list[tuple[str, ...]]:
+        methods = ",".join(it for it in ("password", "sasl", "certificate") if user[it])
+        roles = ",".join(user["roles"])
+        return [(user["name"], roles or "-", methods or "tokens only", user["certificate"] or "")]
+
+    users = accounts.call(target, lambda admin: admin.users())
+    accounts.show(target, users, ("user", "roles", "login", "certificate"), rows)
+
+
+@user_group.command("whoami")
+@context.data_options
+def whoami_command(target: Target) -> None:
+    """Print the identities and roles that the server sees for this command."""
+    for scheme, name in context.call(target, lambda client: client.who_am_i()):
+        if target.as_json:
+            output.json_line({"scheme": scheme, "id": name})
+        else:
+            output.echo(f"{scheme}:{name}".removesuffix(":"))
