@@ -21,7 +21,7 @@ from coord.store.tables.digest import MASK, Totals
 from coord.store.tables.journal import JournalTail, JournalWriter
 from coord.store.tables.journal_rows import ROW, pack_extra
 from coord.store.tables.records import Records
-from coord.store.tables.schema import FORMAT_VERSION, NO_CRC, PathKeys, Tables
+from coord.store.tables.schema import NO_CRC, PathKeys, Tables
 from coord.store.tables.sessions import SessionBatch, SessionRow, SessionTable
 from coord.store.tables.state import State
 from coord.store.tables.write_behind import BehindWriter
@@ -47,6 +47,7 @@ class Run:
         "batch",
         "ended_due",
         "first_block",
+        "format",
         "index",
         "journal",
         "limits",
@@ -84,6 +85,7 @@ class Run:
         )
         self.journal = JournalWriter(txn, tables.journal, self.totals, tail)
         self._history_before = state.history_size
+        self.format = state.format
         self.index = state.applied
         self.work = 0
         """Operations since the last pause."""
@@ -167,7 +169,7 @@ class Run:
     def state(self, before: State, term: int) -> State:
         """What is committed with this batch: digest and size without what is not folded."""
         return State(
-            FORMAT_VERSION,
+            self.format,
             self.index,
             term,
             self.log_ms,

@@ -8,6 +8,7 @@ import msgpack
 
 from coord.model import commands, requests
 from coord.model.errors import OK, NewerFormatError
+from coord.model.features import ACCOUNTS_LEVEL
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, Steps, obstacle
 from coord.store.apply.multi import apply_multi
@@ -19,7 +20,7 @@ from coord.store.apply.session_commands import (
     expire_session,
     open_session,
 )
-from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL
+from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
 
 
 def apply_command(run: Run, index: int, payload: bytes) -> Steps:
@@ -76,5 +77,8 @@ def _raise_feature_level(run: Run, level: int) -> None:
         packed: bytes = msgpack.packb(level)
         run.put("facts", FEATURE_LEVEL, packed)
         current = level
+        if level >= ACCOUNTS_LEVEL:
+            # An older release would ignore users and roles, so it must refuse to open this tree.
+            run.format = ACCOUNTS_FORMAT
     run.keep(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, (OK, None, ()))
     run.answer(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, OK, (current,))

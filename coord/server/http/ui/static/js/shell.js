@@ -41,7 +41,10 @@ export class Shell {
       this.user,
     );
     app.addEventListener("pulse", () => this.onPulse());
-    app.addEventListener("login", () => this.drawUser());
+    app.addEventListener("login", () => {
+      this.drawUser();
+      this.draw();
+    });
     app.addEventListener("as-of", () => this.drawNotices());
     app.live.addEventListener("state", () => this.draw());
     this.drawUser();
