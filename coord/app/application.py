@@ -18,6 +18,7 @@ import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import coord
@@ -39,6 +40,7 @@ from coord.tls.acceptor import PENDING_MAX
 if TYPE_CHECKING:
     from coord.app.tls import ServerTls
     from coord.config import Config
+    from coord.node.gateway.audit import Audit
     from coord.node.node import Node
     from coord.node.peers.transport import PeerTransport
     from coord.store.datadir.corruption_marker import Suspicion
@@ -57,6 +59,7 @@ GC_THRESHOLDS: Final = (20_000, 20, 1_000_000)
 """The oldest generation is never collected by itself: 77 ms with 200,000 watches."""
 CLOSED_PER_COLLECTION: Final = 20_000
 """Connections closed between two collections of everything, so that cycles do not pile up."""
+SPARE_DESCRIPTORS: Final = 512
 _NOT_ACCEPTED: Final = "socket.accept()"
 """How asyncio begins to tell that it lacks descriptors or memory for a connection, and that it will
 try again. uvloop does so silently."""
@@ -76,8 +79,7 @@ def run(
     config = wiring.with_secrets(config)
     logs.set_up(config.node.id, config.log.format, config.log.level)
     tls = wiring.make_tls(config)
-    handshakes_max = PENDING_MAX * len(tls.acceptors) if tls else 0
-    _raise_descriptor_limit(config.limits.connections_max, handshakes_max)
+    config = _within_descriptor_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with contextlib.ExitStack() as sockets:
         client = sockets.enter_context(binding.bind(config.node.client, "client"))
@@ -90,6 +92,7 @@ def run(
             log.warning(
                 "peers are not authenticated: any host that can reach the peer port can change data"
             )
+        audit = sockets.enter_context(wiring.open_audit(config))
         suspicion = sockets.enter_context(fatal_signals.remembered(config.node.dir))
         application = Application(
             config,
@@ -97,6 +100,7 @@ def run(
             os.environ if environment is None else environment,
             suspicion,
             tls,
+            audit,
         )
         sockets.callback(application.has_ended)
         # Leaving the runner may wait for a name that is being resolved: the deadline covers that.
@@ -114,21 +118,26 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return factory
 
 
-def _raise_descriptor_limit(connections_max: int, handshakes_max: int = 0) -> None:
-    """Allow as many descriptors as the configured connections need, or say that it cannot be."""
+def _within_descriptor_limit(config: Config) -> Config:
+    """Raise the open file limit for the configured connections, or else accept fewer of them:
+    clients must not take the descriptors that the log, snapshots and peers need."""
     import resource  # noqa: PLC0415 - POSIX only
 
-    wanted = connections_max + 256
+    spare = SPARE_DESCRIPTORS + (2 * PENDING_MAX if config.tls.is_enabled else 0)
+    wanted = config.limits.connections_max + spare
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    ample = wanted + handshakes_max
-    if soft < ample:
-        allowed = ample if hard == resource.RLIM_INFINITY else min(ample, hard)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
-        if allowed < wanted:
-            log.warning(
-                "the open file limit is too low for limits.connections_max",
-                extra={"limits.connections_max": connections_max, "descriptors": allowed},
-            )
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return config
+    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+    possible = max(allowed // 4, allowed - spare)
+    if possible >= config.limits.connections_max:
+        return config
+    log.warning(
+        "the open file limit is too low for limits.connections_max: accepting fewer connections",
+        extra={"connections_max": possible, "descriptors": allowed},
+    )
+    return replace(config, limits=replace(config.limits, connections_max=possible))
 
 
 class Application:
@@ -141,7 +150,9 @@ class Application:
         environment: Mapping[str, str],
         suspicion: Suspicion,
         tls: ServerTls | None = None,
+        audit: Audit | None = None,
     ) -> None:
+        self._audit = audit
         self._tls = tls
         self._acceptors = tls.acceptors if tls else {}
         self._reloading: asyncio.Task[None] | None = None
@@ -201,8 +212,11 @@ class Application:
             transport.close()
             store.close(clean=True)
             return OK
-        node, writer = wiring.make_node(config, store, transport, self._parts, self._fatal)
+        node, writer = wiring.make_node(
+            config, store, transport, self._parts, self._fatal, self._tls
+        )
         remember_leaders(node, config.node.dir)
+        node.gateway.audit = self._audit
         if decision is not None:
             # Only now, with somebody to hear them, may the others send messages.
             transport.introduce(hello_after(hello, decision))
@@ -214,7 +228,7 @@ class Application:
         await _listening(starting, config.node.client, "client")
         facts = {"version": coord.__version__, "compiled": is_compiled()}
         log.info("serving", extra={"client": config.node.client, **facts})
-        http_server = await http_listener.start(config, node, http)
+        http_server = await http_listener.start(config, node, http, self._tls)
         self._watch_readiness(loop, node)
         self._feed_watchdog(loop)
         scrubber = self._make_scrubber(node, store)

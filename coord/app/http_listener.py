@@ -11,6 +11,7 @@ from coord.app import binding
 if TYPE_CHECKING:
     import socket
 
+    from coord.app.tls import ServerTls
     from coord.config import Config
     from coord.node.node import Node
     from coord.server.http.app import HttpDoor
@@ -23,18 +24,25 @@ def load() -> None:
     importlib.import_module("coord.server.http.app")
 
 
-async def start(config: Config, node: Node, sock: socket.socket | None) -> HttpDoor | None:
+async def start(
+    config: Config, node: Node, sock: socket.socket | None, tls: ServerTls | None = None
+) -> HttpDoor | None:
     """Serve HTTP on the bound socket; None without one. Raises ConfigError."""
     if sock is None:
         return None
     from coord.server.http.app import HttpDoor  # noqa: PLC0415 - see load()
+    from coord.server.http.monitoring.plaintext import require_tls  # noqa: PLC0415 - as above
 
-    listener = HttpDoor(node, config.node.http_names, config.node.http_trusted)
+    acceptor = tls.acceptors.get("http") if tls else None
+    names = tls.http_names if tls and acceptor else config.node.http_names
+    guards = [require_tls(acceptor.failures)] if acceptor and config.tls.http == "required" else []
+    listener = HttpDoor(node, names, config.node.http_trusted, first=guards)
     try:
-        await listener.start(sock)
+        await (listener.start(sock, acceptor.wrap) if acceptor else listener.start(sock))
     except OSError as error:
         raise binding.explained(error, config.node.http, "HTTP") from error
-    log.info("serving HTTP", extra={"http": config.node.http, "page": f"http://{_page(config)}/"})
+    page = f"{'https' if acceptor else 'http'}://{_page(config)}/"
+    log.info("serving HTTP", extra={"http": config.node.http, "page": page})
     return listener
 
 

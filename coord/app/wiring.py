@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import coord
 from coord.app.parts import LoopScheduler, Parts
@@ -16,6 +17,7 @@ from coord.config.parsers import optional_digest
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import TICK_MS
+from coord.node.gateway.audit import Audit
 from coord.node.node import Node
 from coord.node.peers.bootstrap import InitialMember, digest_of
 from coord.node.peers.hello import PROCESS_BYTES, Hello
@@ -24,6 +26,7 @@ from coord.node.peers.transport import DIAL_DELAY_MS_MAX, DIAL_TIMEOUT_S, PeerTr
 from coord.node.settings import NodeSettings
 from coord.raft.config import RaftConfig
 from coord.raft.types import NodeId
+from coord.server.audit_file import AuditFile
 from coord.server.threads import in_thread
 from coord.store.datadir import origin
 from coord.store.datadir.open import StoreOptions, open_member_store
@@ -141,6 +144,21 @@ def make_tls(config: Config) -> ServerTls | None:
     return ServerTls(config)
 
 
+@contextlib.contextmanager
+def open_audit(config: Config) -> Iterator[Audit | None]:
+    """The audit log, or None if there is none. Raises ConfigError."""
+    file = config.audit.file
+    if not file:
+        yield None
+        return
+    try:
+        sink = AuditFile(Path(file), config.node.id)
+    except OSError as error:
+        raise ConfigError(f"audit.file: cannot open {file}: {error.strerror}") from error
+    with contextlib.closing(sink):
+        yield Audit(sink, reads=config.audit.reads)
+
+
 def make_transport(
     config: Config,
     hello: Hello,
@@ -251,6 +269,7 @@ def make_node(
     transport: PeerTransport,
     parts: Parts,
     on_fatal: Callable[[BaseException], None],
+    tls: ServerTls | None = None,
 ) -> tuple[Node, MeasuredLogWriter]:
     """The member, and what makes its log durable. Call on the node's loop."""
     loop = asyncio.get_running_loop()
@@ -258,8 +277,12 @@ def make_node(
         store.log, loop.call_soon_threadsafe, loop.add_reader, direct=config.storage.direct_io
     )
     store.attach(loop.call_soon_threadsafe, writer)
+
+    def network_status() -> dict[str, Any]:
+        return {"tls": tls.status() if tls else None, "peer_errors": transport.last_errors()}
+
     node = Node(
-        settings_of(config, store),
+        replace(settings_of(config, store), network_status=network_status),
         store,
         parts.clock,
         LoopScheduler(loop),

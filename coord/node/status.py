@@ -32,6 +32,8 @@ class MemberStatus:
     is_leader: bool
     reachable: bool
     lag: int | None
+    error: str = ""
+    """Why this server cannot connect to it, if that is known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,8 @@ class NodeStatus:
     """The newest sample; None before the first."""
     leaders: tuple[Leadership, ...]
     """Oldest first."""
+    tls: dict[str, Any] | None = None
+    """Modes, expiry dates and handshake failures; None without TLS."""
 
     def as_dict(self) -> dict[str, Any]:
         """Plain values, for the wire and for JSON."""
@@ -132,6 +136,7 @@ class StatusSource(Protocol):
 def describe(node: StatusSource) -> NodeStatus:
     """Read everything once."""
     raft, machine = node.raft, node.store.machine
+    network = node.settings.network_status()
     return NodeStatus(
         node=int(node.id),
         version=node.settings.version,
@@ -159,7 +164,7 @@ def describe(node: StatusSource) -> NodeStatus:
         longest_stall_ms=node.ticker.longest_stall_ms,
         digest_alarm=node.digests.alarm,
         is_joint=raft.membership.is_joint,
-        members=_members(node),
+        members=_members(node, network.get("peer_errors", {})),
         disk=DiskStatus(
             tree=node.store.tree.used_bytes(),
             log=node.store.log.log_bytes(),
@@ -170,6 +175,7 @@ def describe(node: StatusSource) -> NodeStatus:
         ),
         digest=_digest(node),
         leaders=tuple(node.leaders.kept),
+        tls=network.get("tls"),
     )
 
 
@@ -178,7 +184,7 @@ def _digest(node: StatusSource) -> DigestStatus | None:
     return DigestStatus(samples[-1][0], f"{samples[-1][1]:016x}") if samples else None
 
 
-def _members(node: StatusSource) -> tuple[MemberStatus, ...]:
+def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, ...]:
     raft = node.raft
     matches = {follower.id: follower.match for follower in raft.statistics().progress}
     return tuple(
@@ -190,6 +196,7 @@ def _members(node: StatusSource) -> tuple[MemberStatus, ...]:
             is_leader=member.id == raft.leader,
             reachable=member.id == node.id or node.is_linked(member.id),
             lag=raft.last_index - matches[member.id] if member.id in matches else None,
+            error=errors.get(member.id, ""),
         )
         for member in raft.membership.members
     )

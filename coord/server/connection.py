@@ -188,6 +188,9 @@ class ClientConnection(asyncio.Protocol):
     def _open(self, codec: NativeCodec | ZooKeeperCodec) -> None:
         self._codec = codec
         self._conn = self._gateway.open(self, codec, self._address)
+        subject = self._transport.get_extra_info("subject") if self._transport else None
+        if subject:
+            self._gateway.logins.certificate(self._conn, subject)
         head, self._head = self._head, b""
         self.data_received(head)
 

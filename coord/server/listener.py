@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model.limits import DATA_BYTES_MAX
 from coord.node.peers.link import set_keepalive
 from coord.protocol.sniff import SNIFF_TIMEOUT_MS
-from coord.server.connection import ClientConnection, Words
+from coord.server.connection import Words
 from coord.server.newcomers import Newcomers
+from coord.server.pacing import PacedConnection, UnsentOutput
 from coord.tls.acceptor import Acceptor, Factory, FailureLog
 
 if TYPE_CHECKING:
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 KEEPALIVE_IDLE_S: Final = 30
 KEEPALIVE_INTERVAL_S: Final = 10
+BACKLOG: Final = 4_096
+"""When a server fails, all its clients connect to the others at once."""
 REFUSALS_PER_LINE: Final = 1_000
 """Refused connections per log line: a stampede must not fill the disk."""
 
@@ -50,6 +53,7 @@ class ClientListener:
         self.request_bytes_max = request_bytes_max
         self.before_input = before_input
         self.newcomers = Newcomers(SNIFF_TIMEOUT_MS)
+        self.unsent = UnsentOutput()
         self.refused = 0
         self.tls_failures = FailureLog("client")
         self._connections_max = connections_max
@@ -66,8 +70,14 @@ class ClientListener:
         loop = asyncio.get_running_loop()
         # Accepted sockets inherit it: a client that vanished is noticed in a minute, not never.
         set_keepalive(sock, KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S)
-        factory: Factory = self._accept if tls is None else tls.wrap(self._accept)
-        self._server = await loop.create_server(factory, sock=sock)
+        factory: Factory = self._accept
+        if tls is not None:
+            tls.pending_max = self._handshakes_max
+            factory = tls.wrap(factory)
+        self._server = await loop.create_server(factory, sock=sock, backlog=BACKLOG)
+
+    def _handshakes_max(self) -> int:
+        return max(1, self._connections_max - len(self._open))
 
     def _accept(self) -> ListenedConnection:
         return ListenedConnection(self)
@@ -128,7 +138,7 @@ class ClientListener:
             self._empty.set_result(None)
 
 
-class ListenedConnection(ClientConnection):
+class ListenedConnection(PacedConnection):
     """A client connection that is counted, and ahead of whose input a stall is noticed."""
 
     __slots__ = ("_host", "_listener", "_raw")
@@ -137,6 +147,7 @@ class ListenedConnection(ClientConnection):
         super().__init__(
             listener.gateway,
             listener.newcomers,
+            listener.unsent,
             words=listener.words,
             serves_zookeeper=listener.serves_zookeeper,
             request_bytes_max=listener.request_bytes_max,

@@ -20,8 +20,7 @@ thousands in one iteration would delay heartbeats beyond the election timeout.""
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 HANDSHAKE_BYTES_MAX: Final = 512 * 1_024
 """Leaves room for requests that follow the handshake at once."""
-PENDING_MAX: Final = 4_096
-"""Connections without a complete handshake, for each listener. The oldest makes room."""
+PENDING_MAX: Final = 256
 LOG_INTERVAL_S: Final = 10.0
 LOG_LINES_MAX: Final = 32
 """Within one interval, each address and cause is logged once, up to this many lines."""
@@ -77,6 +76,8 @@ class Acceptor:
         self.identify = identify
         self.allow_plaintext = allow_plaintext
         self.failures = FailureLog(listener)
+        self.pending_max: Callable[[], int] = lambda: PENDING_MAX
+        """Limits connections without a complete handshake. The oldest makes room for a new one."""
         self.plaintext: weakref.WeakSet[asyncio.BaseTransport] = weakref.WeakSet()
         self._pending: dict[_Accepted, asyncio.TimerHandle] = {}
         self._starting: dict[_Accepted, None] = {}
@@ -100,7 +101,7 @@ class Acceptor:
 
     def admit(self, stream: _Accepted) -> None:
         """Start the time limit of a new connection."""
-        if len(self._pending) >= PENDING_MAX:
+        while len(self._pending) >= self.pending_max():
             oldest = next(iter(self._pending))
             self.forget(oldest)
             oldest.abort()

@@ -22,7 +22,7 @@ LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 _HOST: Final = re.compile(r"(\*\.)?([a-z0-9_][a-z0-9_-]{0,62}\.)*[a-z_][a-z0-9_-]{0,62}")
 _CLIENT: Final = re.compile(r"\w[\w.@-]*")
-_RESERVED: Final = re.compile(r"server-\d+|ca\.(crt|key)", re.IGNORECASE)
+_RESERVED: Final = re.compile(r"servers|server-\d+|ca\.(crt|key)", re.IGNORECASE)
 _NAME_BYTES_MAX: Final = 64
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -37,11 +37,15 @@ class Holder(NamedTuple):
     """No hosts were given: those of the previous certificate apply."""
 
     @classmethod
-    def server(cls, server: int, hosts: list[str]) -> Holder:
-        """A server that clients reach at ``hosts`` or on loopback. Raises ValueError."""
+    def server(cls, ids: list[int], hosts: list[str]) -> Holder:
+        """A server, or several that share a certificate, at ``hosts`` and on loopback.
+
+        Raises ValueError.
+        """
         names = dict.fromkeys(map(_host_name, [*hosts, *LOOPBACK]))
-        uri = x509.UniformResourceIdentifier(server_uri(server))
-        return cls(f"server-{server}", (*names, uri), keeps_hosts=not hosts)
+        uris = [x509.UniformResourceIdentifier(server_uri(each)) for each in sorted(set(ids))]
+        name = f"server-{ids[0]}" if len(uris) == 1 else "servers"
+        return cls(name, (*names, *uris), keeps_hosts=not hosts)
 
     @classmethod
     def client(cls, name: str) -> Holder:

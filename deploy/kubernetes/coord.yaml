@@ -1,7 +1,8 @@
 # A three-server coord cluster: kubectl apply --namespace NAMESPACE -f deploy/kubernetes/coord.yaml
 #
-# Inside Kubernetes, clients connect to coord:2181, and HTTP is at coord:2381. Servers do not
-# authenticate each other, so the network plugin must enforce the NetworkPolicy below.
+# Inside Kubernetes, clients connect to coord:2181, and HTTP is at coord:2381. If the Secret
+# coord-tls exists, all ports require mutual TLS: see docs/operations/security.md. Without it, servers
+# do not authenticate each other, and the network plugin must enforce the NetworkPolicy below.
 # After raising `replicas`, add and promote each new server: see docs/operations/membership.md.
 apiVersion: v1
 kind: ServiceAccount
@@ -128,6 +129,7 @@ spec:
           command: ["/bin/sh", "-c"]
           args:
             - >-
+              if [ -e /etc/coord/tls/tls.crt ]; then export COORD_TLS_DIR=/etc/coord/tls; fi;
               exec coord serve --json-logs --id "$((${HOSTNAME##*-} + 1))"
               --advertise-peer "$HOSTNAME.coord-peers:2281"
               --advertise-client "$HOSTNAME.coord-peers:2181"
@@ -139,6 +141,7 @@ spec:
                 3=coord-2.coord-peers:2281/coord-2.coord-peers:2181/coord-2.coord-peers:2381
             - name: COORD_NODE_HTTP_NAMES
               value: coord,coord-0.coord-peers,coord-1.coord-peers,coord-2.coord-peers
+            # Has no effect while TLS is required.
             - name: COORD_PEERS_INSECURE
               value: "true"
           ports:
@@ -169,7 +172,11 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/coord}
             - {name: tmp, mountPath: /tmp}
+            # No subPath: renewed certificates must reach the running server.
+            - {name: tls, mountPath: /etc/coord/tls, readOnly: true}
       volumes:
+        - name: tls
+          secret: {secretName: coord-tls, optional: true, defaultMode: 288}  # 0440
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
   volumeClaimTemplates:

@@ -62,3 +62,32 @@ groups:
         annotations:
           summary: "the event loop of {{ $labels.instance }} stalls repeatedly"
           description: "The host is overloaded or was suspended. Stalls can trigger elections."
+
+      - alert: CoordCertificateExpiring
+        expr: 2 * 86400 <= coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
+          description: "Renew it: see docs/operations/security.md. No restart is needed."
+
+      - alert: CoordCertificateExpiryImminent
+        expr: coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 2 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 2 days"
+          description: "After that, peers and clients cannot connect. See docs/operations/security.md."
+
+      - alert: CoordCertificateReloadFailing
+        expr: coord_tls_reload_failing{job="coord"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its new certificate files"
+          description: "It still uses the previous ones, but could not restart. `coord status` gives the reason."
+
+      - alert: CoordAuditRecordsDropped
+        expr: increase(coord_audit_dropped_records_total{job="coord"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is losing audit records"
+          description: "The disk that holds audit.file is full, failing or too slow."

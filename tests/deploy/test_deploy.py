@@ -31,6 +31,10 @@ BAD = {
     "CoordFollowerBehind": 'coord_peer_lag_entries{job="coord", peer="2"} 20000+0',
     "CoordElections": 'coord_term{job="coord"} 1+1',
     "CoordStalls": 'coord_stalls_total{job="coord"} 0+1',
+    "CoordCertificateExpiring": 'coord_tls_expiry_timestamp_seconds{job="coord"} 900000+0',
+    "CoordCertificateExpiryImminent": 'coord_tls_expiry_timestamp_seconds{job="coord"} 60+0',
+    "CoordCertificateReloadFailing": 'coord_tls_reload_failing{job="coord"} 1+0',
+    "CoordAuditRecordsDropped": 'coord_audit_dropped_records_total{job="coord"} 0+1',
 }
 """For each alert what it is about: a series, its first value and how it grows."""
 GOOD = (
@@ -42,6 +46,8 @@ GOOD = (
     'coord_peer_lag_entries{job="coord", peer="2"} 100+0',
     'coord_term{job="coord"} 3+0',
     'coord_stalls_total{job="coord"} 1+0',
+    'coord_tls_expiry_timestamp_seconds{job="coord"} 9000000+0',
+    'coord_tls_reload_failing{job="coord"} 0+0',
 )
 """The same of a cluster that is well."""
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from coord.cli.common.ask import Answer
 from coord.cli.common.output import listed
+from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.errors import ConfigError
 
 BEHIND_MAX: Final = 10_000
@@ -26,6 +27,8 @@ class MemberView:
     """From the node that answered, on the peer port."""
     joining: bool = False
     """It votes once it has caught up."""
+    error: str = ""
+    """Why the node that answered cannot connect to it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +55,7 @@ class NodeView:
     is_joint: bool = False
     """A change of the members is under way."""
     alarms: tuple[str, ...] = ()
+    tls: dict[str, Any] | None = None
     error: str = ""
 
     @classmethod
@@ -80,6 +84,7 @@ class NodeView:
             members=members,
             is_joint=bool(fields.get("is_joint", False)),
             alarms=tuple(_alarms(fields)),
+            tls=fields.get("tls"),
         )
 
     @property
@@ -101,6 +106,7 @@ def _member(fields: dict[str, Any]) -> MemberView:
         str(fields.get("peer", "")),
         bool(fields.get("reachable", True)),
         role == "joining",
+        str(fields.get("error", "")),
     )
 
 
@@ -176,16 +182,21 @@ def _leader(voting: Sequence[NodeView]) -> int:
 
 
 def _nobody(views: Sequence[NodeView]) -> Diagnosis:
+    advice: tuple[str, ...] = (
+        "start the servers, or set their addresses with --hosts or COORD_HOSTS",
+        "to start a local cluster, run `coord dev`",
+    )
+    if any("TLS" in view.error for view in views):
+        advice = ("check the TLS options: see docs/operations/security.md",)
+    elif any(LOGIN_REQUIRED in view.error for view in views):
+        advice = ("log in with --auth-user, --auth-file or COORD_AUTH",)
     return Diagnosis(
         serving=False,
         healthy=False,
         leader=0,
         headline="no server is reachable",
         reasons=tuple(f"{view.address}: {view.error}" for view in views),
-        advice=(
-            "start the servers, or set their addresses with --hosts or COORD_HOSTS",
-            "to start a local cluster, run `coord dev`",
-        ),
+        advice=advice,
     )
 
 

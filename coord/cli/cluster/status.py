@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,11 +12,12 @@ from typing import Any
 
 import click
 
-from coord.cli.cluster import diagnosis
+from coord.cli.cluster import diagnosis, tls_report
 from coord.cli.cluster.diagnosis import Diagnosis, NodeView
 from coord.cli.common import ask, context, exits, output
 from coord.cli.common.context import Target
 from coord.model import requests
+from coord.model.text import printable
 
 PATIENCE_S = 2.0
 """How long one node may be silent before it counts as down; the whole command has --timeout."""
@@ -58,11 +60,14 @@ def status_command(target: Target) -> None:
     answers = context.run(gather(target, requests.STATUS))
     views = sorted(map(NodeView.of, answers), key=lambda view: view.id or sys.maxsize)
     found = diagnosis.diagnose(views)
+    warnings = tls_report.warnings(views, time.time())
     if target.as_json:
-        output.json_line(_as_json(answers, found))
+        output.json_line({**_as_json(answers, found), "warnings": warnings})
     else:
         _table(views, found).show()
         _verdict(found)
+        for warning in warnings:
+            click.echo(output.styled(printable(f"warning: {warning}"), output.DOUBTFUL))
     if not found.serving:
         click.get_current_context().exit(exits.UNAVAILABLE)
 
@@ -99,12 +104,14 @@ def plain(value: Any) -> Any:
 
 
 def _table(views: Sequence[NodeView], found: Diagnosis) -> output.Table:
-    table = output.Table(
-        ("server", "address", "role", "term", "applied", "sessions", "watches", "uptime", "version")
-    )
+    tls = ("tls", "expires") if any(view.tls for view in views) else ()
+    counts = ("term", "applied", "sessions", "watches")
+    table = output.Table(("server", "address", "role", *counts, "uptime", "version", *tls))
     for view in views:
         if not view.is_up:
-            table.add("-", view.address, output.Cell(view.error, output.BAD), *[""] * 6)
+            table.add(
+                "-", view.address, output.Cell(view.error, output.BAD), *[""] * (6 + len(tls))
+            )
             continue
         leads = view.id == found.leader
         table.add(
@@ -117,6 +124,7 @@ def _table(views: Sequence[NodeView], found: Diagnosis) -> output.Table:
             view.watches,
             output.elapsed(view.uptime_ms),
             view.version,
+            *(tls_report.cells(view) if tls else ()),
         )
     return table
 

@@ -10,8 +10,9 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
 
-from coord.model.errors import ConnectionLostError, CoordError, ProtocolError
-from coord.model.requests import Admin, Auth, Request
+from coord.model.authorization import LOGIN_REQUIRED
+from coord.model.errors import ConnectionLostError, CoordError, NoAuthError, ProtocolError
+from coord.model.requests import STATUS, Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
 from coord.tls.stream import dial
@@ -49,11 +50,14 @@ async def ask(
     arguments: dict[str, Any] | None = None,
     auth: Iterable[tuple[str, str]] = (),
     tls: ssl.SSLContext | None = None,
+    *,
+    anonymous: bool = False,
 ) -> tuple[Any, ...]:
     """The body of the answer, not empty. Limit the time with ``asyncio.timeout``.
 
-    ``auth``: (scheme, credential) to prove first. Raises CoordError as the node answered it,
-    ConnectionLostError if it did not.
+    ``auth``: (scheme, credential) to prove first. ``anonymous``: accept the reduced status that a
+    server gives without a login. Raises CoordError as the node answered it, ConnectionLostError if
+    it did not.
     """
     host, _, port = with_port(address).rpartition(":")
     try:
@@ -82,6 +86,8 @@ async def ask(
         writer.close()
     if not reply.body:
         raise ProtocolError(f"{address} sent an empty reply")
+    if op == STATUS and reply.body[0].get("login_required") and not anonymous:
+        raise NoAuthError(LOGIN_REQUIRED)
     return reply.body
 
 

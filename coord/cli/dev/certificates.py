@@ -17,7 +17,7 @@ def create(layout: Layout) -> None:
     home.open_ca(create=True)
     home.ensure(Holder.client(CLIENT))
     for node in layout.nodes:
-        home.ensure(Holder.server(node.id, []))
+        home.ensure(Holder.server([node.id], []))
 
 
 def client_context(layout: Layout) -> ssl.SSLContext | None:

@@ -240,7 +240,7 @@ async def _leader_known_by(node: DevNode, tls: ssl.SSLContext | None) -> int:
     """The leader's id as ``node`` says, 0 while it cannot serve."""
     try:
         async with asyncio.timeout(PROBE_S):
-            body = await ask.ask(node.client, requests.STATUS, tls=tls)
+            body = await ask.ask(node.client, requests.STATUS, tls=tls, anonymous=True)
     except (CoordError, TimeoutError):
         return 0
     return int(body[0].get("leader") or 0)

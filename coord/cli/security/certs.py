@@ -17,10 +17,11 @@ from coord.tls.authority import Holder
 
 
 def _server(text: str) -> Holder:
-    number, _, hosts = text.partition("=")
-    if not (number.strip().isdecimal() and 1 <= int(number) <= NODE_ID_MAX):
+    numbers, _, hosts = text.partition("=")
+    ids = [int(each) if each.strip().isdecimal() else 0 for each in numbers.split(",")]
+    if not all(1 <= each <= NODE_ID_MAX for each in ids):
         raise ValueError(f"{text!r}: expected ID=HOST[,HOST…], such as 1=a.example,10.0.0.1")
-    return Holder.server(int(number), [host.strip() for host in hosts.split(",") if host.strip()])
+    return Holder.server(ids, [host.strip() for host in hosts.split(",") if host.strip()])
 
 
 def _holders(parse: Callable[[str], Holder]) -> Callable[..., list[Holder]]:
@@ -53,7 +54,8 @@ def _options(function: Callable[..., list[Outcome]]) -> Callable[..., None]:
         multiple=True,
         metavar="ID=HOST,…",
         callback=_holders(_server),
-        help="A server's id, and the names and addresses that clients use for it. Repeatable.",
+        help="A server's id, and the names and addresses that clients use for it. Repeatable."
+        " With several ids, as in 1,2,3=HOST, the servers share one certificate.",
     )
     @click.option(
         "--client",

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -173,6 +173,11 @@ METRICS: Final = (
     ),
     _counter("snapshots", "Snapshots taken since start", lambda it: it.status.snapshots_taken),
     _counter(
+        "slow_slices",
+        "Time slices that took 100 ms or more",
+        lambda it: it.node.gateway.slices.slow_slices,
+    ),
+    _counter(
         "stalls",
         "Event loop stalls longer than an election timeout",
         lambda it: it.status.stalls,
@@ -303,6 +308,54 @@ def _peers(status: NodeStatus) -> Iterator[Metric]:
     )
 
 
+def _security(facts: Facts) -> Iterator[Metric]:
+    outcomes = facts.node.logins.outcomes
+    logins = (([name], outcomes[name]) for name in ("ok", "failed", "throttled"))
+    yield _counter_family("logins", "Login attempts", ["outcome"], logins)
+    audit = facts.node.gateway.audit
+    if audit is not None:
+        sink = audit.sink
+        for name, text, count in (
+            ("records", "Audit records written", sink.written),
+            ("dropped_records", "Audit records lost to a full queue or an error", sink.dropped),
+            ("write_errors", "Failed writes or reopens of the audit log", sink.errors),
+        ):
+            yield _counter_family(f"audit_{name}", text, [], [([], count)])
+    if facts.status.tls is not None:
+        yield from _tls(facts.status.tls)
+
+
+def _tls(tls: Mapping[str, Any]) -> Iterator[Metric]:
+    expiries = {"server": tls["expires_ms"], "ca": tls["ca_expires_ms"]}
+    yield _gauge_family(
+        "tls_expiry_timestamp_seconds",
+        "Unix time at which the certificate expires",
+        "certificate",
+        ((name, at_ms / 1_000) for name, at_ms in expiries.items() if at_ms is not None),
+    )
+    yield GaugeMetricFamily(
+        "coord_tls_reload_failing",
+        "1 while changed certificate files cannot be loaded",
+        value=float(bool(tls["reload_error"])),
+    )
+    yield _counter_family(
+        "tls_handshake_failures",
+        "Failed TLS handshakes",
+        ["listener", "cause"],
+        (
+            ([listener, cause], count)
+            for listener, causes in tls["failures"].items()
+            for cause, count in sorted(causes.items())
+        ),
+    )
+    yield _gauge_family(
+        "tls_plaintext_connections",
+        "Open plaintext connections on a listener where TLS is optional",
+        "listener",
+        tls["plaintext"].items(),
+    )
+
+
 def _info(facts: Facts) -> Iterator[Metric]:
     info = GaugeMetricFamily(
         "coord_info", "Server identity; always 1", labels=["node", "version", "cluster", "role"]
@@ -328,6 +381,13 @@ class NodeCollector(Collector):
             family = CounterMetricFamily if metric.is_counter else GaugeMetricFamily
             yield family(metric.name, metric.help, value=metric.read(facts))
         yield from _labelled(facts, self._http)
+        yield _histogram_family(
+            "event_loop_lag_seconds",
+            "Delay of the event loop's 20 ms ticks",
+            [((), gateway.slices.lag_s)],
+            1.0,
+        )
+        yield from _security(facts)
         yield from _info(facts)
 
 

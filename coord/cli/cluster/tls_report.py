@@ -1,0 +1,49 @@
+"""What ``coord status`` says about TLS, without I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from coord.cli.cluster.diagnosis import NodeView
+
+WARNING_S: Final = 14 * 86_400
+"""As in the alert rules."""
+
+
+def _date(wall_ms: int) -> str:
+    return f"{datetime.fromtimestamp(wall_ms / 1_000, UTC):%F}"
+
+
+def cells(view: NodeView) -> tuple[str, str]:
+    """A server's TLS modes, and the date on which its certificate expires."""
+    if not view.tls:
+        return "off", ""
+    modes = view.tls["modes"]
+    each = ",".join(f"{listener}={mode}" for listener, mode in modes.items())
+    return modes["peer"] if len(set(modes.values())) == 1 else each, _date(view.tls["expires_ms"])
+
+
+def warnings(views: Sequence[NodeView], now_s: float) -> list[str]:
+    """Problems that need attention, although they do not forbid restarting a server."""
+    return [f"server {view.id}: {text}" for view in views for text in _warnings(view, now_s)]
+
+
+def _warnings(view: NodeView, now_s: float) -> list[str]:
+    found = [
+        f"cannot connect to server {member.id}: {member.error}"
+        for member in view.members
+        if member.error.startswith("TLS")
+    ]
+    if not view.tls:
+        return found
+    for name, at_ms in ("certificate", view.tls["expires_ms"]), ("CA", view.tls["ca_expires_ms"]):
+        if at_ms is not None and (left_s := at_ms / 1_000 - now_s) < WARNING_S:
+            found.append(f"its {name} {'expires' if left_s > 0 else 'expired'} on {_date(at_ms)}")
+    if view.tls["reload_error"]:
+        found.append(f"cannot load its new certificate files: {view.tls['reload_error']}")
+    counts = [f"{count} {listener}" for listener, count in view.tls["plaintext"].items() if count]
+    if counts:
+        found.append(f"connections without TLS: {', '.join(counts)}")
+    return found

@@ -1,0 +1,34 @@
+"""Limits plaintext on an HTTPS port to health probes, which cannot present a certificate."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+
+from coord.server.http.common.errors import problem
+from coord.tls.acceptor import FailureLog
+from coord.tls.failures import HandshakeError
+
+PROBES: Final = frozenset({"/livez", "/readyz"})
+
+
+def require_tls(failures: FailureLog) -> Middleware:
+    """Refuse every other plaintext request, and record it in ``failures``."""
+
+    @web.middleware
+    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+        # Not request.secure, which a request line with an absolute https URL can also set.
+        if request.get_extra_info("ssl_object") is not None:
+            return await handler(request)
+        if request.path in PROBES and request.method in {"GET", "HEAD"}:
+            answer = await handler(request)
+        else:
+            error = HandshakeError("plaintext", "the client sent plaintext to a TLS port")
+            failures.add(request.remote or "", error)
+            answer = problem(400, "this port requires TLS: use https://")
+        answer.force_close()
+        return answer
+
+    return guard
