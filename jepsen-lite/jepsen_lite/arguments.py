@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import math
+import os
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +19,12 @@ from jepsen_lite.workloads import WORKLOADS
 NODES_MAX: Final = 9
 RUNS_AT_ONCE_MAX: Final = ports.COUNT // ports.BLOCK
 USUAL: Final = Settings("")
+_TLS_PATHS: Final = {
+    "dir": "use TLS with ca.crt, tls.crt and tls.key from this directory",
+    "ca": "use TLS and trust the CAs in this PEM file",
+    "cert": "client certificate",
+    "key": "key of the client certificate",
+}
 
 
 class UsageError(ValueError):
@@ -135,6 +142,10 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         " (default: %(default)s)")  # fmt: skip
     add("--hosts", default=USUAL.hosts, metavar="HOST:PORT,…",
         help="servers of a running cluster; implies --cluster remote")  # fmt: skip
+    for name, text in _TLS_PATHS.items():
+        add(f"--tls-{name}", default="", metavar="DIR" if name == "dir" else "FILE",
+            help=f"{text} (remote) [COORD_TLS_{name.upper()}]")  # fmt: skip
+    add("--tls", action="store_true", help="use TLS with the system's CAs (remote) [COORD_TLS]")
     add("--compose-file", default=USUAL.compose_file, metavar="FILE",
         help="implies --cluster compose (default: %(default)s)")  # fmt: skip
     add("--set", dest="server", action="append", type=_pair, default=[], metavar="KEY=VALUE",
@@ -183,6 +194,20 @@ def resolve_cluster(options: argparse.Namespace) -> None:
         warn_unused(options, "with --cluster remote", "--first-port")
     if options.cluster == "etcd":
         warn_unused(options, "with --cluster etcd", "--session-timeout")
+    _resolve_tls(options)
+
+
+def _resolve_tls(options: argparse.Namespace) -> None:
+    """The variables describe a running cluster, so clusters that we start do not see them."""
+    if options.cluster != "remote":
+        refuse(options, "without --hosts", "--tls", *(f"--tls-{name}" for name in _TLS_PATHS))
+        for name in _TLS_PATHS:
+            os.environ.pop(f"COORD_TLS_{name.upper()}", None)
+        return
+    options.tls |= os.environ.get("COORD_TLS", "").lower() in {"1", "on", "true", "yes"}
+    for name in _TLS_PATHS:
+        if not getattr(options, f"tls_{name}"):
+            setattr(options, f"tls_{name}", os.environ.get(f"COORD_TLS_{name.upper()}", ""))
 
 
 def refuse(options: argparse.Namespace, reason: str, *flags: str) -> None:

@@ -34,6 +34,7 @@ def make(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> S
             name=f"jepsen-lite {number}",
             session_timeout_s=settings.session_timeout_s,
             request_timeout_s=settings.request_timeout_s,
+            tls=cluster.tls,
         )
     if kind == "kazoo":
         from jepsen_lite.clients.wire import KazooStore  # noqa: PLC0415 - optional
@@ -44,6 +45,7 @@ def make(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> S
             barrier="write" if cluster.name == "zookeeper" else "sync",
             session_timeout_s=settings.session_timeout_s,
             request_timeout_s=settings.request_timeout_s,
+            tls=cluster.tls.files if cluster.tls else None,
         )
     from jepsen_lite.clients.etcd import EtcdStore  # noqa: PLC0415 - optional
 

@@ -36,10 +36,22 @@ class Settings:
     """What describes the containers, for ``cluster`` compose."""
     hosts: str = ""
     """Addresses of a cluster that runs already, for ``cluster`` remote."""
+    tls: bool = False
+    tls_dir: str = ""
+    tls_ca: str = ""
+    tls_cert: str = ""
+    tls_key: str = ""
+    """How to reach that cluster over TLS, as in ``coord_client.tls_context``."""
     server: dict[str, str] = field(default_factory=dict)
     """Settings of the servers."""
     first_port: int = 23_000
     out: Path = Path("jepsen-runs")
+
+    @property
+    def tls_paths(self) -> tuple[str, str, str, str] | None:
+        """Directory, CA, certificate and key; None for plaintext."""
+        paths = self.tls_dir, self.tls_ca, self.tls_cert, self.tls_key
+        return paths if self.tls or any(paths) else None
 
     def to_json(self) -> dict[str, Any]:
         """For the history and the report."""
@@ -60,6 +72,10 @@ class Settings:
             "ok",
             "planted",
             "hosts",
+            "tls_dir",
+            "tls_ca",
+            "tls_cert",
+            "tls_key",
             "compose_file",
         ):
             value = getattr(self, name)
@@ -68,6 +84,8 @@ class Settings:
                     f"--{name.replace('_', '-')}",
                     f"{value:g}" if isinstance(value, float) else str(value),
                 ]
+        if self.tls:
+            words.append("--tls")
         words += ["--time", f"{self.time_s:g}", "--seed", str(self.seed)]
         for name in ("lasts", "rests", "session_timeout", "request_timeout"):
             value = getattr(self, f"{name}_s")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ssl
 from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -56,8 +57,8 @@ async def ask(work: Awaitable[T]) -> T:
 class _Dial:
     """TCP until told to hang up for good."""
 
-    def __init__(self) -> None:
-        self._dial = TcpDialer()
+    def __init__(self, tls: ssl.SSLContext | None) -> None:
+        self._dial = TcpDialer(tls)
         self._link: Link | None = None
         self._is_over = False
 
@@ -87,10 +88,11 @@ class NativeStore(Store):
         session_timeout_s: float,
         request_timeout_s: float,
         node: str | None = None,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         self._node = node
         self.session_timeout_s = session_timeout_s
-        self._dial = _Dial()
+        self._dial = _Dial(tls)
         self._writer = writer
         self.client = Client(
             hosts,

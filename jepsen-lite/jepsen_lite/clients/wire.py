@@ -31,6 +31,8 @@ from jepsen_lite.history import UNKNOWN_REVISION
 if TYPE_CHECKING:
     from kazoo.interfaces import IAsyncResult
 
+    from coord.tls.files import TlsFiles
+
 REFUSALS: Final[tuple[tuple[type[Exception], type[RefusedError]], ...]] = (
     (exceptions.NoNodeError, NoNodeError),
     (exceptions.NodeExistsError, ExistsError),
@@ -69,12 +71,16 @@ class KazooStore(Store):
         barrier: str,
         session_timeout_s: float,
         request_timeout_s: float,
+        tls: TlsFiles | None = None,
     ) -> None:
+        files = zip(("ca", "certfile", "keyfile"), tls or (), strict=False)
         self._client: Any = KazooClient(
             hosts=hosts,
             timeout=session_timeout_s,
             connection_retry=_RETRY,
             command_retry={"max_tries": 0},
+            use_ssl=tls is not None,
+            **{name: str(path) for name, path in files if path},
         )
         self._barrier = barrier
         self._own = f"/jepsen-barrier-{number}"

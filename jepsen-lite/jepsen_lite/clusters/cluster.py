@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from coord_client.tls import ReloadingContext
     from jepsen_lite.clients.store import Store
     from jepsen_lite.clusters.process import ServerProcess
     from jepsen_lite.clusters.weather import Weather
@@ -75,6 +76,8 @@ class Cluster(ABC):
     """Kinds of client that speak its protocol, the preferred one first."""
     nodes: tuple[Node, ...]
     weather: Weather
+    tls: ReloadingContext | None = None
+    """How clients connect; None for plaintext."""
 
     @abstractmethod
     async def start(self) -> None:

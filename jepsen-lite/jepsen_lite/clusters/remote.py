@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import ssl
 from pathlib import Path
 from typing import Any, Final
 
 from coord.model.errors import CoordError
+from coord.tls.files import TlsFiles
 from coord_client import connect
+from coord_client.tls import ReloadingContext
 from jepsen_lite.clusters import watching
 from jepsen_lite.clusters.cluster import Cluster, ClusterError
 from jepsen_lite.clusters.process import ServerProcess
@@ -37,8 +41,8 @@ class RemoteCluster(Cluster):
     abilities = frozenset()
     clients = ("native", "kazoo")
 
-    def __init__(self, hosts: str, run: str) -> None:
-        """``run``: a name that no other run has."""
+    def __init__(self, hosts: str, run: str, tls: tuple[str, str, str, str] | None = None) -> None:
+        """``run``: a name that no other run has. ``tls``: directory, CA, certificate and key."""
         self.weather = Weather()
         addresses = [address for address in hosts.split(",") if address]
         if not addresses:
@@ -46,6 +50,24 @@ class RemoteCluster(Cluster):
         self.nodes = tuple(RemoteNode(at, each) for at, each in enumerate(addresses, 1))
         self._root = f"/jepsen-{run}"
         self._has_root = False
+        if tls is not None:
+            self.tls = ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
+            try:
+                self.tls.load(TlsFiles.of(*tls))
+            except CoordError as error:
+                raise ClusterError(str(error)) from error
+
+    async def _statuses(self) -> list[dict[str, Any] | str]:
+        """Each server's status, or why it gave none."""
+
+        async def ask(address: str) -> dict[str, Any] | str:
+            try:
+                async with watching.harness(address, tls=self.tls) as client:
+                    return await client.admin.status()
+            except (CoordError, OSError) as error:
+                return str(error)
+
+        return list(await asyncio.gather(*(ask(node.direct) for node in self.nodes)))
 
     @property
     def hosts(self) -> str:
@@ -54,7 +76,7 @@ class RemoteCluster(Cluster):
     async def start(self) -> None:
         await self.wait_healthy(0)
         try:
-            async with connect(super().hosts) as client:
+            async with connect(super().hosts, tls=self.tls) as client:
                 await client.create(self._root)
         except CoordError as error:
             raise ClusterError(f"not ready: {self._root} cannot be created: {error}") from error
@@ -63,21 +85,23 @@ class RemoteCluster(Cluster):
     async def stop(self) -> None:
         if self._has_root:
             with contextlib.suppress(CoordError):
-                async with connect(super().hosts, request_timeout_s=CLEAN_WITHIN_S) as client:
+                async with connect(
+                    super().hosts, request_timeout_s=CLEAN_WITHIN_S, tls=self.tls
+                ) as client:
                     await client.delete(self._root, recursive=True)
 
     async def leader(self) -> RemoteNode | None:
-        said = await watching.all_status(node.direct for node in self.nodes)
-        at = next((at for at, s in enumerate(said) if s and s["role"] == "leader"), None)
+        roles = [s["role"] if isinstance(s, dict) else "" for s in await self._statuses()]
+        at = roles.index("leader") if "leader" in roles else None
         return None if at is None else RemoteNode(at + 1, self.nodes[at].address)
 
     async def wait_healthy(self, within_s: float) -> None:
         del within_s
-        said = await watching.all_status(node.direct for node in self.nodes)
-        silent = [n.address for n, s in zip(self.nodes, said, strict=True) if not s]
+        said = zip(self.nodes, await self._statuses(), strict=True)
+        silent = {node.address: why for node, why in said if isinstance(why, str)}
         if silent:
-            raise ClusterError(f"not responding: {', '.join(silent)}")
+            raise ClusterError(f"not responding: {', '.join(silent)}: {min(silent.values())}")
 
     async def versions(self) -> dict[str, Any]:
-        said = await watching.all_status(node.direct for node in self.nodes)
-        return {"coord": ", ".join(str(status["version"]) for status in said if status)}
+        said = await self._statuses()
+        return {"coord": ", ".join(str(s["version"]) for s in said if isinstance(s, dict))}

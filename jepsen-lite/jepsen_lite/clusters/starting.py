@@ -72,5 +72,5 @@ def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset(
         file = Path(settings.compose_file)
         return ComposeCluster(home.resolve(), file, count, first_port=first_port)
     if settings.cluster == "remote":
-        return RemoteCluster(settings.hosts, home.name)
+        return RemoteCluster(settings.hosts, home.name, settings.tls_paths)
     raise ClusterError(f"unknown cluster {settings.cluster!r}; choose from {', '.join(CLUSTERS)}")
