@@ -5,19 +5,23 @@ ARG BASE=python:3.12-slim-bookworm
 FROM ${BASE} AS build
 WORKDIR /src
 COPY . .
-# Install offline if deploy/wheels.sh has built the wheels; otherwise download the dependencies.
+# `make image` runs deploy/wheels.sh and sets WHEELS=build/wheels, to install offline. Other builds
+# use the sources, because wheels that are left there may be stale.
+ARG WHEELS=
 RUN python3 -m venv /opt/coord \
- && if [ -d build/wheels ]; then \
-      /opt/coord/bin/pip install --no-cache-dir --no-index --find-links build/wheels 'coord[server]'; \
+ && if [ -n "$WHEELS" ]; then \
+      /opt/coord/bin/pip install --no-cache-dir --no-index --find-links "$WHEELS" 'coord[server,agent]'; \
     else \
-      /opt/coord/bin/pip install --no-cache-dir -c constraints.txt '.[server]'; \
+      /opt/coord/bin/pip install --no-cache-dir -c constraints.txt '.[server,agent]'; \
     fi \
  && /opt/coord/bin/pip uninstall --yes pip setuptools \
  && /opt/coord/bin/python -m compileall -q /opt/coord
 
-FROM ${BASE}
+FROM ${BASE} AS server
+# A new volume takes the owner of its mount point, so those of docker-compose.yml must exist.
 RUN groupadd --gid 10001 coord \
- && useradd --uid 10001 --gid 10001 --home-dir /var/lib/coord --create-home --shell /usr/sbin/nologin coord
+ && useradd --uid 10001 --gid 10001 --home-dir /var/lib/coord --create-home --shell /usr/sbin/nologin coord \
+ && install -d -o coord -g coord /certs /certs/server-1 /certs/server-2 /certs/server-3
 COPY --from=build /opt/coord /opt/coord
 ENV PATH=/opt/coord/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
@@ -33,3 +37,17 @@ HEALTHCHECK --interval=5s --timeout=4s --start-period=30s --retries=3 \
   CMD ["python3", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:2381/readyz', timeout=3)"]
 ENTRYPOINT ["coord"]
 CMD ["serve"]
+
+# The compose demo: coord, HAProxy and the example worker.
+FROM server AS demo
+USER root
+RUN apt-get update \
+ && apt-get install --yes --no-install-recommends haproxy \
+ && rm -rf /var/lib/apt/lists/*
+COPY --chown=10001:10001 deploy/haproxy examples/worker.py /demo/
+ENV PATH=$PATH:/usr/sbin
+USER 10001:10001
+HEALTHCHECK NONE
+
+# The last stage is the default target.
+FROM server

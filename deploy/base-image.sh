@@ -1,7 +1,6 @@
 #!/bin/sh
 # Makes a base image out of Debian's packages, for machines that cannot pull one. As root.
 #   deploy/base-image.sh [NAME [SUITE [PACKAGES]]]
-# The demo's HAProxy: deploy/base-image.sh coord-haproxy:bookworm bookworm haproxy
 set -eu
 name=${1:-coord-base:bookworm}
 suite=${2:-bookworm}

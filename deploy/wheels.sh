@@ -14,4 +14,4 @@ mkdir -p build/wheels
 "$python" -m pip download --quiet --dest build/wheels --only-binary=:all: \
   --python-version "$version" --implementation cp \
   --platform "manylinux_2_28_$machine" --platform "manylinux2014_$machine" --platform "linux_$machine" \
-  --constraint constraints.txt --find-links build/wheels 'coord[server]'
+  --constraint constraints.txt --find-links build/wheels 'coord[server,agent]'

@@ -1,7 +1,7 @@
 """A replicated service with one leader: python worker.py [HOSTS [NAME [PORT]]]
 
-Each copy joins /services/demo and campaigns for /demo/leader. Over HTTP, `/` reports its role.
-`/leader` returns 200 only on the leader, for load balancer checks (deploy/haproxy/haproxy.cfg).
+Each copy campaigns for /demo/leader. Over HTTP, `/` reports its role. `/leader` returns 200 only
+on the leader, for load balancer checks. The compose demo runs it under `coord register`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import sys
 
 from aiohttp import web
 
-from coord_client import Group, Hold, LeaderElection, connect
+from coord_client import Hold, LeaderElection, connect
 
 
 class Worker:
@@ -55,9 +55,6 @@ async def main(hosts: str = "127.0.0.1:2181", name: str = "", port: str = "8080"
     await runner.setup()
     await web.TCPSite(runner, port=int(port)).start()
     async with connect(hosts, client_name=worker.name, session_timeout_s=4) as client:
-        await Group(client, "/services/demo").join(
-            worker.name, f"{socket.gethostname()}:{port}".encode(), wait=True
-        )
         while True:
             async with LeaderElection(client, "/demo/leader", worker.name) as leadership:
                 worker.leadership = leadership

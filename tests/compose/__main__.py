@@ -61,12 +61,13 @@ class Drill:
     async def elect(self) -> None:
         """Of three workers one leads and HAProxy finds it; that one killed, another."""
         project = self.project
+        project.compose("--profile", "demo", "build", "gateway")
         project.compose("--profile", "demo", "up", "--detach", "--no-build")
         first = await project.worker_that_leads()
         project.docker("kill", project.container(first))
         await project.worker_that_leads(after=first)
-        workers = [f"worker{number}" for number in (1, 2, 3)]
-        project.compose("--profile", "demo", "rm", "--stop", "--force", "haproxy", *workers)
+        demo = ["haproxy", "gateway", *(f"worker{number}" for number in (1, 2, 3))]
+        project.compose("--profile", "demo", "rm", "--stop", "--force", *demo)
 
     async def kill_leader(self) -> None:
         """The others go on; the engine starts it again."""

@@ -1,4 +1,4 @@
-"""One `docker-compose` project: its nodes as containers, started, killed, cut off, wiped."""
+"""One Docker Compose project: its nodes as containers, started, killed, cut off, wiped."""
 
 from __future__ import annotations
 
@@ -39,12 +39,13 @@ class Project:
             "DEMO_PORT": str(DEMO_PORT),
             "DEMO_STATISTICS_PORT": str(STATISTICS_PORT),
         }
-        self._environment = {**os.environ, **ports}
+        self._environment = {**os.environ, **ports, "COORD_WHEELS": "build/wheels"}
+        """`make compose-test` has just built the wheels."""
         self.hosts = ",".join(f"127.0.0.1:{CLIENT_PORT + node}" for node in NODES)
 
     def compose(self, *arguments: str) -> str:
-        """Run a command of docker-compose; what it printed. Raises CalledProcessError."""
-        command = ["docker-compose", "--project-name", self.name, *arguments]
+        """Run a `docker compose` command; what it printed. Raises CalledProcessError."""
+        command = ["docker", "compose", "--project-name", self.name, *arguments]
         return self._run(command)
 
     def docker(self, *arguments: str) -> str:
@@ -61,7 +62,7 @@ class Project:
 
     def container(self, service: str) -> str:
         """Its id, running or not."""
-        return self.compose("--profile", "demo", "ps", "--quiet", service).strip()
+        return self.compose("--profile", "demo", "ps", "--all", "--quiet", service).strip()
 
     async def worker_that_leads(self, after: str = "") -> str:
         """Wait until HAProxy has one that is not ``after``; its name. Raises Overdue."""

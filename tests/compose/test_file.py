@@ -1,0 +1,66 @@
+"""What can be checked of docker-compose.yml without a container engine."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+
+import pytest
+import yaml
+
+from coord.agent.render.template import read_template
+from coord_client import LeaderElection, Service, connect
+from tests.agent.render.rendering import Renderer
+from tests.compose.project import ROOT
+from tests.test_snippets import understand
+
+SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))["services"]
+
+
+def _with_dependencies(name):
+    yield name
+    for each in SERVICES[name].get("depends_on", ()):
+        yield from _with_dependencies(each)
+
+
+def test_each_image_has_one_builder_that_its_users_depend_on():
+    """Three builds of one tag raced, and the workers' image was not built at all."""
+    builders = {name: each["image"] for name, each in SERVICES.items() if "build" in each}
+    assert set(Counter(builders.values()).values()) == {1}
+    for name, service in SERVICES.items():
+        assert service["image"] in map(builders.get, _with_dependencies(name)), name
+
+
+def test_servers_hold_only_their_own_keys_and_the_demo_cannot_reach_them():
+    """Only the gateway joins the two networks."""
+    for number in (1, 2, 3):
+        node = SERVICES[f"node{number}"]
+        mount = f"cert{number}:/certs/server-{number}"
+        assert f"--tls-dir=/certs/server-{number}" in node["command"]
+        assert "COORD_PEERS_INSECURE" not in node["environment"]
+        assert node["volumes"][1:] == [f"{mount}:ro"]
+        assert mount in SERVICES["certs"]["volumes"]
+    peers = {name for name, each in SERVICES.items() if "cluster" in each.get("networks", ())}
+    assert peers == {"node1", "node2", "node3", "gateway"}
+
+
+@pytest.mark.parametrize("name", ["certs", "node1", "worker1"])
+def test_the_commands_exist(name):
+    """With their options."""
+    service = SERVICES[name]
+    understand([*service.get("entrypoint", ["coord"]), *service["command"]][1:])
+
+
+@pytest.mark.needs("haproxy")
+async def test_the_demo_template_routes_to_the_leader(coord_cluster, tmp_path):
+    """HAProxy accepts it with and without workers."""
+    text = read_template(str(ROOT / "deploy/haproxy/demo.cfg.j2"))
+    async with connect(coord_cluster.hosts) as client:
+        renderer = Renderer(client, tmp_path / "cfg", text, check="haproxy -c -dW -f {}")
+        await renderer.once()
+        for port in (1, 2):
+            await Service(client, "demo", id=f"w{port}", address="127.0.0.1", port=port).start()
+        async with LeaderElection(client, "/demo/leader", "w2"):
+            await renderer.once()
+    found = re.findall(r"^ *(?:listen|server) (\w+)", renderer.dest.read_text(), re.MULTILINE)
+    assert found == ["leader", "w2", "everybody", "w1", "w2"]
