@@ -136,8 +136,8 @@ class Client:
     async def start(self, timeout_s: float | None = None) -> Self:
         """Connect and open the session. A ``background`` client returns without waiting.
 
-        Raises AuthFailedError, or OperationTimeoutError with the last failure of each host. After
-        a failure, ``start()`` can be called again.
+        Raises AuthFailedError, NoAuthError if the server requires a login, or OperationTimeoutError
+        with the last failure of each host. After a failure, ``start()`` can be called again.
         """
         if self._start_failed:
             self._start_failed = False
@@ -154,14 +154,24 @@ class Client:
                 proof.add_done_callback(lambda _: self._close_if_rejected())
             _ = self.spawn(self._warn_if_unreachable(timeout_s), "coord-client-start")
             return self
+        self._session.on_denied = lambda error: self._fail_start(proofs, error)
         try:
             await self.wait_connected(timeout_s)
+            self._session.on_denied = None
             await self._proven(proofs, timeout_s)
         except BaseException:
             self._start_failed = self._closing is None
             await self._close(self._stop)
             raise
         return self
+
+    def _fail_start(self, proofs: list[asyncio.Future[Reply]], error: CoordError) -> None:
+        """The server requires a login, so retrying cannot help. Report a rejected credential."""
+        rejected = (it.exception() for it in proofs if it.done() and not it.cancelled())
+        cause = next(filter(None, rejected), error)
+        for waiter in self._connected:
+            if not waiter.done():
+                waiter.set_exception(cause)
 
     async def _warn_if_unreachable(self, timeout_s: float | None) -> None:
         """A mistyped connect string raises nothing in the background, so it must be logged."""

@@ -104,6 +104,8 @@ class Session:
         self.info: dict[str, Any] = {}
         """What the node said of itself when we attached."""
         self.drop_reason: str | None = None
+        self.on_denied: Callable[[errors.CoordError], None] | None = None
+        """Told when a server refuses the session because the client has not logged in."""
         self.attaches = 0
         """Counts successful attaches: a change tells the driver to renew its watches."""
         self.cluster = ""
@@ -438,6 +440,8 @@ class Session:
             elif self._is_rolled_back(reply):
                 self.abandon(f"cluster {self.cluster} was started from older data: {reply.error()}")
             else:
+                if reply.code == errors.NoAuthError.code and self.on_denied is not None:
+                    self.on_denied(reply.error())
                 self._session_refused(reply)
         elif self._credentials.is_about(reply) and (refusal := self._credentials.judged(reply)):
             self._drop(f"the server refused the session: {refusal}")
