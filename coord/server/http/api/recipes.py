@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from aiohttp import web
@@ -11,11 +12,14 @@ from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
+from coord.model.instances import WEIGHT_MAX, decode_instance
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import (
+    DRAIN_PREFIX,
     HOLDER,
     MARKS,
+    is_drain_marker,
     queue_of,
     refuse_beside_members,
 )
@@ -39,6 +43,7 @@ from coord.server.http.common.schemas import (
     array,
     number,
     obj,
+    one_of,
     or_null,
 )
 from coord.server.http.context.calls import Call, Endpoint, answer
@@ -100,9 +105,7 @@ class _Look:
             raise NoNodeError(f"znode {path} does not exist")
         names, stat, _ = listed
         if kind == "group":
-            members = [it for name in names[:FOUND_MAX] if (it := self._one(path, name))]
-            count = Stat.unpack(stat).num_children
-            return {"path": path, "members": members, "count": count}
+            return self._group(path, names, Stat.unpack(stat).num_children)
         line = queue_of(names)
         holder = self._holder(path)
         told = [it for name in line[: WAITERS_TOLD_MAX + 1] if (it := self._one(path, name))]
@@ -114,17 +117,32 @@ class _Look:
             "waiting": len(line) - (len(told) - len(waiters)),
         }
 
+    def _group(self, path: str, names: list[str], children: int) -> dict[str, Any]:
+        drained = {
+            name: name.removeprefix(DRAIN_PREFIX)
+            for name in names
+            if name.startswith(DRAIN_PREFIX)
+            and (found := self._read(join(path, name)))
+            and is_drain_marker(name, found[1])
+        }
+        members = [
+            {
+                **_entry(name, *found),
+                "instance": _instance(path, name, found[0], DRAIN_PREFIX + name in drained),
+            }
+            for name in [name for name in names if name not in drained][:FOUND_MAX]
+            if (found := self._read(join(path, name)))
+        ]
+        return {
+            "path": path,
+            "members": members,
+            "count": children - len(drained),
+            "drained": list(drained.values()),
+        }
+
     def _one(self, path: str, name: str) -> dict[str, Any] | None:
         found = self._read(join(path, name))
-        if found is None:
-            return None
-        data, stat = found
-        return {
-            "name": name,
-            "session": stat.ephemeral_owner,
-            "since_ms": stat.ctime_ms,
-            **value_fields(data),
-        }
+        return None if found is None else _entry(name, *found)
 
     def _holder(self, path: str) -> dict[str, Any] | None:
         found = self._read(join(path, HOLDER))
@@ -141,6 +159,26 @@ class _Look:
             "since_ms": stat.ctime_ms,
             **value_fields(data),
         }
+
+
+def _entry(name: str, data: bytes, stat: Stat) -> dict[str, Any]:
+    return {
+        "name": name,
+        "session": stat.ephemeral_owner,
+        "since_ms": stat.ctime_ms,
+        **value_fields(data),
+    }
+
+
+def _instance(path: str, name: str, data: bytes, is_drained: bool) -> dict[str, Any] | None:
+    """A member as the client's views see it; None if they ignore it."""
+    try:
+        instance = decode_instance(name_of(path), name, data)
+    except BadArgumentsError:
+        return None
+    if is_drained:
+        instance = replace(instance, draining=True)
+    return {"status": instance.status, "endpoint": instance.endpoint, **instance.fields()}
 
 
 async def _one(call: Call, kind: str) -> web.StreamResponse:
@@ -231,7 +269,25 @@ _LINE: Final = {
     "waiters": array(obj(_ENTRY)),
     "waiting": COUNT,
 }
-_GROUP: Final = {"path": PATH, "members": array(obj(_ENTRY)), "count": COUNT}
+_INSTANCE: Final = obj({
+    "status": one_of("healthy", "unhealthy", "draining"),
+    "endpoint": TEXT,
+    "address": TEXT,
+    "port": number(1, 65_535),
+    "weight": number(1, WEIGHT_MAX),
+    "tags": array(TEXT),
+    "backup": FLAG,
+    "healthy": FLAG,
+    "draining": FLAG,
+    "failure": TEXT,
+    "failure_ms": MILLISECONDS,
+})  # fmt: skip
+_GROUP: Final = {
+    "path": PATH,
+    "members": array(obj({**_ENTRY, "instance": or_null(_INSTANCE)})),
+    "count": COUNT,
+    "drained": array(TEXT),
+}
 _GRANTED: Final = obj(
     {"granted": FLAG, "path": PATH},
     {"guard": PATH, "token": REVISION, "place": TEXT, "before": COUNT},

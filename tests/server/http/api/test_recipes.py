@@ -156,3 +156,17 @@ async def test_members_come_and_go(api: Api) -> None:
     assert (await api.get("/v1/services/app/workers"))["count"] == 1
     bad = await api.refused("POST", "/v1/services/app/workers", {"name": "a/b"}, headers=two)
     assert bad.status == 400
+
+
+async def test_service_members_include_their_instance(api: Api) -> None:
+    """Records are validated, and a drain marker changes the status without being a member."""
+    who, path = await api.lease(), "/v1/services/services/web"
+    sick = '{"address": "::1", "port": 80, "healthy": false, "failure": "status 503"}'
+    for name, value in (("a", "10.0.0.1:80"), ("b", sick), ("c", '{"address": "a b"}')):
+        await api.post(path, {"name": name, "value": value}, headers=who)
+    await api.post("/v1/nodes/services/web/.drain-a", {})
+    told = await api.get(path)
+    drained, unhealthy, invalid = (each["instance"] for each in told["members"])
+    assert (told["count"], told["drained"], drained["status"]) == (3, ["a"], "draining")
+    assert (unhealthy["status"], unhealthy["failure"]) == ("unhealthy", "status 503")
+    assert invalid is None

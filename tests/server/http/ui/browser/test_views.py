@@ -5,10 +5,12 @@ from __future__ import annotations
 import http.client
 import json
 import re
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from coord.app.leaders_file import LEADERS_FILE
 from coord_client import CreateMode
+from coord_client.discovery import Instance, drain
 from coord_client.sync import SyncClient, connect
 from tests.zookeeper_clients.lab import wait_until
 
@@ -114,6 +116,27 @@ def test_locks_elections_and_services(tab: Tab, cluster: PageCluster, client: Sy
     locks.locator("td").nth(1).get_by_text("host-1").or_(locks.get_by_text("free")).wait_for()
     ask(cluster, "POST", "/v1/locks/recipes/nightly", handles[1], value="host-1")
     locks.locator("td").nth(1).get_by_text("host-1").wait_for()
+
+
+def test_service_health(tab: Tab, client: SyncClient) -> None:
+    """Health, drains and the last failed check update live, and a failure's text stays text."""
+    group = client.group("/health/api")
+    records = [Instance(service="api", address="10.0.0.1", port=port) for port in range(1, 15)]
+    *_, last = [group.join(f"api-{each.port:02}", each.encode()) for each in records]
+    services = panel(tab.open("#/services"), "Services")
+    services.get_by_text("14 of 14 healthy").wait_for()
+    row = services.get_by_role("row").filter(has_text="api-14")
+    assert not row.count()
+
+    last.update(replace(records[-1], healthy=False, failure="<b>503", failure_ms=1).encode())
+    row.get_by_text("<b>503").wait_for()
+    assert row.locator(".badge").inner_text() == "unhealthy"
+
+    client.call(lambda inner: drain(inner, "api", "api-14", root="/health"))
+    row.get_by_text("by operator, unhealthy").wait_for()
+    services.get_by_role("button", name="Show 2 more").click()
+    services.get_by_text("api-13").wait_for()
+    services.get_by_text("13 of 14 healthy").wait_for()
 
 
 def test_the_cluster(tab: Tab, cluster: PageCluster, client: SyncClient) -> None:

@@ -14,6 +14,9 @@ const SHOWN_MAX = 200;
 const PAUSE_MS = 250;
 const WAITERS_SHOWN = 12;
 const WORD_MAX = 60;
+const INSTANCES_SHOWN = 12;
+/** By status, in display order. A "member" of a group is not an instance record. */
+const TONES = { unhealthy: "bad", draining: "doubt", healthy: "good", member: "" };
 
 /**
  * Finding them means to look at the whole tree: that is done when the view opens and when it is asked
@@ -33,6 +36,7 @@ export class ServicesView {
     /** Kind → path → entry. */
     this.found = new Map(KINDS.map((kind) => [kind, new Map()]));
     this.changed = new Set();
+    this.expanded = new Set();
     this.renewSoon = debounced(PAUSE_MS, () => this.renew());
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(Object.keys(detail.dirs)));
     app.live.addEventListener("reset", () => this.isShown && this.scan());
@@ -112,6 +116,11 @@ export class ServicesView {
     }
   }
 
+  toggle(path) {
+    if (!this.expanded.delete(path)) this.expanded.add(path);
+    this.draw();
+  }
+
   draw() {
     const [elections, locks, services] = KINDS.map((kind) =>
       [...this.found.get(kind).values()].slice(0, SHOWN_MAX),
@@ -121,7 +130,7 @@ export class ServicesView {
         this.body,
         holds("Elections", elections, ["leader", "no leader", "candidate"]),
         holds("Locks", locks, ["held by", "free", "waiter"]),
-        members(services),
+        members(services, this.expanded, (path) => this.toggle(path)),
       ),
     );
   }
@@ -194,52 +203,82 @@ function queue(waiters, waiting, waiter) {
   );
 }
 
-function members(entries) {
+/** One row per instance. `expanded` holds the paths of the services that show all of theirs. */
+function members(entries, expanded, toggle) {
   if (!entries.length) return panel("Services", empty("No services."));
-  const rows = entries.map(({ path, members: found, count: number }) =>
-    h(
-      "tr",
-      {},
-      h("td", {}, place(path)),
-      h("td.number", {}, count(number)),
-      h(
-        "td",
-        {},
-        h(
-          "ul.queue",
-          {},
-          found
-            .slice(0, WAITERS_SHOWN)
-            .map((one) =>
-              h(
-                "li",
-                { title: `session ${sessionName(one.session)}` },
-                h("span.dot.is-good", { "aria-hidden": "true" }),
-                h(
-                  "span.ellipsis",
-                  {},
-                  h("bdi", {}, shownName(one.name)),
-                  word(one) ? h("span.muted", {}, " ", word(one)) : null,
-                ),
-              ),
-            ),
-          number > WAITERS_SHOWN
-            ? h("li", {}, h("b", {}, "+"), count(number - Math.min(found.length, WAITERS_SHOWN)))
-            : null,
-        ),
-      ),
-    ),
-  );
+  const rows = entries.flatMap((entry) => {
+    const all = instanceRows(entry);
+    const isOpen = expanded.has(entry.path);
+    const shown = (isOpen ? all : all.slice(0, INSTANCES_SHOWN)).map((make) => make());
+    const more = all.length > INSTANCES_SHOWN;
+    const label = isOpen ? "Show fewer" : `Show ${count(all.length - INSTANCES_SHOWN)} more`;
+    const button = h("button.small", { type: "button", onclick: () => toggle(entry.path) }, label);
+    if (more) shown.push([h("td", { colspan: 4 }, button)]);
+    if (!shown.length) shown.push([h("td.faint", { colspan: 4 }, "no instances")]);
+    const head = h("td", { rowspan: shown.length }, place(entry.path), h("div.muted.small", {}, summary(entry)));
+    // The hidden cell keeps a row's second column from being styled as its first.
+    return shown.map((cells, at) => h("tr", {}, at ? h("td", { hidden: true }) : head, cells));
+  });
   return tablePanel(
     "Services",
     [
-      ["Path", "w-25"],
-      ["Members", "number.w-10"],
-      ["Instances", "w-65"],
+      ["Path", "w-15"],
+      ["Instance", "w-25"],
+      ["Status", "w-15"],
+      ["Weight and tags", "w-15"],
+      ["Last failed check", "w-25"],
     ],
     rows,
     entries.length,
   );
+}
+
+function summary({ members: found, count: number }) {
+  const healthy = found.filter((one) => one.instance?.status === "healthy").length;
+  if (!found.some((one) => one.instance)) return counted(number, "member");
+  const listed = `${count(healthy)} of ${count(found.length)} healthy`;
+  return number > found.length ? `${listed}, ${count(number - found.length)} not listed` : listed;
+}
+
+/** A function that builds each row's cells, with the instances that need attention first. */
+function instanceRows({ members: found, drained = [] }) {
+  const rank = (one) => Object.keys(TONES).indexOf(one.instance?.status ?? "member");
+  const names = new Set(found.map((one) => one.name));
+  const absent = (name) => [
+    h("td", {}, h("bdi", {}, shownName(name))),
+    h("td", { colspan: 3 }, badge("absent"), h("span.muted.small", {}, " drained by an operator")),
+  ];
+  return [
+    ...[...found].sort((a, b) => rank(a) - rank(b)).map((one) => () => instanceCells(one, drained)),
+    ...drained.filter((name) => !names.has(name)).map((name) => () => absent(name)),
+  ];
+}
+
+function instanceCells(one, drained) {
+  const { name, instance } = one;
+  const status = instance?.status ?? "member";
+  const detail = instance ? instance.endpoint !== name && instance.endpoint : word(one);
+  const notes = [
+    drained.includes(name) && "by operator",
+    status === "draining" && !instance.healthy && "unhealthy",
+    instance?.backup && "backup",
+  ].filter(Boolean);
+  return [
+    h(
+      "td",
+      { title: `session ${sessionName(one.session)}` },
+      h("bdi", {}, shownName(name)),
+      detail ? h("span.muted", {}, " ", detail) : null,
+    ),
+    h("td", {}, badge(status, TONES[status]), " ", h("span.muted.small", {}, notes.join(", "))),
+    h("td", {}, instance ? [String(instance.weight), " ", h("span.muted", {}, instance.tags.join(", "))] : null),
+    h(
+      "td",
+      {},
+      instance?.failure ? h("bdi", {}, shownName(instance.failure)) : null,
+      instance?.failure_ms ? h("div.muted.small", {}, when(instance.failure_ms)) : null,
+    ),
+  ];
 }
 
 function tablePanel(title, headings, rows, shown) {
