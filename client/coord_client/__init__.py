@@ -39,6 +39,7 @@ from coord_client.recipes import (
     WorkQueue,
 )
 from coord_client.session import ConnectionState
+from coord_client.tls import tls_context
 from coord_client.transaction import Transaction
 from coord_client.values import (
     Created,
@@ -139,4 +140,5 @@ __all__ = [
     "connect",
     "digest_id",
     "errors",
+    "tls_context",
 ]

@@ -38,7 +38,7 @@ class SyncService:
         return self
 
     def set_health(
-        self, healthy: bool, failure: str = "", *, timeout_s: float | None = None
+        self, healthy: bool, failure: str | None = None, *, timeout_s: float | None = None
     ) -> None:
         """See Service.set_health."""
         self._background.run(self._inner.set_health(healthy, failure, timeout_s=timeout_s))

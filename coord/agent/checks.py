@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 from urllib.parse import quote, unquote, urlsplit
 
+from coord.agent.jobs.holding import finish
 from coord.model.errors import BadArgumentsError, ConfigError
 from coord.model.instances import parse_endpoint
 from coord.model.text import printable
@@ -29,8 +30,9 @@ FALL: Final = 3
 _OUTPUT_BYTES_MAX: Final = 4_096
 _OUTPUT_CHARACTERS_SHOWN: Final = 200
 _BODY_BYTES_MAX: Final = 1 << 20
-_REPEAT_AFTER_CHECKS: Final = 5
-"""Limits how often a failure whose text keeps changing is reported, and so written to coord."""
+_PROMPT_REASONS: Final = 3
+_REPEAT_AFTER_CHECKS: Final = 10
+"""After the first few, limits how often a changing failure text is reported and written."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +53,9 @@ class Check:
     """Consecutive failures that make it unhealthy."""
 
     def __post_init__(self) -> None:
-        targets = [each for each in (self.tcp, self.http, self.cmd) if each is not None]
+        targets: list[object] = [
+            each for each in (self.tcp, self.http, self.cmd) if each is not None
+        ]
         if len(targets) != 1:
             raise ConfigError("a health check needs exactly one of tcp, http and cmd")
         if not isinstance(targets[0], str) or not targets[0].strip() or "\0" in targets[0]:
@@ -176,22 +180,33 @@ class _Command(asyncio.SubprocessProtocol):
 
 
 async def _probe_cmd(command: str) -> str | None:
-    transport, process = await asyncio.get_running_loop().subprocess_shell(
-        _Command,
-        command,
-        stdin=subprocess.DEVNULL,
-        stderr=subprocess.STDOUT,
-        start_new_session=True,
+    process = _Command()
+    starting = asyncio.create_task(
+        asyncio.get_running_loop().subprocess_shell(
+            lambda: process,
+            command,
+            stdin=subprocess.DEVNULL,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
     )
-    try:
-        await process.exited.wait()
-    finally:
+
+    async def clean_up() -> None:
+        transport, _ = await starting
         # Also after a normal exit: each check would otherwise leave its children behind.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(transport.get_pid(), signal.SIGKILL)
         # A child that left the process group can keep the pipe open for ever.
         with contextlib.closing(transport), contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(process.closed.wait(), 0.5)
+            async with asyncio.timeout(0.5):
+                await process.closed.wait()
+
+    try:
+        # If the start were cancelled, asyncio would kill the shell but not its children.
+        transport, _ = await asyncio.shield(starting)
+        await process.exited.wait()
+    finally:
+        await finish(asyncio.create_task(clean_up()))
     status = transport.get_returncode()
     if status == 0:
         return None
@@ -211,6 +226,7 @@ class Health:
         self._contrary = 0
         """Consecutive results that contradict ``healthy``."""
         self._reported = ""
+        self._reasons = 0
         self._unreported = 0
 
     def record(self, failure: str | None) -> bool:
@@ -219,14 +235,15 @@ class Health:
         self._contrary = 0 if (failure is None) == self.healthy else self._contrary + 1
         self._unreported += 1
         if self._contrary >= (self._fall if self.healthy else self._rise):
-            self.healthy, self._contrary = not self.healthy, 0
+            self.healthy, self._contrary, self._reasons = not self.healthy, 0, 0
         elif (
             self.healthy
             or failure in {None, self._reported}
-            or (self._reported and self._unreported < _REPEAT_AFTER_CHECKS)
+            or (self._reasons >= _PROMPT_REASONS and self._unreported < _REPEAT_AFTER_CHECKS)
         ):
             return False
         self._reported, self._unreported = self.failure, 0
+        self._reasons += 1
         return True
 
 
@@ -234,12 +251,17 @@ class Monitor:
     """Runs a check periodically inside ``async with``. Without a check it is always healthy.
 
     ``on_change(healthy, failure)`` is called when the state or the reason for being unhealthy
-    changes. ``failure`` is empty when ``healthy`` is true.
+    changes. ``failure`` is empty when ``healthy`` is true. ``on_tolerated(failure)`` is called for
+    a failed check that leaves the target healthy.
     """
 
     def __init__(
-        self, check: Check | None, on_change: Callable[[bool, str], object] | None = None
+        self,
+        check: Check | None,
+        on_change: Callable[[bool, str], object] | None = None,
+        on_tolerated: Callable[[str], object] | None = None,
     ) -> None:
+        self._on_tolerated = on_tolerated
         self._check = check
         self._on_change = on_change
         self._health = Health(check.rise, check.fall) if check else None
@@ -288,9 +310,12 @@ class Monitor:
         loop = asyncio.get_running_loop()
         while True:
             due = loop.time() + check.interval_s
-            if health.record(await probe(check)):
+            failure = await probe(check)
+            if health.record(failure):
                 self._changed.set()
                 self._changed.clear()
                 if self._on_change is not None:
                     self._on_change(health.healthy, "" if health.healthy else health.failure)
+            elif failure is not None and health.healthy and self._on_tolerated is not None:
+                self._on_tolerated(failure)
             await asyncio.sleep(due - loop.time())

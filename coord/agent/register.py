@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import math
 from dataclasses import dataclass
@@ -22,7 +21,8 @@ DRAIN_S: Final = 5.0
 GRACE_S: Final = 10.0
 _PUBLISH_DRAIN_S: Final = 5.0
 """Outlasts an election, without letting an outage block the shutdown."""
-_PASSING_ERRORS: Final = (
+_RETRY_REFUSED_S: Final = 5.0
+_TEMPORARY_ERRORS: Final = (
     errors.ConnectionLostError,
     errors.NoSpaceError,
     errors.NotReadyError,
@@ -61,6 +61,11 @@ class RegisterSettings:
 async def run(client: Client, settings: RegisterSettings, report: Report) -> int | None:
     """Keep the instance registered until cancelled, or until the command exits with a code."""
     return await _Registration(client, settings, report).run()
+
+
+def _reason(error: errors.CoordError) -> str:
+    is_timeout = isinstance(error, errors.OperationTimeoutError)
+    return "the cluster did not answer" if is_timeout else str(error)
 
 
 class _Registration:
@@ -124,7 +129,7 @@ class _Registration:
             try:
                 await self._service.start()
                 break
-            except _PASSING_ERRORS as error:
+            except _TEMPORARY_ERRORS as error:
                 if attempt == 1:
                     message = f"cannot register {self._name} yet: {error}"
                     self._report.warning("register_delayed", message, **self._fields)
@@ -133,26 +138,44 @@ class _Registration:
         await asyncio.Event().wait()
 
     async def _follow_check(self) -> None:
-        check, changed = self._settings.check, asyncio.Event()
+        changed = asyncio.Event()
+        unpublished: str | None = None
+
+        def on_failure(failure: str) -> None:
+            nonlocal unpublished
+            unpublished = failure
+            changed.set()
 
         def on_change(healthy: bool, failure: str) -> None:
+            # A command that is still starting is expected to fail, so those failures are cleared.
+            if not healthy or not self._was_healthy:
+                on_failure(failure)
             changed.set()
-            if healthy:
-                self._was_healthy = True
-                self._report("healthy", f"{self._name} is healthy", **self._fields)
-            else:
-                # A command that is still starting is expected to fail its first checks.
-                report = self._report.warning if self._was_healthy else self._report
-                message = f"{self._name} is unhealthy: {failure}"
-                report("unhealthy", message, failure=failure, **self._fields)
+            self._report_health(healthy, failure)
+            self._was_healthy |= healthy
 
-        async with Monitor(check, on_change) as monitor:
+        async with Monitor(self._settings.check, on_change, on_failure) as monitor:
             while await changed.wait():
                 changed.clear()
-                failure = "" if monitor.healthy else monitor.failure
+                failure, unpublished = unpublished, None
                 # The service publishes its latest health when the cluster returns.
-                with contextlib.suppress(errors.OperationTimeoutError):
+                try:
                     await self._service.set_health(monitor.healthy, failure, timeout_s=1)
+                except errors.OperationTimeoutError:
+                    continue
+                except errors.RequestError as error:
+                    message = f"cannot publish the health of {self._name}: {error}"
+                    self._report.warning("publish_failed", message, **self._fields)
+                    await asyncio.sleep(_RETRY_REFUSED_S)
+                    changed.set()
+
+    def _report_health(self, healthy: bool, failure: str) -> None:
+        if healthy:
+            self._report("healthy", f"{self._name} is healthy", **self._fields)
+        else:
+            report = self._report.warning if self._was_healthy else self._report
+            message = f"{self._name} is unhealthy: {failure}"
+            report("unhealthy", message, failure=failure, **self._fields)
 
     async def _drain(self) -> None:
         if not (self._service.is_registered and self._was_healthy):
@@ -160,7 +183,7 @@ class _Registration:
         try:
             await self._service.drain(_PUBLISH_DRAIN_S)
         except errors.CoordError as error:
-            message = f"stopping {self._name} without draining: {error}"
+            message = f"stopping {self._name} without draining: {_reason(error)}"
             self._report.warning("drain_failed", message, **self._fields)
             return
         drain_s = self._settings.drain_s
@@ -174,7 +197,8 @@ class _Registration:
         try:
             await self._service.close(max(self._client.cleanup_wait_s, 0.01))
         except errors.CoordError as error:
-            self._report.warning("deregister_failed", str(error), **self._fields)
+            message = f"{self._name} may stay registered until its session ends: {_reason(error)}"
+            self._report.warning("deregister_failed", message, **self._fields)
         else:
             if was_registered:
                 self._report("deregistered", f"deregistered {self._name}", **self._fields)

@@ -51,8 +51,8 @@ def checked_name(what: Literal["service name", "instance id", "tag"], name: obje
     """Return ``name`` if it is safe in configuration files and shells. Raises BadArgumentsError."""
     pattern, others, length = _NAMES[what]
     if not isinstance(name, str) or not pattern.fullmatch(name):
-        rule = f"use 1 to {length} ASCII letters, digits and _, and after the first also"
-        raise _invalid(what, name, f"{rule} {' '.join(others)}")
+        rule = f"use 1 to {length} of the characters [A-Za-z0-9_{others}]"
+        raise _invalid(what, name, f"{rule}, starting with a letter, a digit or _")
     return name
 
 
@@ -111,7 +111,7 @@ class Instance:
     failure: str = ""
     """Why a check last failed. This is free text on one line, so quote or escape it."""
     failure_ms: int = 0
-    """When that check failed, by the instance's wall clock; 0 if none has."""
+    """When that failure was reported, by the instance's wall clock; 0 if none has."""
 
     def __post_init__(self) -> None:
         checked_name("service name", self.service)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Self
 
-from coord.model.acl import Acl
+from coord.model import inheritance
+from coord.model.acl import READ, Acl
 from coord.model.errors import (
     ConnectionLostError,
     CoordError,
@@ -20,13 +20,14 @@ from coord.model.errors import (
     OperationTimeoutError,
 )
 from coord.model.instances import SERVICES_ROOT, Instance, checked_name
-from coord.model.paths import join
+from coord.model.paths import join, parent_of
 from coord.model.recipes import DRAIN_PREFIX
 from coord_client.client import Client
 from coord_client.discovery.views import service_path
 from coord_client.log import log
 from coord_client.recipes.group import Group, Membership
 from coord_client.recipes.hold import give_back, release_on_exit
+from coord_client.recipes.sequence import steps_of
 from coord_client.retry import TRANSIENT
 from coord_client.session import ConnectionState
 
@@ -105,13 +106,14 @@ class Service:
         return self
 
     async def set_health(
-        self, healthy: bool, failure: str = "", *, timeout_s: float | None = None
+        self, healthy: bool, failure: str | None = None, *, timeout_s: float | None = None
     ) -> None:
-        """Publish the result of a health check. The last ``failure`` stays in the record."""
-        if failure:
-            self._change(healthy=healthy, failure=failure, failure_ms=time.time_ns() // 1_000_000)
-        else:
+        """Publish the result of a health check. A ``failure`` stays until it is replaced."""
+        if failure is None:
             self._change(healthy=healthy)
+        else:
+            now_ms = time.time_ns() // 1_000_000
+            self._change(healthy=healthy, failure=failure, failure_ms=now_ms if failure else 0)
         await self._wait_published(timeout_s)
 
     async def update(
@@ -199,8 +201,17 @@ async def drain(client: Client, name: str, instance_id: str, *, root: str = SERV
 
     Raises NoNodeError if the service does not exist.
     """
-    with contextlib.suppress(NodeExistsError):
-        await client.create(_drain_path(root, name, instance_id))
+    path, limit_s = _drain_path(root, name, instance_id), client.limit_s(None)
+    steps = steps_of(client, parent_of(path), Group.KIND, None)
+    try:
+        async with asyncio.timeout(limit_s):
+            # The marker inherits the service's ACL: a view that cannot read it would ignore it.
+            rule = Acl(READ, inheritance.SCHEME, inheritance.CALLER)
+            await steps.with_acl(lambda acl: client.create(path, acl=acl), steps.path, rule)
+    except NodeExistsError:
+        return
+    except TimeoutError:
+        raise client.timed_out(f"draining instance {instance_id}", limit_s) from None
 
 
 async def undrain(

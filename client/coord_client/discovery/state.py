@@ -62,9 +62,9 @@ class Roster:
         self._drained: set[str] = set()
         self._invalid: dict[str, str] = {}
 
-    def put(self, child: str, data: bytes | None, now_ms: int) -> None:
+    def put(self, child: str, data: bytes | None, now_ms: int, *, ephemeral: bool = False) -> None:
         """Record a child's new data, or its deletion if ``data`` is None."""
-        if child.startswith(DRAIN_PREFIX):
+        if child.startswith(DRAIN_PREFIX) and not ephemeral:
             instance_id = child.removeprefix(DRAIN_PREFIX)
             if data is None:
                 self._drained.discard(instance_id)

@@ -96,7 +96,7 @@ class View(Generic[T]):
     def _apply(self, update: CacheUpdate) -> None:
         now_ms = self._clock_ms()
         changed, deleted = set(), set()
-        for path, _, new in update.changes:
+        for path, old, new in update.changes:
             parent = parent_of(path)
             if path == self._root:
                 continue
@@ -106,7 +106,11 @@ class View(Generic[T]):
                 elif self._roster(name_of(path)):
                     changed.add(name_of(path))
             elif parent_of(parent) == self._root and (roster := self._roster(name_of(parent))):
-                roster.put(name_of(path), None if new is None else new.data, now_ms)
+                # One update can replace an ephemeral znode with a persistent one, or the reverse.
+                if old is not None and (new is None or new.czxid != old.czxid):
+                    roster.put(name_of(path), None, now_ms, ephemeral=bool(old.ephemeral_owner))
+                if new is not None:
+                    roster.put(name_of(path), new.data, now_ms, ephemeral=bool(new.ephemeral_owner))
                 changed.add(name_of(parent))
         for name in changed:
             self._states[name] = self._rosters[name].state(now_ms)

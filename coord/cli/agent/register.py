@@ -107,7 +107,7 @@ def register_command(
     \b
     Example:
       coord register web --address 10.0.0.5 --port 8080 --check-tcp -- ./server
-    """
+    """  # noqa: D301
     settings = register.RegisterSettings(
         instance=Instance(service=name, id=instance_id or "", **fields),
         root=root,

@@ -1,0 +1,152 @@
+"""Health checks against local servers and commands, and their command-line options."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from coord.agent.checks import Check, Health, Monitor, probe
+from coord.cli.common.checks import check_options
+from coord.model.errors import ConfigError
+from tests.cli.processes import is_running
+from tests.polling import until
+
+PATIENT_S = 60
+
+
+@contextlib.asynccontextmanager
+async def serving(response, requests=None):
+    """Answer each request with ``response``, or never if it is None; yield the endpoint."""
+    handlers = []
+
+    async def handle(reader, writer):
+        handlers.append(asyncio.current_task())
+        with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):
+            head = await reader.readuntil(b"\r\n\r\n")
+            if requests is not None:
+                requests.append(head.decode())
+            if response is None:
+                await reader.read()
+            else:
+                writer.write(response)
+
+    async with await asyncio.start_server(handle, "127.0.0.1", 0) as server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        await until(lambda: handlers)
+        await asyncio.gather(*handlers)
+
+
+async def test_tcp():
+    """An open port passes and a closed one gives the system's reason."""
+    async with serving(b"") as endpoint:
+        check = Check(tcp=endpoint, timeout_s=PATIENT_S)
+        assert await probe(check) is None
+    assert await probe(check) == "TCP check: Connection refused"
+
+
+@pytest.mark.parametrize(
+    ("response", "failure"),
+    [
+        (b"HTTP/1.0 200 OK\r\n\r\nfine", None),
+        (b"HTTP/1.1 302 Found\r\nLocation: /elsewhere\r\n\r\n", None),
+        (b"HTTP/1.1 404\r\n\r\n", "status 404"),
+        (b"HTTP/1.1 103 Hints\r\nLink: x\r\n\r\nHTTP/1.1 503 Busy\r\n\r\n", "status 503"),
+        (b"SSH-2.0\r\n", "the server sent no HTTP response"),
+        (b"", "the server sent no HTTP response"),
+    ],
+)
+async def test_http(response, failure):
+    """The final status decides, and the URL's credentials and path are sent encoded."""
+    requests = []
+    async with serving(response, requests) as endpoint:
+        check = Check(http=f"http://u:p@{endpoint}/a b?c=é", timeout_s=PATIENT_S)
+        assert await probe(check) == (failure and f"HTTP check: {failure}")
+    assert requests[0].startswith(f"GET /a%20b?c=%C3%A9 HTTP/1.1\r\nHost: {endpoint}\r\n")
+    assert "Authorization: Basic dTpw\r\n" in requests[0]
+
+
+async def test_http_timeout():
+    """A server that accepts and never answers fails."""
+    async with serving(None) as endpoint:
+        check = Check(http=f"http://{endpoint}", timeout_s=0.1)
+        assert await probe(check) == "HTTP check: timed out after 0.1 s"
+
+
+@pytest.mark.parametrize(
+    ("command", "failure"),
+    [
+        ("true", None),
+        ("sleep 600 & true", None),
+        (r"seq 100000; printf 'no\033disk\n' >&2; exit 3", r"exit status 3: no\x1bdisk"),
+        ("kill -9 $$", "killed by signal 9"),
+    ],
+)
+async def test_command(command, failure):
+    """The exit status decides, and the last line of output is the reason."""
+    found = await probe(Check(cmd=command, timeout_s=PATIENT_S))
+    assert found == (failure and f"command check: {failure}")
+
+
+async def test_hung_command_is_killed_with_its_children(tmp_path):
+    """Neither a timeout nor stopping the monitor leaves a process."""
+    assert await probe(Check(cmd="sleep 600", timeout_s=0.05)) == (
+        "command check: timed out after 0.05 s"
+    )
+    pid = tmp_path / "pid"
+    async with Monitor(Check(cmd=f"sleep 600 & echo $! > {pid}; wait", timeout_s=PATIENT_S)):
+        await until(lambda: pid.exists() and pid.read_text())
+    await until(lambda: not is_running(int(pid.read_text())))
+
+
+def test_rise_and_fall():
+    """Only consecutive results change the state, which starts unhealthy."""
+    health, states = Health(rise=2, fall=3), ""
+    for result in "+-++--+---+-++":
+        health.record(None if result == "+" else "down")
+        states += "H" if health.healthy else "u"
+    assert states == "uuuHHHHHHuuuuH"
+
+
+def test_changing_failures_are_rate_limited():
+    """A new reason is reported at once, unless the text changes with every check."""
+    health = Health(rise=1, fall=1)
+    assert [health.record(each) for each in "aab"] == [True, False, True]
+    assert sum(health.record(f"took {number} ms") for number in range(100)) == 10
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"tcp": "a:1", "cmd": "true"},
+        {"tcp": "a"},
+        {"http": "localhost/health"},
+        {"http": "http://a:port/"},
+        {"cmd": " "},
+        {"cmd": "true", "rise": 0},
+        {"cmd": "true", "interval_s": float("nan")},
+    ],
+)
+def test_invalid_checks(fields):
+    """A check that could never work is rejected before it runs."""
+    with pytest.raises(ConfigError):
+        Check(**fields)
+
+
+def test_options():
+    """The options build a Check, and options that would be ignored are errors."""
+    given = []
+
+    @click.command()
+    @check_options
+    def command(check):
+        given.append(check)
+
+    lines = ["", "--check-cmd true --interval 500ms --fall 1", "--rise 1", "--check-tcp 80"]
+    lines.append("--check-cmd true --check-tcp a:1")
+    assert [CliRunner().invoke(command, line).exit_code for line in lines] == [0, 0, 2, 2, 2]
+    assert given == [None, Check(cmd="true", interval_s=0.5, fall=1)]

@@ -1,0 +1,157 @@
+"""Client-side balancing policies and ejection, on a virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from coord_client import Balancer, Instance, NoInstanceError, ServiceState
+from coord_client.discovery.state import Roster
+from coord_client.errors import BadArgumentsError
+
+
+def instance(name, **fields):
+    """An instance whose id and address are ``name``."""
+    return Instance(service="web", id=name, address=name, port=80, **fields)
+
+
+class World:
+    """A view and a clock."""
+
+    def __init__(self, policy, *instances, **options):
+        self.now_s = 0.0
+        self.set(*instances)
+        self.balancer = Balancer(self, policy, clock=lambda: self.now_s, **options)
+
+    def set(self, *instances):
+        self.state = ServiceState("web", instances)
+
+    def send(self, count, failing="", seconds=None):
+        """Send requests one after another; return the ids that got them."""
+        chosen = ""
+        for number in range(count):
+            with self.balancer.pick(f"key-{number}") as pick:
+                chosen += pick.instance.id
+                self.now_s += (seconds or {}).get(pick.instance.id, 0)
+                if pick.instance.id in failing:
+                    pick.fail()
+        return chosen
+
+
+A, B, C = map(instance, "abc")
+
+
+def test_round_robin_uses_only_eligible_instances():
+    """Unhealthy, draining, backup and differently tagged instances get nothing."""
+    unfit = instance("u", healthy=False), instance("d", draining=True), instance("k", backup=True)
+    world = World("round_robin", A, instance("t", tags=["x"]), *unfit)
+    assert world.send(6) in {"atatat", "tatata"}
+    assert Balancer(world, tags=["x"]).pick().instance.id == "t"
+    world.set(*unfit)
+    assert world.send(2) == "kk"
+    world.set(*unfit[:2])
+    with pytest.raises(NoInstanceError, match="service web has no healthy instance"):
+        world.send(1)
+
+
+def test_weighted_is_exact_and_smooth():
+    """Each cycle has the configured shares, and no instance gets all of its share in a row."""
+    chosen = World("weighted", instance("a", weight=5), instance("b", weight=2), C).send(80)
+    assert Counter(chosen) == {"a": 50, "b": 20, "c": 10}
+    assert "aaaa" not in chosen
+
+
+def test_least_outstanding():
+    """Open requests spread by weight, and their counts survive a change of the view."""
+    world = World("least_outstanding", instance("a", weight=3), B)
+    picks = [world.balancer.pick() for _ in range(8)]
+    assert Counter(pick.instance.id for pick in picks) == {"a": 6, "b": 2}
+    world.set(instance("a", weight=3), B, C)
+    assert world.send(3) == "ccc"
+    for pick in picks * 2:
+        pick.succeed()
+    assert sorted(world.send(3)) == ["a", "b", "c"]
+
+
+def test_fastest_prefers_and_remeasures():
+    """The fastest gets most requests, a recovery is noticed, and quick failures attract none."""
+    world = World("fastest", A, B, eject_s=0)
+    assert world.send(100, seconds={"a": 0.01, "b": 0.1}).count("b") == 1
+    assert world.send(4_000, seconds={"a": 0.01, "b": 0.001}).endswith("b" * 100)
+    assert world.send(100, failing="b", seconds={"a": 0.01}).count("b") == 1
+
+
+def test_fastest_does_not_flood_a_new_instance():
+    """Concurrent requests do not all go to an instance that has never answered."""
+    world = World("fastest", A)
+    world.send(1, seconds={"a": 0.01})
+    world.set(A, B)
+    assert 4 <= [world.balancer.pick().instance for _ in range(10)].count(B) <= 6
+
+
+def test_consistent_hash():
+    """Keys spread by weight, only a removed instance's keys move, and all processes agree."""
+    world = World("consistent_hash", A, B, instance("c", weight=2))
+    before = world.send(2_000)
+    assert before.startswith("acccbabbcbaccacc")
+    assert Counter(before) == pytest.approx({"a": 500, "b": 500, "c": 1_000}, rel=0.15)
+    world.set(instance("c", weight=2), A)
+    assert all(old in {new, "b"} for old, new in zip(before, world.send(2_000), strict=True))
+    with pytest.raises(BadArgumentsError, match="needs a key"):
+        world.balancer.pick()
+
+
+def test_ejection_doubles_and_resets():
+    """Three failures eject; one more after the return doubles the time; a success resets it."""
+    world = World("round_robin", A, B)
+    assert world.send(20, failing="b").count("b") == 3
+    assert world.balancer.ejected == (B,)
+    world.now_s = 10
+    assert world.send(20, failing="b").count("b") == 1
+    world.now_s = 29
+    assert "b" not in world.send(4)
+    world.now_s = 30
+    assert world.send(4).count("b") == 2
+    assert world.send(20, failing="b").count("b") == 3
+    world.now_s = 40
+    assert world.balancer.ejected == ()
+
+
+def test_requests_in_flight_eject_once():
+    """A burst of failures does not multiply the ejection time."""
+    world = World("round_robin", A)
+    for pick in [world.balancer.pick() for _ in range(20)]:
+        pick.fail()
+    world.now_s = 10
+    assert world.balancer.ejected == ()
+
+
+def test_backups_then_ejected_instances_are_the_fallback():
+    """Ejection never leaves a service without an instance; ``exclude`` can."""
+    spare = instance("k", backup=True)
+    world = World("round_robin", A, spare)
+    assert world.send(8, failing="ak") == "aaakkkaa"
+    assert world.balancer.pick(exclude=[A]).instance == spare
+    with pytest.raises(NoInstanceError, match="no other"):
+        world.balancer.pick(exclude=[A, spare])
+
+
+@pytest.mark.parametrize(("error", "ejected"), [(OSError, (A,)), (asyncio.CancelledError, ())])
+def test_exceptions_count_as_failures(error, ejected):
+    """A cancellation is not the instance's fault."""
+    balancer = World("round_robin", A, eject_after=1).balancer
+    with pytest.raises(error), balancer.pick():
+        raise error
+    assert balancer.ejected == ejected
+
+
+def test_old_losses_are_forgotten():
+    """Only instances that were lost at about the same time as the last one are a fallback."""
+    roster = Roster("web")
+    for each in (A, B, C):
+        roster.put(each.id, each.encode(), 0)
+    for name, at_ms in (("a", 0), ("b", 100_000), ("c", 110_000)):
+        roster.put(name, None, at_ms)
+    assert roster.state(110_000).available == (B, C)

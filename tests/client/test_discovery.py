@@ -1,0 +1,211 @@
+"""Registration and live views against an in-process cluster, and the guide's examples."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import runpy
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from coord.model.acl import ALL, READ
+from coord.model.instances import decode_instance
+from coord_client import Acl, Catalog, Group, Service, ServiceView, connect, digest_id, errors, sync
+from coord_client.discovery import drain, undrain
+from tests.polling import until
+from tests.test_snippets import blocks
+
+GUIDE = Path(__file__).parents[2] / "docs/guide/discovery.md"
+
+
+@pytest.fixture
+async def client(coord_cluster):
+    """A connected client."""
+    async with connect(coord_cluster.hosts) as client:
+        yield client
+
+
+@pytest.fixture
+async def other(coord_cluster):
+    """A client with another session."""
+    async with connect(coord_cluster.hosts) as client:
+        yield client
+
+
+@pytest.fixture
+async def view(other):
+    """A live view of the service "web"."""
+    async with ServiceView(other, "web") as view:
+        yield view
+
+
+def web(client, name="a", **fields):
+    """An instance that is not registered yet."""
+    return Service(client, "web", id=name, address="10.0.0.1", port=80, **fields)
+
+
+def statuses(state):
+    """Each status by id."""
+    return {each.id: each.status for each in state.instances}
+
+
+async def test_view_shows_each_change(client, view):
+    """Health, updates and drains arrive in order, and a deliberate stop is not a loss."""
+    seen = []
+    view.on_change(lambda state: seen.append(statuses(state).get("a")))
+    async with web(client, healthy=False) as service:
+        await service.set_health(True)
+        await service.set_health(False, "disk full")
+        await service.drain()
+        await service.undrain()
+        await service.set_health(True)
+        await service.update(weight=7, tags=["x"])
+        with pytest.raises(errors.BadArgumentsError):
+            await service.update(weight=0)
+        (found,) = (await view.wait_for()).available
+        assert (found.weight, found.tags, found.failure) == (7, ("x",), "disk full")
+    state = await view.wait_for()
+    assert (state.instances, state.lost, state.available) == ((), (), ())
+    expected = "unhealthy healthy unhealthy draining unhealthy healthy healthy draining"
+    assert [each for each in seen if each] == expected.split()
+
+
+async def test_lost_instances_are_the_last_resort(coord_cluster, client, view):
+    """Losing every session does not empty the list, and instances return with their new state."""
+    async with web(client) as service, web(client, "sick", healthy=False):
+        await view.wait_for()
+        coord_cluster.partition(client)
+        await coord_cluster.expire(client)
+        state = await view.wait_for()
+        assert (state.instances, [each.id for each in state.available]) == ((), ["a"])
+        with pytest.raises(errors.OperationTimeoutError):
+            await service.update(weight=9, timeout_s=0.05)
+        coord_cluster.heal()
+        await until(lambda: [each.weight for each in view.state.instances] == [9, 1])
+        assert view.state.lost == ()
+
+
+async def test_outage(coord_cluster, client, view):
+    """Views keep their state and are stale; registrations and changes complete afterwards."""
+    async with web(client) as first:
+        await view.wait_for()
+        coord_cluster.kill_all()
+        await until(lambda: view.is_stale)
+        assert statuses(view.state) == {"a": "healthy"}
+        with pytest.raises(errors.OperationTimeoutError):
+            await first.set_health(False, timeout_s=0.05)
+        async with await web(client, "b").start(wait=False) as second:
+            await second.drain()
+            coord_cluster.heal()
+            await until(lambda: statuses(view.state) == {"a": "unhealthy", "b": "draining"})
+            await until(lambda: not view.is_stale)
+
+
+async def test_deleted_registration_is_restored(client, other, view):
+    """Deleting the whole service does not leave a running instance unregistered."""
+    async with web(client):
+        await other.transaction().delete("/services/web/a").delete("/services/web").commit()
+        await view.wait_for()
+        await until(lambda: statuses(view.state) == {"a": "healthy"})
+
+
+async def test_restart_waits_for_its_id(client, other, view):
+    """A second instance with the same id takes over when the first is gone, with its changes."""
+    first, second = await web(other).start(), web(client)
+    with pytest.raises(errors.OperationTimeoutError):
+        await second.start(0.05)
+    starting = asyncio.create_task(second.start())
+    await client.sync()
+    await second.update(weight=2)
+    await first.close()
+    async with await starting:
+        await until(lambda: [each.weight for each in view.state.available] == [2])
+
+
+async def test_operator_drain_survives_a_restart(client, other, view):
+    """The marker applies to the id until it is removed, and is no member of the group."""
+    group = Group(other, "/services/web")
+    async with group.view() as members, web(client):
+        await drain(other, "web", "a")
+        await drain(other, "web", "a")
+        assert statuses(await view.wait_for()) == {"a": "draining"}
+        assert list(await group.members()) == list(members.members) == ["a"]
+    async with web(client), group.view() as members:
+        assert list(members.members) == ["a"]
+        assert statuses(await view.wait_for()) == {"a": "draining"}
+        assert [await undrain(other, "web", "a") for _ in range(2)] == [True, False]
+        assert statuses(await view.wait_for()) == {"a": "healthy"}
+    with pytest.raises(errors.NoNodeError):
+        await drain(other, "missing", "a")
+
+
+async def test_drain_follows_the_services_acl(coord_cluster, other, view):
+    """Readers see the drain of an operator whose own znodes are private, and cannot undo it."""
+    owner = Acl(ALL, "digest", digest_id("ops", "secret"))
+    login = [("digest", "ops:secret")]
+    async with (
+        connect(coord_cluster.hosts, auth=login, default_acl=[owner]) as operator,
+        web(operator, acl=[owner, Acl(READ, "world", "anyone")]),
+    ):
+        await drain(operator, "web", "a")
+        assert statuses(await view.wait_for()) == {"a": "draining"}
+        with pytest.raises(errors.NoAuthError):
+            await undrain(other, "web", "a")
+
+
+async def test_foreign_znodes_do_not_break_the_catalog(client):
+    """Invalid records are listed apart, and other services keep their state objects."""
+    async with Catalog(client) as catalog, web(client):
+        before = (await catalog.wait_for())["web"]
+        for path, data in {
+            "db/plain": b"db1:5432",
+            "db/broken": b'{"port":',
+            "db/a;b": b"db1:5432",
+            "db/plain/nested": b"db2:1",
+            "bad name/x": b"db1:5432",
+        }.items():
+            await client.create(f"/services/{path}", data, make_parents=True)
+        services = await catalog.wait_for()
+        assert list(services) == ["db", "web"]
+        assert services["web"] is before
+        assert statuses(services["db"]) == {"plain": "healthy"}
+        assert sorted(services["db"].invalid) == ["a;b", "broken"]
+        await client.delete("/services/db", recursive=True)
+        assert list(await catalog.wait_for()) == ["web"]
+        assert catalog.get("db").available == ()
+
+
+def test_blocking_client(coord_cluster):
+    """The blocking forms register and follow, also at another root."""
+    with sync.connect(coord_cluster.hosts) as client, client.catalog(root="/") as catalog:
+        changes = catalog.changes()
+        assert "web" not in changes.next()
+        with client.service("web", id="a", address="::1", port=80, root="/") as service:
+            assert service.is_registered
+            service.update(backup=True)
+            service.set_health(False, "why")
+            service.drain()
+            catalog.wait_for()
+            assert changes.next()["web"].instances == (service.instance,)
+        assert catalog.wait_for()["web"].instances == ()
+
+
+async def test_guide(coord_cluster, client, tmp_path):
+    """Each example prints what its comments say, and the sample record is valid."""
+    sources = list(blocks(GUIDE, "python"))
+    assert len(sources) == 3
+    for source in sources:
+        printed = []
+        scope = {"client": client, "hosts": coord_cluster.hosts, "print": printed.append}
+        script = tmp_path / "snippet.py"
+        if "async " in source:
+            script.write_text("async def main():\n" + textwrap.indent(source, "    "))
+            await runpy.run_path(str(script), scope)["main"]()
+        else:
+            script.write_text(source)
+            await asyncio.to_thread(runpy.run_path, str(script), scope)
+        assert list(map(str, printed)) == re.findall(r"print\(.*\)  # (.*)", source)
+    (record,) = blocks(GUIDE, "json")
+    assert decode_instance("web", "a", record.encode()).endpoint == "10.0.0.5:8080"
