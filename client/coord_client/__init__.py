@@ -39,7 +39,6 @@ from coord_client.recipes import (
     WorkQueue,
 )
 from coord_client.session import ConnectionState
-from coord_client.tls import tls_context
 from coord_client.transaction import Transaction
 from coord_client.values import (
     Created,
@@ -72,16 +71,17 @@ if TYPE_CHECKING:
         ServiceState,
         ServiceView,
     )
+    from coord_client.tls import tls_context
 else:
 
     def __getattr__(name: str) -> object:
-        """Import caches and discovery on first use, which keeps ``import coord_client`` fast."""
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        caches = importlib.import_module("coord_client.caches")
-        if name in caches.__all__:
-            return getattr(caches, name)
-        return getattr(importlib.import_module("coord_client.discovery"), name)
+        """Import these modules on first use, which keeps ``import coord_client`` fast."""
+        if name in __all__:
+            for part in ("caches", "discovery", "tls"):
+                module = importlib.import_module(f"coord_client.{part}")
+                if hasattr(module, name):
+                    return getattr(module, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *__all__})
