@@ -60,11 +60,10 @@ async def measure(coord: Coord, file: Path, size: int, rounds: int) -> dict[str,
         try:
             await _wait_servers(file, size - 1)
             instance = _instance(client, service, 0)
-            steps = [("joins", instance.start, size), ("leaves", instance.close, size - 1)]
-            for name, change, count in steps * rounds:
+            for name, count in [("joins", size), ("leaves", size - 1)] * rounds:
                 await asyncio.sleep(PAUSE_S)
                 start = time.perf_counter()
-                await change()
+                await (instance.start() if name == "joins" else instance.close())
                 await _wait_servers(file, count)
                 samples[name].append(1_000 * (time.perf_counter() - start))
         finally:

@@ -9,5 +9,5 @@ render=(coord render "$1" haproxy.cfg --check 'haproxy -c -f {}' "${@:2}")
 rm -f haproxy.pid
 haproxy -W -db -p haproxy.pid -f haproxy.cfg &
 # HAProxy ignores the signal while it is still reloading.
-"${render[@]}" --reload 'kill -USR2 $(cat haproxy.pid) && sleep 0.5' &
+"${render[@]}" --reload 'kill -USR2 $(cat haproxy.pid) && sleep 1' &
 wait -n

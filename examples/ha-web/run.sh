@@ -43,7 +43,8 @@ render=(coord render haproxy haproxy.cfg --var service=web --var health=/
   --check 'haproxy -c -f {}')
 "${render[@]}" --once 2>render.log || { cat render.log >&2; exit 1; }
 start haproxy haproxy -W -db -p haproxy.pid -f haproxy.cfg
-start render "${render[@]}" --reload 'kill -USR2 $(cat haproxy.pid) && sleep 0.5'
+# HAProxy ignores the signal while it is still reloading, hence the pause.
+start render "${render[@]}" --reload 'kill -USR2 $(cat haproxy.pid) && sleep 1'
 
 for n in 1 2 3; do
   start "web$n" "$here/server.sh" "$n"

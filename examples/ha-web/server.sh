@@ -8,6 +8,6 @@ trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT
 
 coord mirror pull /ha-web/config "$name" >/dev/null &
 coord register web --id "$name" --address 127.0.0.1 --port "$port" \
-  --check-http "http://127.0.0.1:$port/" --interval 500ms --drain-time 3s \
+  --check-http "http://127.0.0.1:$port/" --interval 500ms --drain-time 4s \
   -- python3 "$(dirname "$0")/web.py" "$name" "$port" "$name" &
 wait $!

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import http.client
+import os
 import socket
 import sys
 import time
@@ -48,7 +49,7 @@ def main() -> None:
             try:
                 socket.create_server(("127.0.0.1", port)).close()
             except OSError as error:
-                sys.exit(f"cannot use port {port}: {error.strerror}; set PORT or WEB_PORT")
+                sys.exit(f"port {port}: {os.strerror(error.errno or 0)}; set PORT or WEB_PORT")
     elif options.wait_servers:
         answering = (one_second(options.ports[0]).keys() - {"FAILED"} for _ in range(START_S))
         if not any(len(names) >= options.wait_servers for names in answering):

@@ -273,4 +273,4 @@ async def _wait_current(client: Client, watch: Watch) -> None:
                 if client.state is ConnectionState.CONNECTED:
                     await client.sync()
                     continue
-            raise ConnectionLostError(str(error), definite=True) from error
+            raise ConnectionLostError("the cluster is unreachable", definite=True) from error

@@ -46,6 +46,8 @@ class Template:
     def __init__(self, name: str, text: str, variables: Mapping[str, str]) -> None:
         self._name = name
         self._variables = variables
+        if not text.strip():  # A truncated template would empty the destination.
+            raise self._error(None, "the file is empty")
         environment = _environment()
         try:
             tree = environment.parse(text)

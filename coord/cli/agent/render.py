@@ -124,7 +124,7 @@ def render_command(
     \b
     Example:
       coord render haproxy /etc/haproxy/haproxy.cfg --var service=web \
-        --check 'haproxy -c -f {}' --reload 'systemctl reload haproxy'
+        --check 'haproxy -c -f {}' --reload 'systemctl reload haproxy && sleep 1'
     """
     if not re.fullmatch(r"(0o?)?[0-7]{3}", mode):
         raise click.UsageError(f"--mode needs octal permissions such as 640, not {mode!r}")

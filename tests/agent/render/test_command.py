@@ -78,6 +78,7 @@ def test_template_errors_name_the_line(render, second_line, message):
         ("haproxy no/out", "the directory no does not exist"),
         ("haproxy out --mode rw", "octal"),
         ("haproxy - --reload true", "need a file"),
+        ("t.j2 out", "template t.j2: the file is empty"),
         ("t.j2 ./t.j2", "the template itself"),
     ],
 )

@@ -170,6 +170,7 @@ async def test_a_mass_loss_keeps_the_instances(cluster, client, dest, is_running
         async with Renderer(client, dest, IDS) as renderer:
             await renderer.wait_text("abc")
             if is_running:
+                await cluster.expire(client)
                 await owner.close()
                 await renderer.wait_said("retaining")
     await Renderer(client, dest, IDS).once()

@@ -176,7 +176,7 @@ async def test_traffic_follows_the_instances(tool, client, tmp_path):
     """From none, through weights, a drain and a failed check, to the backup."""
     port = free_port()
     reload = {
-        "haproxy": "kill -USR2 $(cat haproxy.pid) && sleep 0.3",
+        "haproxy": "kill -USR2 $(cat haproxy.pid) && sleep 0.5",
         "nginx": f"{NGINX} -s reload",
     }[tool]
     variables = (
