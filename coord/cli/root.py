@@ -69,6 +69,12 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         "role": Entry("security.roles", "role_group", "Manage roles and their grants."),
         "token": Entry("security.tokens", "token_group", "Issue and revoke bearer tokens."),
     },
+    "Migration": {
+        "import": Entry("migrate.importing", "import_group", "Copy ZooKeeper's data to coord."),
+        "export": Entry(
+            "migrate.exporting", "export_command", "Copy a subtree to a file or to ZooKeeper."
+        ),
+    },
     "Cluster": {
         "status": Entry(
             "cluster.status", "status_command", "Show cluster health and diagnose problems."
