@@ -16,6 +16,12 @@ T = TypeVar("T")
 
 RENEW_INTERVAL_S: Final = 0.2
 
+GRACE_S: Final = 3.0
+"""Time for a command to end by itself; a session of 10 s leaves the rest for running."""
+
+GRACE_MAX_S: Final = 5.0
+"""A session of 10 s is renewed every third of that: with two thirds, healthy commands would end."""
+
 
 class Supervised(Protocol):
     """A command that is terminated unless its lease is renewed."""

@@ -3,33 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
-from collections.abc import Callable, Sequence
+import contextlib
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from coord.agent.checks import Check, Monitor
+from coord.agent.failover import handover
 from coord.agent.jobs.holding import hold_environment, run_while_held
 from coord.agent.jobs.job import inherited_environment
-from coord.cli.common import context, exits, output, report, signals
+from coord.cli.agent import election_options as options
+from coord.cli.agent.runner import run_task
+from coord.cli.common import context, exits, output, report, signals, tls
 from coord.cli.common.arguments import path_argument
+from coord.cli.common.checks import check_options
 from coord.cli.common.context import Target
 from coord.cli.locks.job import Command, SignalState
-from coord.model.errors import CoordError, OperationTimeoutError
+from coord.model.errors import ConfigError, CoordError, OperationTimeoutError
 
 if TYPE_CHECKING:
     from coord_client import Client
-    from coord_client.recipes import Hold
-
-F = TypeVar("F", bound=Callable[..., Any])
-
-GRACE_S = 3.0
-"""Time for a command to end by itself; a session of 10 s leaves the rest for running."""
-
-GRACE_MAX_S = context.SESSION_TIMEOUT_S / 2
-"""A session is renewed every third of its timeout: with two thirds, healthy commands would end."""
+    from coord_client.recipes import Hold, Lock
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +39,7 @@ class Job:
     wait_s: float | None
     grace_s: float
     again: bool
+    check: Check | None = None
 
     @property
     def subject(self) -> str:
@@ -50,51 +47,14 @@ class Job:
         return f"{'leadership of' if self.role == 'leader' else 'lock'} {self.path}"
 
 
-def default_identity() -> str:
-    """How others see this process: its host and process id."""
-    return f"{socket.gethostname()}:{os.getpid()}"
-
-
-def hold_options(function: F) -> F:
-    """What both commands take."""
-    for decorate in (
-        click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED),
-        path_argument,
-        click.option(
-            "--identity",
-            default=default_identity,
-            show_default="host:pid",
-            help="Name that other clients see for this process.",
-        ),
-        click.option(
-            "--wait",
-            "wait_s",
-            type=click.FloatRange(min=0),
-            metavar="SECONDS",
-            help="Exit with code 75 after waiting this long; 0 tries once. Default: no limit.",
-        ),
-        click.option(
-            "--grace",
-            "grace_s",
-            type=click.FloatRange(min=0.5, max=GRACE_MAX_S),
-            default=GRACE_S,
-            show_default=True,
-            metavar="SECONDS",
-            help="Time between SIGTERM and SIGKILL when coord has to terminate processes.",
-        ),
-        click.option(
-            "--again",
-            is_flag=True,
-            help="If the lock or leadership is lost, wait for it and run COMMAND again."
-            " Also wait for a cluster that is down at startup.",
-        ),
-    ):
-        function = decorate(function)
-    return function
-
-
 @click.command("elect")
-@hold_options
+@path_argument
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@options.identity_option
+@options.grace_option
+@options.waiting_options
+@check_options
+@options.ocf_options
 @context.data_options
 def elect_command(
     target: Target,
@@ -102,8 +62,9 @@ def elect_command(
     command: tuple[str, ...],
     identity: str,
     wait_s: float | None,
-    grace_s: float,
     again: bool,
+    check: Check | None,
+    **rest: Any,
 ) -> None:
     r"""Run COMMAND as the leader of the election at PATH.
 
@@ -114,6 +75,12 @@ def elect_command(
     If the session is about to expire, because the cluster is unreachable or coord is
     suspended (Ctrl-Z), COMMAND and its descendants get SIGTERM and then SIGKILL. If the
     leadership is already lost or coord is killed, they get SIGKILL at once.
+
+    With a health check, coord campaigns only while the check passes. A failing check or 'coord
+    handover' terminates COMMAND and gives up the leadership.
+
+    With --ocf, coord starts, monitors and stops an OCF resource instead, and campaigns until it
+    is stopped. To replace a leader that has crashed, it needs --fence-cmd or --assume-stopped.
 
     Put -- before COMMAND if it has options.
 
@@ -133,11 +100,28 @@ def elect_command(
       127    COMMAND was not found
       128+N  COMMAND was killed by signal N
     """
-    _finish(target, Job(path, "leader", command, identity, wait_s, grace_s, again))
+    if bool(command) == (rest["ocf"] is not None):
+        raise click.UsageError("give either COMMAND or --ocf")
+    if not command and wait_s is not None:
+        raise click.UsageError("--wait does not apply to --ocf")
+    try:
+        options.check_ocf_options(rest)
+        task = None if command else options.elect_task(path, (), identity, check, **rest)
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from None
+    if task is not None:
+        run_task(target, task)
+    else:
+        job = Job(path, "leader", command, identity, wait_s, rest["grace_s"], again, check)
+        _finish(target, job)
 
 
 @click.command("lock")
-@hold_options
+@path_argument
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@options.identity_option
+@options.grace_option
+@options.waiting_options
 @context.data_options
 def lock_command(
     target: Target,
@@ -189,22 +173,64 @@ async def work(client: Client, target: Target, job: Job) -> int:
     """Obtain, run, release; the exit code. A signal ends the wait or reaches the command."""
     inherited = SignalState.current()
     with signals.signals() as arrived:
-        while True:
-            hold = await _obtain(client, job, arrived)
-            if isinstance(hold, int):
-                return hold
-            hold.defer_release()
-            try:
-                code = await _run(hold, target, job, arrived, inherited)
-            finally:
-                await _release(hold, job, min(target.timeout_s, client.cleanup_wait_s))
-            if code is not None:
-                return code
-            if arrived.has_stop or not job.again:
-                return exits.TEMPORARY
+        async with Monitor(job.check, _note_health) as health:
+            while True:
+                hold = await _obtain(client, job, health, arrived)
+                if isinstance(hold, int):
+                    return hold
+                hold.defer_release()
+                leaving = asyncio.create_task(_wait_step_down(client, job, hold, health))
+                try:
+                    code = await _run(hold, target, job, arrived, inherited, leaving)
+                finally:
+                    successor = "" if leaving.cancel() else leaving.result()
+                    wait_s = min(target.timeout_s, client.cleanup_wait_s)
+                    await _release(hold, job, successor, wait_s)
+                if code is not None:
+                    return code
+                if arrived.has_stop or not job.again:
+                    return exits.TEMPORARY
 
 
-async def _obtain(client: Client, job: Job, arrived: asyncio.Queue[int]) -> Hold | int:
+def _note_health(healthy: bool, failure: str) -> None:
+    output.note("coord: the health check passes" if healthy else f"coord: unhealthy: {failure}")
+
+
+async def _wait_step_down(client: Client, job: Job, hold: Hold, health: Monitor) -> str:
+    """Wait for a failing check or a handover request. Returns the successor, or "" for any."""
+    waits: list[asyncio.Task[Any]] = [asyncio.create_task(health.wait_unhealthy())]
+    if job.role == "leader":
+        waits.append(asyncio.create_task(handover.wait_requested(client, job.path, hold)))
+    try:
+        done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().result() or ""
+    finally:
+        for each in waits:
+            each.cancel()
+
+
+async def _acquire(recipe: Lock, job: Job, health: Monitor) -> Hold | None:
+    """Wait for the hold, while healthy. Without time to wait there must still be time to ask."""
+    from coord.agent.failover.candidate import campaign_while_fit
+
+    if job.wait_s == 0:
+        if not health.healthy and not health.failure:
+            await health.wait_changed()
+        return await recipe.acquire_nowait() if health.healthy else None
+    try:
+        async with asyncio.timeout(job.wait_s):
+            if job.check is None:
+                return await recipe.acquire()
+            return await campaign_while_fit(
+                recipe.acquire, health.wait_healthy, health.wait_unhealthy
+            )
+    except TimeoutError:
+        raise OperationTimeoutError(f"acquire {job.path} timed out") from None
+
+
+async def _obtain(
+    client: Client, job: Job, health: Monitor, arrived: asyncio.Queue[int]
+) -> Hold | int:
     """The hold, or the exit code that ends the command."""
     from coord_client.recipes import ForeignPathError, LeaderElection, Lock
 
@@ -213,9 +239,7 @@ async def _obtain(client: Client, job: Job, arrived: asyncio.Queue[int]) -> Hold
         recipe = LeaderElection(client, job.path, job.identity)
     else:
         recipe = Lock(client, job.path, job.identity.encode())
-    # Without time to wait there must still be time to ask.
-    wanted = recipe.acquire_nowait() if job.wait_s == 0 else recipe.acquire(job.wait_s)
-    acquiring: asyncio.Task[Hold | None] = asyncio.create_task(wanted)
+    acquiring = asyncio.create_task(_acquire(recipe, job, health))
     asked = asyncio.create_task(arrived.get())
     both: set[asyncio.Task[Any]] = {acquiring, asked}
     try:
@@ -239,7 +263,8 @@ async def _obtain(client: Client, job: Job, arrived: asyncio.Queue[int]) -> Hold
         report.error(error)
         return exits.REFUSED
     if hold is None:
-        output.note(f"coord: {job.subject} not obtained: another client holds it or is waiting")
+        reason = "another client holds it or is waiting" if health.healthy else "unhealthy"
+        output.note(f"coord: {job.subject} not obtained: {reason}")
         return exits.TEMPORARY
     return hold
 
@@ -249,20 +274,34 @@ def environment_of(hold: Hold, target: Target, job: Job) -> dict[str, str]:
     return {
         **inherited_environment(),
         **hold_environment(hold, job.path, job.role),
+        **tls.environment_of(target.tls),
         "COORD_HOSTS": target.hosts,
     }
 
 
 async def _run(
-    hold: Hold, target: Target, job: Job, arrived: asyncio.Queue[int], inherited: SignalState
+    hold: Hold,
+    target: Target,
+    job: Job,
+    arrived: asyncio.Queue[int],
+    inherited: SignalState,
+    leaving: asyncio.Task[str],
 ) -> int | None:
     """The command's exit code, or None if the hold was lost."""
     if target.as_json:
         output.json_line({"event": "held", "path": job.path, "token": hold.token})
     environment = environment_of(hold, target, job)
-    command = Command(job.argv, environment, inherited, lambda: hold.remaining_s, job.grace_s)
+    command = Command(
+        job.argv,
+        environment,
+        inherited,
+        lambda: hold.remaining_s,
+        job.grace_s,
+        is_alone=job.check is None or job.check.cmd is None,
+    )
     try:
         await command.start()
+        leaving.add_done_callback(lambda _: command.terminate())
         code = await run_while_held(command, lost=hold.wait_lost(), signals=arrived)
     except FileNotFoundError:
         return _not_started(job.argv, "command not found", exits.NOT_FOUND)
@@ -270,6 +309,8 @@ async def _run(
         return _not_started(job.argv, error.strerror or str(error), exits.NOT_EXECUTABLE)
     if code is None and command.helper_died:
         output.note(f"coord: command killed: a guardian process for {job.subject} died")
+    elif code is None and leaving.done():
+        output.note(f"coord: command terminated: giving up the {job.subject}")
     elif code is None:
         output.note(f"coord: command terminated: {job.subject} was lost or about to expire")
     return code
@@ -280,8 +321,11 @@ def _not_started(argv: Sequence[str], reason: str, code: int) -> int:
     return code
 
 
-async def _release(hold: Hold, job: Job, wait_s: float) -> None:
+async def _release(hold: Hold, job: Job, successor: str, wait_s: float) -> None:
     """Release now, so that the next client need not wait for the session to end."""
+    if successor:
+        with contextlib.suppress(CoordError):  # Any candidate will do if that one has left.
+            await hold.hand_over(successor, wait_s)
     try:
         await hold.release(wait_s)
     except CoordError as error:

@@ -45,7 +45,10 @@ class SignalState(NamedTuple):
 
 
 class Command(Job):
-    """The only job of this process. It shares the terminal and inherits open descriptors."""
+    """The only job of this process. It shares the terminal and inherits open descriptors.
+
+    Pass ``is_alone=False`` if this process starts other children, such as health checks.
+    """
 
     def __init__(
         self,
@@ -54,6 +57,8 @@ class Command(Job):
         signals: SignalState,
         remaining_s: Callable[[], float],
         grace_s: float,
+        *,
+        is_alone: bool = True,
     ) -> None:
         super().__init__(
             argv,
@@ -68,13 +73,14 @@ class Command(Job):
             caller_group=os.getpgrp(),
             foreground=os.isatty(0) and not terminal.in_pipeline(),
         )
+        self._is_alone = is_alone
         self._forwarded_stop = False
         self._resuming: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
         """Start the job and handle signals until :meth:`wait` returns."""
         with contextlib.ExitStack() as stack:
-            self._is_subreaper = stack.enter_context(_adopting_orphans())
+            self._is_subreaper = self._is_alone and stack.enter_context(_adopting_orphans())
             await super().start()
             stack.enter_context(_handling_signals(self.signal))
             self._cleanup.enter_context(stack.pop_all())

@@ -1,0 +1,89 @@
+"""Ask a leader to step down: the request is an ephemeral znode beside the candidates."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from typing import TYPE_CHECKING, Final
+
+from coord.model.errors import CoordError, NodeExistsError, NoNodeError, RequestError
+from coord.model.paths import join
+from coord.model.recipes import HOLDER, queue_of
+from coord.model.znode import CreateMode
+
+if TYPE_CHECKING:
+    from coord_client import Client
+    from coord_client.recipes import Hold
+
+NAME: Final = "handover"
+"""Its data is the leader's token, a space, and the successor's identity, which may be empty."""
+
+
+async def wait_requested(client: Client, path: str, hold: Hold) -> str:
+    """Wait for a request to the owner of ``hold``. Returns the successor, or "" for any."""
+    znode = join(path, NAME)
+    while True:
+        with contextlib.suppress(CoordError), contextlib.closing(client.watch(znode)) as stream:
+            await stream.wait_established()
+            while True:
+                with contextlib.suppress(NoNodeError):
+                    node = await client.get(znode, timeout_s=math.inf)
+                    token, _, successor = node.data.decode(errors="replace").partition(" ")
+                    if token == str(hold.token):
+                        return successor
+                if await anext(stream, None) is None:
+                    break
+        await asyncio.sleep(5)
+
+
+async def release_to(hold: Hold, successor: str) -> None:
+    """Release to ``successor`` if it is still waiting, otherwise to the next candidate."""
+    if successor:
+        with contextlib.suppress(CoordError):
+            await hold.hand_over(successor)
+    await hold.release(math.inf)
+
+
+async def request(client: Client, path: str, successor: str = "") -> tuple[str, str]:
+    """Ask for a handover and wait for it. Returns the identities of the old and the new leader.
+
+    Raises RequestError, and changes nothing, if no suitable candidate is waiting.
+    """
+    queue = queue_of(await client.children(path))
+    try:
+        leader = await client.get(join(path, HOLDER))
+    except NoNodeError:
+        raise RequestError(f"{path} has no leader") from None
+    old = leader.data.decode(errors="replace")
+    if successor == old:
+        return old, old
+    waiting = []
+    for name in queue[1:]:
+        with contextlib.suppress(NoNodeError):
+            waiting.append((await client.get(join(path, name))).data.decode(errors="replace"))
+    if not waiting:
+        raise RequestError(f"no other healthy candidate is waiting at {path}; {old} stays leader")
+    if successor and successor not in waiting:
+        raise RequestError(f"{successor} is not waiting at {path}; these are: {', '.join(waiting)}")
+    znode, data = join(path, NAME), f"{leader.stat.mzxid} {successor}".encode()
+    try:
+        await client.create(znode, data, mode=CreateMode.EPHEMERAL)
+    except NodeExistsError:
+        raise RequestError(f"another handover of {path} is in progress") from None
+    try:
+        return old, await _wait_successor(client, path, leader.stat.mzxid)
+    finally:
+        with contextlib.suppress(CoordError):
+            await client.delete(znode, timeout_s=client.cleanup_wait_s or None)
+
+
+async def _wait_successor(client: Client, path: str, token: int) -> str:
+    with contextlib.closing(client.watch(join(path, HOLDER))) as stream:
+        await stream.wait_established()
+        while True:
+            with contextlib.suppress(NoNodeError):
+                leader = await client.get(join(path, HOLDER))
+                if leader.stat.mzxid != token:
+                    return leader.data.decode(errors="replace")
+            await anext(stream)

@@ -1,0 +1,96 @@
+"""The znode that names the host on which a resource may be active.
+
+A leader writes it before starting the resource and deletes it after stopping it. It is persistent,
+so the next leader finds it exactly when its predecessor did not confirm a stop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import math
+import os
+import socket
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from coord.model.errors import NoNodeError
+from coord.model.paths import join
+
+if TYPE_CHECKING:
+    from coord_client import Client
+    from coord_client.recipes import Hold
+
+NAME: Final = "active"
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """Who started the resource."""
+
+    identity: str
+    """The leader's identity, without the process ID of a default identity."""
+    host: str
+    instance: str
+    """A digest of the machine, its network namespace and the resource's settings."""
+    token: int = 0
+    stop_failed: bool = False
+    revision: int = 0
+    """The znode's mzxid. It is not part of the data."""
+
+    @classmethod
+    def local(cls, identity: str, resource_key: str) -> Record:
+        """The record of this host. A restarted process gets the same one."""
+        host = socket.gethostname()
+        parts = [host, resource_key]
+        with contextlib.suppress(OSError):
+            parts.append(Path("/etc/machine-id").read_bytes().hex())
+        with contextlib.suppress(OSError):
+            parts.append(str(Path("/proc/self/ns/net").readlink()))
+        digest = hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]
+        return cls(host if identity == f"{host}:{os.getpid()}" else identity, host, digest)
+
+    def is_from(self, other: Record) -> bool:
+        """Whether both records belong to the same candidate."""
+        return (self.identity, self.instance) == (other.identity, other.instance)
+
+    def encode(self) -> bytes:
+        """The znode's data."""
+        return json.dumps({name: getattr(self, name) for name in _FIELDS}).encode()
+
+
+_FIELDS: Final = {"identity": str, "host": str, "instance": str, "token": int, "stop_failed": bool}
+
+
+async def read(client: Client, path: str) -> Record | None:
+    """The record of the election at ``path``. Invalid data counts as an unknown host's record."""
+    try:
+        node = await client.get(join(path, NAME), timeout_s=math.inf)
+    except NoNodeError:
+        return None
+    with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
+        data = json.loads(node.data)
+        is_valid = all(type(data[name]) is kind for name, kind in _FIELDS.items())
+        if is_valid and (data["identity"] + data["host"]).isprintable():
+            return Record(**{name: data[name] for name in _FIELDS}, revision=node.stat.mzxid)
+    return Record("", "", "", revision=node.stat.mzxid)
+
+
+async def write(client: Client, path: str, hold: Hold, own: Record, old: Record | None) -> None:
+    """Replace ``old`` as the leader. Raises TransactionError."""
+    txn = client.transaction().add(hold.guard())
+    data = replace(own, token=hold.token).encode()
+    await (txn.create if old is None else txn.set)(join(path, NAME), data).commit(math.inf)
+
+
+async def close(client: Client, path: str, record: Record, *, is_stopped: bool) -> None:
+    """Delete ``record``, or note in it that the stop failed. Raises TransactionError."""
+    znode = join(path, NAME)
+    txn = client.transaction().compare(znode, "mzxid", "=", record.revision)
+    if is_stopped:
+        txn.delete(znode)
+    else:
+        txn.set(znode, replace(record, stop_failed=True).encode())
+    await txn.commit(math.inf)

@@ -1,0 +1,1 @@
+"""A virtual IP address that follows leadership. Linux only."""
