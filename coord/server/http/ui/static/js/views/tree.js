@@ -32,7 +32,10 @@ export class TreeView {
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(detail));
     app.live.addEventListener("first", ({ detail }) => this.onFirstOpen(detail));
     app.live.addEventListener("reset", () => this.onReset());
-    app.addEventListener("login", () => this.onReset());
+    app.addEventListener("login", () => {
+      this.rows.onReset();
+      if (this.isShown && this.node.path) this.node.load();
+    });
     app.addEventListener("as-of", () => this.restart());
   }
 
