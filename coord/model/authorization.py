@@ -303,9 +303,12 @@ class HistoryAccess:
         if event.kind == _CHILDREN:
             return allows(event.path, self._latest(event.path) or (), READ, who)
         packed = event.change.acl
-        if not packed:
-            return role_allows(event.path, READ, who)
-        return allows(event.path, unpack(packed), READ, who)
+        if packed:
+            return allows(event.path, unpack(packed), READ, who)
+        for scheme, scope in who:  # ``role_allows``, inlined: this runs for every watcher.
+            if scheme == SCOPE:
+                return bool(_granted(scope, event.path) & READ)
+        return True
 
     def may_replay(self, event: WatchEvent, who: Who) -> bool:
         """A replayed event is history, so the latest ACL applies too."""

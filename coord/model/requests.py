@@ -342,6 +342,11 @@ class Admin(NamedTuple):
     op: int
     arguments: dict[str, object]
 
+    def __repr__(self) -> str:
+        """Without passwords and session secrets: requests are printed in logs and errors."""
+        shown = {key: it for key, it in self.arguments.items() if key not in ("password", "secret")}
+        return f"Admin(op={self.op}, arguments={shown!r})"
+
 
 Read = Get | Exists | Children | GetAcl
 Question = MultiRead | Ephemerals | CountDescendants | WhoAmI | Auth | Sasl

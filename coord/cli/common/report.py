@@ -15,7 +15,7 @@ HINTS: Final[tuple[tuple[type[errors.CoordError], str], ...]] = (
     (errors.OperationTimeoutError, "check the cluster with `coord status`, or raise --timeout"),
     (
         errors.NoAuthError,
-        "authenticate with --auth-user or --auth-file; `coord acl get PATH` shows the ACL",
+        "authenticate with --auth-user or --auth-file; see `coord acl get` and `coord user whoami`",
     ),
     (errors.NotReadyError, "`coord status` shows why the server is not ready"),
     (errors.NotLeaderError, "`coord status` shows why there is no leader"),

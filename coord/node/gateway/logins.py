@@ -169,10 +169,12 @@ class Logins:
                 self.gateway.end(conn, "idle", authorization.LOGIN_REQUIRED)
 
     def lost(self, conn: Connection) -> None:
-        """End the session that an anonymous ZooKeeper client opened and never logged in to."""
+        """End the session of a ZooKeeper client that opened it anonymously or missed the login
+        deadline. Otherwise a revoked client could keep its locks by reconnecting."""
         self._identified.pop(conn, None)
         self._expiries.pop(conn, None)
-        if self._anonymous.pop(conn, None) is None or conn.is_logging_in:
+        deadline_ms = self._anonymous.pop(conn, None)
+        if deadline_ms is None or conn.is_logging_in or conn.phase is not Phase.ATTACHED:
             return
-        if conn.phase is Phase.ATTACHED and conn.generation == 1:
+        if conn.generation == 1 or deadline_ms <= self._clock.monotonic_ms():
             self._propose(commands.close_session(conn.session, conn.generation, 1, 0))

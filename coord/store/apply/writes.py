@@ -43,6 +43,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
     answer, keep = run.batch.results.append, run.journal.rows.append
     payloads, first, stamp, kept_stamp = piece.payloads, piece.first, b"", b""
+    has_accounts = tree.accounts.version > 0
     changes: list[bytes] = []
     tree.row = changes
     for at in range(start, stop):
@@ -70,7 +71,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
             continue
         detail, code = None, 0
         try:
-            if who is not None:
+            if has_accounts and who is not None:
                 tree.require_role(kind, fields[6:])
             if kind == SET:
                 body: tuple[Any, ...] = set_data(fields[6], fields[7], fields[8])

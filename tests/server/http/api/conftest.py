@@ -87,9 +87,9 @@ async def _move(single: Single) -> None:
 
 
 @pytest.fixture
-async def api() -> AsyncIterator[Api]:
-    """Open while a test runs."""
-    single = Single(super_digest=SUPER)
+async def api(request: pytest.FixtureRequest) -> AsyncIterator[Api]:
+    """Open while a test runs. An indirect parameter gives further node settings."""
+    single = Single(super_digest=SUPER, **getattr(request, "param", {}))
     door = HttpDoor(single.node, ("coord.example",))
     mover = asyncio.create_task(_move(single))
     with socket.create_server(("127.0.0.1", 0)) as sock:

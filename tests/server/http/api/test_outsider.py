@@ -17,6 +17,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
+from coord.model.errors import NoAuthError
 from coord.model.paths import QUOTA
 from coord.model.recipes import CONTENDER, HOLDER, MARKS
 from coord.node.gateway.identity import digest_of
@@ -30,6 +31,7 @@ from coord.server.http.api.routes import ENDPOINTS
 from coord.server.words.collect import Collector
 from coord.server.words.desk import WordDesk
 from tests.node import zookeeper as zk
+from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Peer, Single, create, put
 from tests.protocol import jute
 from tests.protocol.jute import flag, i32, i64, text, texts
@@ -54,6 +56,7 @@ FIGURES = re.compile(rb"/top/vault\S* (has version \d|has \d+ children|was grant
 PATHS = ("/", "/top", "/top/vault", "/top/vault/key", "/top/vault/lock", "/top/late", "/top/gone")
 """The outsider knows or guesses these. The first two are readable."""
 WRITTEN = ("/top/vault", "/top/vault/key", "/top/vault/new", f"{QUOTA}/top/vault/zookeeper_stats")
+OWN = "/top/own"
 BOTH = (False, True)
 
 
@@ -78,16 +81,21 @@ class Scene:
 
     def __init__(self, api):
         self.api, self.single = api, api.single
+        self.has_roles = self.single.node.settings.auth_required
+        """Every ACL is open, ann is an admin, and bob's role covers only OWN."""
+        if self.has_roles:
+            admin = logged_in(self.single, b"root:toor")
+            change(admin, "add_role", role="own", grants=[[OWN, "admin"]])
+            change(admin, "add_user", name="ann", password="secret", add_roles=["admin"])
+            change(admin, "add_user", name="bob", password="hidden", add_roles=["own"])
         self.reader = self.single.node.reader
         self.history = self.single.store.machine.history_id
         self.replies = []
         """(request, bytes) of everything that the outsider received."""
-        self.owner, ended = self.single.client(), self.single.client()
+        self.owner, ended = (logged_in(self.single, b"ann:secret") for _ in range(2))
         self.sessions = (self.owner.conn.session, ended.conn.session)
         top = rq.Create("/top", b"", (Acl(9, "world", "anyone"), *PRIVATE), 0, 0)
-        for peer in (self.owner, ended):
-            peer.call(rq.Auth("digest", b"ann:secret"))
-        for request in (top, create(f"{QUOTA}/top"), create(f"{QUOTA}/top/vault")):
+        for request in (top, create(OWN), create(f"{QUOTA}/top"), create(f"{QUOTA}/top/vault")):
             assert self.owner.call(request).code == 0
         self.first = self.reader.revision
         self.write(private("/top/vault"), private("/top/vault/key"))
@@ -114,6 +122,7 @@ class Scene:
         """Cause every kind of event in the subtree."""
         self.write(private(f"/top/vault/{NAME}"), put("/top/vault/key", VALUE))
         self.write(rq.Delete(f"/top/vault/{NAME}", -1), put("/top/vault", VALUE))
+        assert self.owner.call(create(f"{OWN}/last")).code == 0
 
     def record(self, peer, label):
         """Keep the raw bytes that ``peer`` receives."""
@@ -362,7 +371,7 @@ async def call_streams(scene, login):
         if endpoint.answer_type == "text/event-stream"
         for url, query, _ in http_requests(scene, endpoint)
     ]
-    directories = [("dir", path) for path in PATHS]
+    directories = [("dir", path) for path in (*PATHS, OWN)]
     tokens = ("", f"{scene.history:x}.{scene.first}")
     wanted += [("/page/feed", [*directories, ("since", it)]) for it in tokens]
     streams = [await api.client.get(api.url(u), params=q, headers=login) for u, q in wanted]
@@ -374,6 +383,9 @@ async def call_streams(scene, login):
     for label, stream in zip(wanted, streams, strict=True):
         async with stream:
             revision = 0
+            if scene.has_roles and stream.status == 403:
+                scene.replies.append((label, await stream.read()))
+                continue
             while revision < last:
                 message = await stream.content.readuntil(b"\n\n")
                 assert message, label
@@ -392,11 +404,16 @@ async def scene(api, monkeypatch):
     monkeypatch.setattr(walk, "LOOKED_AT_ONCE", 50)
     monkeypatch.setattr(walk, "LOOKED_MAX", 100)
     asyncio.get_running_loop().set_debug(False)  # It would dominate the time of each request.
+    if api.single.node.settings.auth_required:
+        monkeypatch.setitem(globals(), "PRIVATE", OPEN)
     return Scene(api)
 
 
 @pytest.mark.parametrize(
-    ("credential", "login"), [(b"", {}), (b"bob:hidden", BOB)], ids=["anonymous", "other-user"]
+    ("api", "credential", "login"),
+    [({}, b"", {}), ({}, b"bob:hidden", BOB), (REQUIRED, b"bob:hidden", BOB)],
+    ids=["anonymous", "other-user", "other-role"],
+    indirect=["api"],
 )
 async def test_an_outsider_learns_and_changes_nothing(scene, tmp_path, credential, login):
     """No reply, error, cursor, header or event contains a marker."""
@@ -411,6 +428,33 @@ async def test_an_outsider_learns_and_changes_nothing(scene, tmp_path, credentia
 
     assert scene.found() == {}
     assert after == before
+
+
+@pytest.mark.parametrize("api", [REQUIRED], indirect=True)
+async def test_a_required_login_leaves_only_probes_open(scene, tmp_path):
+    """Every other route, opcode and word is refused, although all ACLs are open."""
+    statuses = {}
+    for route in scene.api.door._runner.app.router.routes():
+        url = route.resource.canonical.format(path="top", session=1, name="js/api.js")
+        async with scene.api.client.request(route.method, scene.api.url(url)) as reply:
+            statuses[url] = statuses.get(url, set()) | {reply.status}
+    probes = {"/livez", "/readyz", "/v1/login", "/", "/page/js/api.js"}
+    assert {url for url, seen in statuses.items() if seen != {401}} == probes
+
+    for op in (*native_requests.WRITES, *native_requests.OTHERS):
+        reply = Peer(scene.single, "127.0.0.1:1").call(native_of(scene, op)[0])
+        assert reply.code != 0 or op == rq.STATUS, op
+    (status,) = Peer(scene.single).call(rq.Admin(rq.STATUS, {})).body
+    assert status.keys() == {"cluster", "node", "leader", "members", "login_required"}
+
+    for op, records in zookeeper_records().items():
+        if op not in (rq.PING, rq.CLOSE, rq.AUTH, rq.SASL):
+            reply = zk.zoo(scene.single).call(zk.Request(op, records[0], None))
+            assert reply.err == NoAuthError.code, op
+
+    call_words(scene, tmp_path)
+    answered = {word for word, data in scene.replies if data and b"auth.required" not in data}
+    assert answered == {b"ruok", b"isro"}
 
 
 async def test_the_owner_receives_every_marker(scene):

@@ -28,7 +28,7 @@ function showSignIn() {
   shown?.leave();
   shown = null;
   const button = h("button.primary", { type: "button", onclick: () => signIn() }, "Sign in");
-  replace(main, h("div.empty", {}, h("p", {}, h("b", {}, "Sign in required"), "This cluster denies anonymous access."), button));
+  replace(main, h("div.empty.grow", {}, h("p", {}, h("b", {}, "Sign in required"), "This cluster denies anonymous access."), button));
 }
 
 function route() {

@@ -1,0 +1,149 @@
+"""``coord user``, ``coord role`` and ``coord token`` against a cluster; credential files."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import urllib.request
+
+import pytest
+from click.testing import CliRunner
+
+from coord.cli.common import credentials, exits
+from coord.cli.root import root
+from coord.model.errors import ConfigError
+from coord_client import connect
+from tests.integration.processes import HOST, ServedNode, free_port, initial_members
+
+
+def run(*argv, code=0, **env):
+    """The result of a command that must exit with ``code``."""
+    result = CliRunner(env=env).invoke(root, [str(it) for it in argv])
+    assert result.exit_code == code, result.output
+    return result
+
+
+async def wait_level_2(client):
+    """A new cluster raises its feature level shortly after the first election."""
+    while (await client.admin.status())["feature_level"] < 2:
+        await asyncio.sleep(0.02)
+
+
+def ready(hosts, **options):
+    """Wait until the server accepts account changes."""
+
+    async def wait():
+        async with connect(hosts, **options) as client:
+            await wait_level_2(client)
+
+    asyncio.run(wait())
+
+
+def test_an_operator_sets_up_and_revokes_a_user(coord_cluster):
+    """The token is used on another server than the one that issued it."""
+    first, second, _ = coord_cluster.servers.values()
+    ready(first)
+    admin = {"COORD_HOSTS": first}
+    run("role", "add", "app", "--write", "/app", "--read", "/config", **admin)
+    added = run("user", "add", "ann", "--role", "app", "--no-password", **admin)
+    token = json.loads(run("token", "create", "ann", "--ttl", "1d", "--json", **admin).stdout)
+    ann = {"COORD_HOSTS": second, "COORD_AUTH": token["token"]}
+
+    assert "auth.required" in added.stderr
+    assert "role:app" in run("user", "whoami", **ann).stdout
+    run("create", "/app", **ann)
+    assert "no role" in run("create", "/other", code=exits.REFUSED, **ann).stderr
+    run("user", "list", code=exits.REFUSED, **ann)
+    assert run("role", "list", **admin).stdout.split()[-3:] == ["app", "read", "/config"]
+    assert run("user", "list", **admin).stdout.split()[4:] == ["ann", "app", "tokens", "only"]
+    assert token["id"] in run("token", "list", "ann", **admin).stdout
+
+    run("role", "grant", "app", "write", "/other", **admin)
+    run("create", "/other", **ann)
+    run("role", "revoke", "app", "/other", **admin)
+    run("delete", "/other", code=exits.REFUSED, **ann)
+    revoked = run("token", "revoke", token["token"], **admin)
+    assert token["token"] not in revoked.output
+    run("delete", "/app", code=exits.REFUSED, **ann)
+    run("user", "update", "ann", "--remove-role", "app", **admin)
+    run("role", "delete", "app", **admin)
+    run("user", "delete", "ann", **admin)
+    assert run("user", "list", "--json", **admin).stdout == ""
+
+
+async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
+    """They conflict and are retried. The listing needs more than one page."""
+    first, second, _ = coord_cluster.servers.values()
+    async with connect(first) as one, connect(second) as two:
+        await wait_level_2(one)
+        names = [f"user{n:02}" for n in range(60)]
+        await asyncio.gather(*((one, two)[n % 2].admin.add_user(it) for n, it in enumerate(names)))
+
+        assert [user["name"] for user in await two.admin.users()] == names
+
+
+@pytest.mark.integration
+def test_lockout_recovery_and_restore(tmp_path):
+    """The manual's procedure works, and accounts survive a crash, a backup and a restore."""
+    node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
+    digest, backup = tmp_path / "rescue.digest", tmp_path / "backup"
+    digest.write_text(run("acl", "digest", "rescue", COORD_PASSWORD="way-back").stdout)
+    required = ("--set", "auth.required=true", "--set", f"node.http={http}")
+    here = {"COORD_HOSTS": node.client}
+
+    def restart(*more):
+        node.kill()
+        node.start(initial_members([node]), *more)
+        node.wait_ready()
+
+    try:
+        restart()
+        ready(node.client)
+        run("user", "add", "root", "--role", "admin", COORD_PASSWORD="forgotten", **here)
+        restart(*required, "--set", f"zookeeper.super_digest_file={digest}")
+        assert "authentication required" in run("ls", "/", code=exits.REFUSED, **here).stderr
+        guess = run("ls", "/", code=exits.REFUSED, COORD_AUTH="digest:root:guess", **here)
+        assert "wrong user name or password" in guess.stderr
+        rescue = {"COORD_AUTH": "digest:rescue:way-back", **here}
+        run("user", "passwd", "root", COORD_PASSWORD="remembered", **rescue)
+        token = run("token", "create", "root", **rescue).stdout.strip()
+        bearer = {"Authorization": f"Bearer {token}"}
+        request = urllib.request.Request(f"http://{http}/v1/backup", headers=bearer)
+        with urllib.request.urlopen(request) as reply:  # noqa: S310
+            backup.write_bytes(reply.read())
+        node.kill()
+        node.wipe()
+        run("restore", backup, "--dir", node.directory, "--isolated")
+        restart(*required)
+
+        for credential in ("digest:root:remembered", token):
+            assert "root" in run("user", "list", COORD_AUTH=credential, **here).stdout
+        stored = backup.read_bytes() + node.log().encode()
+        assert not any(it.encode() in stored for it in ("forgotten", "remembered", token))
+    finally:
+        node.kill()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("password", ["secret", "ends in a space ", "a:b#\u2028é"])
+def test_password_and_auth_files_agree(tmp_path, encoding, password):
+    """A byte order mark changed the digest, and only the auth file lost a trailing space."""
+    plain, auth = tmp_path / "password", tmp_path / "auth"
+    plain.write_bytes(f"{password}\r\n".encode(encoding))
+    auth.write_bytes(f"digest:ann:{password}\r\n# note\r\n\r\ncoord_1_2 \r\n".encode(encoding))
+
+    assert credentials.new_password("ann", plain) == password
+    expected = (("digest", f"ann:{password}"), ("token", "coord_1_2"))
+    assert credentials.credentials_of(auth, None, {}) == expected
+
+
+def test_unusable_files_are_refused_without_quoting_them(tmp_path):
+    """An empty password, and a line without a scheme."""
+    file = tmp_path / "file"
+    file.write_text("\n")
+    result = run("acl", "digest", "ann", "--password-file", file, code=exits.CONFIG)
+    assert "is empty" in result.stderr
+
+    with pytest.raises(ConfigError, match="line 1: expected") as caught:
+        credentials.credentials_of(None, None, {"COORD_AUTH": "hunter2:x"})
+    assert "hunter2" not in str(caught.value)

@@ -1,0 +1,370 @@
+"""Users, roles, tokens, revocation and rate limits on one hand-driven node."""
+
+from __future__ import annotations
+
+import hashlib
+from types import SimpleNamespace
+
+import pytest
+
+from coord.model import commands, passwords
+from coord.model import requests as rq
+from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.errors import (
+    AuthFailedError,
+    BadArgumentsError,
+    NoAuthError,
+    NodeExistsError,
+    NoNodeError,
+    OverloadedError,
+    UnimplementedError,
+)
+from coord.node.gateway import hashing, throttle
+from coord.node.gateway.identity import digest_of
+from coord.node.gateway.logins import LOGIN_MS_MAX
+from coord.protocol.zookeeper.sasl import password_hashes
+from tests.node import zookeeper as zk
+from tests.node.accounts import REQUIRED, auth, change, logged_in, request
+from tests.node.single import Peer, Single, create, get, put
+
+ANN = b"ann:open sesame"
+DENIED = NoAuthError.code
+FAILED = AuthFailedError.code
+
+
+@pytest.fixture
+def hashes(monkeypatch):
+    """Replaces scrypt by a fast hash, and lists the hashed passwords."""
+    seen = []
+
+    def derive(password, form):
+        seen.append(password)
+        return hashlib.sha256(form.salt + password).digest()
+
+    monkeypatch.setattr(passwords, "_derive", derive)
+    return seen
+
+
+@pytest.fixture
+def world(hashes):
+    """Login is required. The user ann can write /t/app and read /config."""
+    single = Single(super_digest=digest_of("root:toor"), **REQUIRED)
+    root = logged_in(single, b"root:toor")
+    for path in ("/t", "/t/app", "/t/app/k", "/t/apple", "/config", "/other"):
+        assert root.call(create(path)).code == 0
+    change(root, "add_role", role="app", grants=[["/t/app", "write"], ["/config", "read"]])
+    change(
+        root,
+        "add_user",
+        name="ann",
+        password="open sesame",
+        add_roles=["app"],
+        sasl=True,
+        certificate="CN=ann",
+    )
+    token = change(root, "create_token", name="ann")
+    hashes.clear()
+    return SimpleNamespace(single=single, root=root, token=token)
+
+
+def attempt(world, credential, address="203.0.113.1:1"):
+    """The reply code of a login on a new connection."""
+    return Peer(world.single, address).call(auth(credential)).code
+
+
+def test_scrypt_accepts_only_the_password():
+    """With the real parameters."""
+    stored = passwords.hash_password(b"right", bytes(16))
+
+    assert passwords.matches(b"right", stored)
+    assert not passwords.matches(b"wrong", stored)
+
+
+def test_roles_confine_a_user_despite_open_acls(world):
+    """A grant covers whole path segments, and paths outside it all look alike."""
+    ann = logged_in(world.single, ANN)
+    expected = [
+        (get("/t/app/k"), 0),
+        (put("/t/app", b"x"), 0),
+        (create("/t/app/new"), 0),
+        (rq.Delete("/t/app/new", -1), 0),
+        (rq.Create("/t/app/", b"", OPEN, 2, 0), 0),
+        (get("/config"), 0),
+        (get("/t/app/missing"), NoNodeError.code),
+        (create("/t"), NodeExistsError.code),
+        (rq.Create("/t/app", b"", OPEN, 2, 0), DENIED),
+        (rq.SetAcl("/t/app/k", OPEN, -1), DENIED),
+        (put("/config", b"x"), DENIED),
+        (create("/config/x"), DENIED),
+        (get("/t"), DENIED),
+        (rq.Admin(rq.SNAPSHOT, {}), DENIED),
+    ]
+    for path in ("/t/apple", "/other", "/missing/x"):
+        outside = (get(path), rq.Exists(path, False, 0), put(path, b""), create(path))
+        outside += (rq.Watch(path, 1, False, None), rq.Admin(rq.HISTORY, {"path": path}))
+        expected += [(each, DENIED) for each in (*outside, rq.Delete(path, -1))]
+
+    assert [(each, ann.call(each).code) for each, _ in expected] == expected
+    assert ann.call(rq.Multi((put("/t/app", b"y"), put("/other", b"y")))).code != 0
+    assert ann.call(get("/t/app")).body[0] == b"x"
+
+
+def test_ancestors_show_only_the_way_to_a_grant(world):
+    """Also in pages."""
+    ann = logged_in(world.single, world.token)
+
+    def names(path, after="", limit=0):
+        body = ann.call(rq.Children(path, False, 1, after, limit, 0)).body
+        return list(body[0]), body[2]
+
+    assert names("/t") == (["app"], False)
+    assert names("/", limit=1) == (["config"], True)
+    assert names("/", "config", 1) == (["t"], False)
+    assert ann.call(rq.Exists("/t", False, 0)).code == 0
+
+
+def test_acls_apply_within_a_grant_unless_it_is_admin(world):
+    """``sasl:NAME`` names the user however it logged in."""
+    ann = logged_in(world.single, world.token)
+    world.root.call(rq.SetAcl("/t/app/k", (Acl(READ, "sasl", "ann"),), -1))
+    world.root.call(rq.SetAcl("/other", (Acl(ALL, "sasl", "ann"),), -1))
+    requests = (get("/t/app/k"), put("/t/app/k", b""), get("/other"))
+    assert [ann.call(each).code for each in requests] == [0, DENIED, DENIED]
+
+    change(world.root, "grant", role="app", access="admin", path="/t/app")
+
+    assert [ann.call(each).code for each in requests] == [0, 0, DENIED]
+    assert not ann.link.is_closed, "gaining access does not disconnect"
+
+
+def test_a_certificate_has_an_identity_and_may_be_a_user(world):
+    """An unknown subject is not a login."""
+    ann, stranger = Peer(world.single), Peer(world.single)
+    world.single.node.logins.certificate(ann.conn, "CN=ann")
+    world.single.node.logins.certificate(stranger.conn, "CN=ann,O=elsewhere")
+    world.root.call(rq.SetAcl("/config", (Acl(READ, "x509", "CN=ann"),), -1))
+
+    assert (ann.connect().code, stranger.connect().code) == (0, DENIED)
+    assert (ann.call(get("/config")).code, ann.call(get("/other")).code) == (0, DENIED)
+    assert logged_in(world.single, ANN).call(get("/config")).code == DENIED
+
+
+@pytest.mark.parametrize(
+    ("action", "arguments", "closed"),
+    [
+        ("revoke_token", {}, {"token"}),
+        ("update_user", {"name": "ann", "password": "new"}, {"password", "sasl"}),
+        ("update_user", {"name": "ann", "sasl": False}, {"sasl"}),
+        ("update_user", {"name": "ann", "certificate": ""}, {"certificate"}),
+        ("update_user", {"name": "ann", "remove_roles": ["app"]}, None),
+        ("revoke", {"role": "app", "path": "/t/app"}, None),
+        ("delete_user", {"name": "ann"}, None),
+    ],
+)
+def test_revocation_reaches_watches_and_pending_writes(world, action, arguments, closed):
+    """No event of a later entry is sent, even from the same batch, and no later write applies."""
+    single, logins = world.single, world.single.node.logins
+    peers = {"password": logged_in(single, ANN), "token": logged_in(single, world.token)}
+    peers |= {"certificate": Peer(single), "sasl": Peer(single)}
+    logins.certificate(peers["certificate"].conn, "CN=ann")
+    logins.sasl(peers["sasl"].conn, "ann", password_hashes("ann", "open sesame").__contains__)
+    for peer in peers.values():
+        assert peer.conn.session or peer.connect().code == 0
+        assert peer.call(rq.Watch("/t/app", 2, True, None)).code == 0
+    token_id = passwords.token_id(world.token.encode())
+    world.root.send(request(action, **(arguments or {"id": token_id})))
+    while not single.node.account_admin.unapplied():
+        single.hands.soon.popleft()()
+    world.root.send(put("/t/app/k", b"after"))
+    for name, peer in peers.items():
+        peer.send(create(f"/t/app/{name}"))
+    single.run()
+
+    closed = closed or set(peers)
+    assert {name for name, peer in peers.items() if peer.link.is_closed} == closed
+    assert {name for name in peers if "after" not in repr(peers[name].link.received)} == closed
+    assert {name for name in peers if not single.node.reader.stat(f"/t/app/{name}")} == closed
+
+
+def test_a_token_expires_on_open_connections(world):
+    """And is dropped from the records by the next token."""
+    token = change(world.root, "create_token", name="ann", ttl_ms=1_000)
+    peer = logged_in(world.single, token)
+    world.single.pass_ms(2_100)
+
+    assert peer.link.is_closed
+    assert attempt(world, token) == attempt(world, world.token[:-1] + "x") == FAILED
+    change(world.root, "create_token", name="ann")
+    assert len(world.single.store.machine.accounts.tokens) == 2
+
+
+def test_zookeeper_clients_log_in_after_the_handshake(world):
+    """A request pipelined behind the login waits for it; a wrong password ends the session."""
+    good, bad = zk.zoo(world.single), zk.zoo(world.single)
+    _, xid = good.send(zk.auth("digest", ANN), zk.get("/config"))
+    bad.send(zk.auth("digest", b"ann:wrong"), zk.create("/t/app/x"))
+    world.single.run()
+
+    assert good.reply(xid).err == 0
+    assert bad.is_closed()
+    assert bad.conn.session not in world.single.store.machine.sessions.rows
+    assert world.single.node.reader.stat("/t/app/x") is None
+
+
+def test_a_zookeeper_session_does_not_survive_without_a_login(world):
+    """A client with a revoked certificate kept its locks by reconnecting and sending pings."""
+    first = zk.zoo(world.single)
+    first.ok(zk.auth("digest", ANN))
+    again = zk.ZooPeer(world.single)
+    again.connect(first.shaken().session, first.shaken().password)
+    for _ in range(LOGIN_MS_MAX // 2_000 + 1):
+        assert again.conn.session in world.single.store.machine.sessions.rows
+        again.send(zk.Request(rq.PING, b"", -2))
+        world.single.pass_ms(2_000)
+        if again.is_closed():
+            break
+
+    assert again.conn.session not in world.single.store.machine.sessions.rows
+
+
+def test_guessing_is_limited_per_address_and_user(world):
+    """Other addresses, and tokens from the same address, are not affected."""
+    codes = [attempt(world, b"ann:%d" % n) for n in range(throttle.PER_USER.burst + 1)]
+
+    assert codes == [FAILED] * throttle.PER_USER.burst + [OverloadedError.code]
+    assert attempt(world, ANN, "203.0.113.2:1") == attempt(world, world.token) == 0
+    assert attempt(world, ANN) == OverloadedError.code, "a cached password is no oracle"
+    world.single.pass_ms(throttle.PER_USER.interval_ms)
+    assert attempt(world, ANN) == 0
+
+
+def test_guessing_names_spares_known_users_at_the_same_address(world):
+    """As behind a NAT."""
+    assert attempt(world, ANN) == 0
+    codes = [attempt(world, b"user%d:x" % n) for n in range(throttle.PER_SOURCE.burst + 1)]
+
+    assert (codes[0], codes[-1], attempt(world, ANN)) == (FAILED, OverloadedError.code, 0)
+    assert throttle.source_of("[2001:db8::1]:1") == throttle.source_of("2001:db8::2:9")
+
+
+def test_repeated_passwords_are_hashed_and_counted_once(world, hashes):
+    """Neither a reconnecting crowd nor a client with an outdated password causes a lockout."""
+    peers = [Peer(world.single) for _ in range(60)]
+    for n, peer in enumerate(peers):
+        peer.send(auth(ANN if n % 2 else b"ann:outdated"))
+    world.single.run()
+
+    assert [peer.reply(1).code for peer in peers] == [FAILED, 0] * 30
+    assert [attempt(world, b"ann:outdated") for _ in range(30)] == [FAILED] * 30
+    assert sorted(hashes) == [b"open sesame", b"outdated"]
+
+
+def test_hashing_is_bounded_and_fair():
+    """A late source does not wait behind another's backlog."""
+    running, order = [], []
+    queue = hashing.HashQueue(lambda work, done: running.append((work, done)))
+    for source in "aaaaaab":
+        queue.submit(source, lambda source=source: source, order.append)
+    while running:
+        assert len(running) <= hashing.RUNNING_MAX
+        work, done = running.pop(0)
+        done(work())
+
+    assert "".join(order) == "aaabaaa"
+
+
+def test_users_manage_only_their_own_password_and_tokens(world):
+    """And only after a login by password."""
+    ann, bearer = logged_in(world.single, ANN), logged_in(world.single, world.token)
+    own = (request("create_token", name="ann"), request("update_user", name="ann", password="p"))
+    others = (
+        request("update_user", name="ann", password="p", add_roles=["admin"]),
+        request("update_user", name="ann", certificate="CN=x"),
+        request("create_token", name="root"),
+        request("grant", role="app", name="ann", access="admin", path="/"),
+        rq.Admin(rq.ACCOUNTS, {"kind": "users", "name": "ann"}),
+        rq.Admin(rq.ACCOUNTS, {"kind": "tokens"}),
+    )
+
+    assert {bearer.call(each).code for each in own} == {DENIED}
+    assert {ann.call(each).code for each in others} == {DENIED}
+    assert [ann.call(each).code for each in own] == [0, 0]
+
+
+@pytest.mark.parametrize(
+    ("action", "arguments", "error"),
+    [
+        ("add_user", {"name": "ann"}, NodeExistsError),
+        ("add_user", {"name": "a:b"}, BadArgumentsError),
+        ("add_user", {"name": "b", "add_roles": ["none"]}, NoNodeError),
+        ("add_user", {"name": "b", "add_roles": [["app"]]}, BadArgumentsError),
+        ("add_user", {"name": "b", "sasl": True}, BadArgumentsError),
+        ("add_user", {"name": "b", "password": 7}, BadArgumentsError),
+        ("add_user", {"name": "b", "certificate": "CN=ann"}, NodeExistsError),
+        ("add_role", {"role": "r", "grants": [["app", "read"]]}, BadArgumentsError),
+        ("grant", {"role": "app", "path": "/x", "access": "all"}, BadArgumentsError),
+        ("revoke", {"role": "admin", "path": "/"}, BadArgumentsError),
+        ("revoke", {"role": "app", "path": "/t"}, NoNodeError),
+        ("delete_role", {"role": "app"}, BadArgumentsError),
+        ("create_token", {"name": "ann", "ttl_ms": -1}, BadArgumentsError),
+        ("rename", {}, BadArgumentsError),
+    ],
+)
+def test_an_invalid_change_has_no_effect(world, action, arguments, error):
+    """Nothing enters the log."""
+    before = world.single.store.machine.applied_index
+
+    assert world.root.call(request(action, **arguments)).code == error.code
+    assert world.single.store.machine.applied_index == before
+
+
+def test_a_resent_change_cannot_undo_a_later_one(world):
+    """A grant that is delivered again after its revocation has no effect."""
+    single = world.single
+    world.root.send(request("grant", role="app", access="read", path="/other"))
+    while not (resent := single.node.account_admin.unapplied()):
+        single.hands.soon.popleft()()
+    single.run()
+    change(world.root, "revoke", role="app", path="/other")
+    single.node.forwarder.forward(resent[0])
+    single.run()
+
+    assert "/other" not in single.store.machine.accounts.roles["app"]
+
+
+def test_no_reply_contains_a_secret(world):
+    """Nor a hash that is equivalent to one: log tail, history, listings and request reprs."""
+    for credential in (ANN, world.token):
+        assert logged_in(world.single, credential).call(put("/t/app", b"")).code == 0
+    calls = [rq.Admin(rq.ACCOUNTS, {"kind": kind}) for kind in ("users", "roles", "tokens")]
+    calls += [rq.Admin(rq.LOG_TAIL, {"from": 1}), rq.Admin(rq.HISTORY, {"path": "/t/app"})]
+    frames = []
+    write, world.root.link.write = world.root.link.write, frames.append
+    world.root.send(*calls)
+    world.single.run()
+    write(seen := b"".join(frames))
+    user = world.single.store.machine.accounts.users["ann"]
+    secrets = (b"sesame", digest_of(ANN.decode()).encode(), user.password.key, *user.sasl)
+
+    assert commands.edit_accounts(b"", 0, [])[:4] in seen
+    assert [it for it in (*secrets, world.token[-20:].encode()) if it in seen] == []
+    assert "sesame" not in repr(request("add_user", password="sesame"))
+
+
+def test_changes_wait_for_feature_level_2():
+    """The error names the level and the remedy."""
+    reply = Peer(Single(feature_level=1), "127.0.0.1:1").call(request("add_role", role="r"))
+
+    assert reply.code == UnimplementedError.code
+    assert "level 2, but the cluster is at level 1: upgrade" in str(reply.error())
+
+
+def test_other_names_stay_digest_identities_unless_login_is_required(world):
+    """A digest connection is closed when its name becomes a user."""
+    single = Single(feature_level=2)
+    bob = logged_in(single, b"bob:any")
+    assert bob.call(create("/x")).code == 0
+    change(Peer(single, "127.0.0.1:1"), "add_user", name="bob", password="other")
+
+    assert bob.link.is_closed
+    assert Peer(single).call(auth(b"bob:any")).code == attempt(world, b"bob:any") == FAILED

@@ -1,0 +1,97 @@
+"""Users and tokens over HTTP: Basic, Bearer, the login cookie and event streams."""
+
+from __future__ import annotations
+
+import aiohttp
+import pytest
+
+from coord.model.passwords import token_id
+from coord.node.gateway import throttle
+from tests.node.accounts import REQUIRED, change, logged_in
+from tests.node.single import create
+from tests.server.http.api.conftest import ANN
+
+pytestmark = pytest.mark.parametrize("api", [REQUIRED], indirect=True)
+
+
+@pytest.fixture
+def root(api):
+    """The superuser's connection. The user ann can write /a/app and read /b."""
+    peer = logged_in(api.single, b"root:toor")
+    for path in ("/a", "/a/app", "/a/app/x1", "/a/x2", "/b", "/b/x3", "/x4"):
+        peer.call(create(path))
+    change(peer, "add_role", role="app", grants=[["/a/app", "write"], ["/b", "read"]])
+    change(peer, "add_user", name="ann", password="secret", add_roles=["app"])
+    return peer
+
+
+def bearer(token):
+    """The header."""
+    return {"Authorization": f"Bearer {token}"}
+
+
+async def test_listing_and_search_start_at_the_root(api, root):
+    """They lead to the granted subtrees, page by page."""
+    listed = await api.get("/v1/children/a", headers=ANN)
+    found, query = [], {"q": "x", "limit": 1}
+    while True:
+        page = await api.get("/v1/search", params=query, headers=ANN)
+        found += [it["path"] for it in page["found"]]
+        if not page["more"]:
+            break
+        query["after"] = page["next"]
+
+    assert [it["name"] for it in listed["children"]] == ["app"]
+    assert found == ["/a/app/x1", "/b/x3"]
+
+
+async def test_revoking_a_token_ends_its_streams(api, root):
+    """A watch and the web UI's feed end, and later requests get 401."""
+    token = change(root, "create_token", name="ann")
+    urls = ("/v1/watch/a/app", "/page/feed?dir=/b")
+    streams = [await api.client.get(api.url(url), headers=bearer(token)) for url in urls]
+    assert [it.status for it in streams] == [200, 200]
+    change(root, "revoke_token", id=token_id(token.encode()))
+    root.call(create("/b/later"))
+
+    for stream in streams:
+        async with stream:
+            assert b"later" not in await stream.read()
+    assert (await api.refused("GET", "/metrics", headers=bearer(token))).status == 401
+
+
+async def test_a_session_survives_token_rotation(api, root):
+    """Both tokens belong to the same user."""
+    old, new = (bearer(change(root, "create_token", name="ann")) for _ in range(2))
+    lease = await api.lease(headers=old)
+
+    assert (await api.get("/v1/nodes/b", headers=new | lease))["path"] == "/b"
+
+
+async def test_a_password_change_signs_the_browser_out(api, root):
+    """The page learns from /v1/login that it must sign in."""
+    async with aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True)) as api.client:
+        assert (await api.get("/v1/login"))["required"] is True
+        login = await api.post("/v1/login", {"user": "ann", "password": "secret"})
+        assert (login["user"], login["required"], login["super"]) == ("ann", False, False)
+        await api.get("/v1/nodes/b")
+        change(root, "update_user", name="ann", password="")
+
+        assert (await api.refused("GET", "/v1/nodes/b")).status == 401
+        assert (await api.get("/v1/login"))["required"] is True
+
+
+async def test_failures_are_charged_to_the_client_behind_a_proxy(api, root, monkeypatch):
+    """Only the last X-Forwarded-For entry counts: the client controls the others."""
+    monkeypatch.setattr(
+        throttle, "PER_USER", throttle.PER_USER._replace(burst=1, interval_ms=10**9)
+    )
+
+    async def status(password, forwarded):
+        headers = {"X-Forwarded-For": forwarded, "X-Forwarded-Proto": "https"}
+        body = {"user": "ann", "password": password}
+        return (await api.ask("POST", "/v1/login", body, headers=headers)).status
+
+    assert await status("guess", "192.0.2.1") == 401
+    assert await status("secret", "192.0.2.2, 192.0.2.1") == 429
+    assert await status("secret", "192.0.2.2") == 200
