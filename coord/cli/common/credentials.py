@@ -22,7 +22,6 @@ Credential = tuple[str, str]
 
 VARIABLE: Final = "COORD_AUTH"
 PASSWORD_VARIABLE: Final = "COORD_PASSWORD"  # noqa: S105 - the name of a variable
-_SCHEMES: Final = ("digest", "token", "ip")
 FILE_BYTES_MAX: Final = 64 * 1_024
 
 
@@ -111,8 +110,7 @@ def _parsed(text: str, origin: str) -> Iterator[Credential]:
         scheme, colon, credential = line.partition(":")
         if not colon and line.startswith("coord_"):
             scheme, colon, credential = "token", ":", line
-        # A server would quote an unknown scheme, which may be a misplaced secret.
-        if scheme not in _SCHEMES or not colon or (scheme == "digest" and ":" not in credential):
+        if not scheme or not colon or (scheme == "digest" and ":" not in credential):
             raise ConfigError(
                 f"{origin}, line {number}: expected SCHEME:CREDENTIAL, such as digest:user:password"
                 " or token:TOKEN"

@@ -87,6 +87,7 @@ class Logins:
             else:
                 self.gateway.refuse(conn, xid, error)
             if conn.is_zookeeper:
+                conn.unpause(Pause.LOGIN)
                 self.gateway.close(conn)
         else:
             self.gateway.send(conn, conn.codec.reply(xid, self._revision(), ()))

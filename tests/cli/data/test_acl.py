@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner, Result
 from hypothesis import given
@@ -13,7 +14,7 @@ from hypothesis import strategies as st
 from coord.cli.common import context, exits
 from coord.cli.common.credentials import FILE_BYTES_MAX
 from coord.cli.data import acl_syntax
-from coord.cli.root import COMMANDS, root
+from coord.cli.root import root
 from coord.model.acl import ALL, READ, Acl
 from coord.model.requests import Auth
 from coord_client import Client, digest_id
@@ -160,16 +161,18 @@ def test_digest_of_a_password(tmp_path: Path) -> None:
 # --- who asks -----------------------------------------------------------------------------------
 
 
-def test_list_of_data_commands_is_complete() -> None:
-    """Every command that has --auth-file is tried below, except those that run others or ask a
-    node without a session."""
-    having = {
-        name
-        for name in COMMANDS
-        if "--auth-file" in CliRunner().invoke(root, [name, "--help"]).output
-    }
+def test_every_command_that_contacts_a_cluster_takes_credentials() -> None:
+    """Otherwise it could not be used with auth.required."""
 
-    assert having | {"acl"} == set(DATA_COMMANDS) | {"elect", "lock", "bench", "snapshot"}
+    def lacking(command, name):
+        ctx = click.Context(command)
+        options = {option for param in command.params for option in param.opts}
+        if "--hosts" in options and "--auth-file" not in options:
+            yield name
+        for child in command.list_commands(ctx) if isinstance(command, click.Group) else ():
+            yield from lacking(command.get_command(ctx, child), f"{name} {child}")
+
+    assert list(lacking(root, "coord")) == []
 
 
 @pytest.mark.parametrize("name", DATA_COMMANDS)

@@ -145,5 +145,5 @@ def test_unusable_files_are_refused_without_quoting_them(tmp_path):
     assert "is empty" in result.stderr
 
     with pytest.raises(ConfigError, match="line 1: expected") as caught:
-        credentials.credentials_of(None, None, {"COORD_AUTH": "hunter2:x"})
+        credentials.credentials_of(None, None, {"COORD_AUTH": "hunter2"})
     assert "hunter2" not in str(caught.value)

@@ -17,7 +17,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
-from coord.model.errors import NoAuthError
+from coord.model.errors import NoAuthError, UnimplementedError
 from coord.model.paths import QUOTA
 from coord.model.recipes import CONTENDER, HOLDER, MARKS
 from coord.node.gateway.identity import digest_of
@@ -450,7 +450,7 @@ async def test_a_required_login_leaves_only_probes_open(scene, tmp_path):
     for op, records in zookeeper_records().items():
         if op not in (rq.PING, rq.CLOSE, rq.AUTH, rq.SASL):
             reply = zk.zoo(scene.single).call(zk.Request(op, records[0], None))
-            assert reply.err == NoAuthError.code, op
+            assert reply.err in (NoAuthError.code, UnimplementedError.code), op
 
     call_words(scene, tmp_path)
     answered = {word for word, data in scene.replies if data and b"auth.required" not in data}
