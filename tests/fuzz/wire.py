@@ -5,7 +5,9 @@ A target returns whether its input was accepted. Any exception that leaves it is
 
 from __future__ import annotations
 
+import json
 from dataclasses import fields
+from types import SimpleNamespace
 
 import msgpack
 
@@ -15,11 +17,14 @@ from coord.model.acl import OPEN, Acl
 from coord.model.errors import (
     AuthFailedError,
     CoordError,
+    NoAuthError,
     NoNodeError,
     ProtocolError,
     TransactionError,
 )
 from coord.model.events import Change, ChangeKind, WatchEvent
+from coord.node.gateway.audit import Audit
+from coord.node.gateway.connection import Connection
 from coord.node.peers import codec, hello, messages
 from coord.protocol.framing import frame
 from coord.protocol.native import client
@@ -53,6 +58,8 @@ COMMON = (
     rq.Ping(),
     rq.Close(),
 )
+_AUDIT = Audit(SimpleNamespace(write=json.dumps), reads=True)
+"""Must be able to describe every request that a decoder accepts."""
 
 
 def _stream(data):
@@ -87,6 +94,7 @@ def _requests(codec_type, opening, data):
 
     items = _decode(lambda: opened().feed, data) or []
     for xid, request, seq, acked in items:
+        _AUDIT.answered(Connection(None, opened(), ""), request, 1, NoAuthError.code, None)
         if isinstance(request, CoordError):
             opened().error(xid, 1, request)
         elif isinstance(request, rq.Write):

@@ -151,10 +151,14 @@ def _origin(conn: Connection) -> Record:
     }
 
 
-@cache
 def _name(kind: type) -> str:
     """SetAcl becomes set_acl."""
-    return re.sub(r"(?<!^)(?=[A-Z])", "_", kind.__name__).lower()
+    return _snake_case(kind.__name__)
+
+
+@cache
+def _snake_case(name: str) -> str:
+    return re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower()
 
 
 def _is_always_recorded(request: Any) -> bool:
