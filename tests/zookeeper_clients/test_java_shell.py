@@ -23,10 +23,11 @@ JARS: Final = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-nop.jar"
 class Shell:
     """One shell; commands go in through a pipe, answers and watch events come out of another."""
 
-    def __init__(self, hosts: str) -> None:
+    def __init__(self, hosts: str, *options: str) -> None:
         self._process = subprocess.Popen(
             ["java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", JARS,
-             "org.apache.zookeeper.ZooKeeperMain", "-timeout", str(SESSION_MS), "-server", hosts],
+             *options, "org.apache.zookeeper.ZooKeeperMain",
+             "-timeout", str(SESSION_MS), "-server", hosts],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
