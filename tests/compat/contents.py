@@ -14,6 +14,8 @@ from tests.differential.wire import Wire
 
 READER = "state reader"
 PRIVATE = (Acl(ALL, "digest", digest_id("owner", "secret")), Acl(READ, "ip", "192.0.2.0/24"))
+LOAD = "/load"
+"""Changes all the time during a rolling upgrade, so it is not compared."""
 
 
 async def fill(server, root, batches=6):
@@ -136,7 +138,8 @@ async def read_znodes(server):
         paths = ["/"]
         while paths:
             path = paths.pop()
-            if path == "/zookeeper/config":  # Lists the ports, which differ in every run.
+            # The configuration lists the ports, which differ in every run.
+            if path in ("/zookeeper/config", LOAD):
                 continue
             acl, stat = await client.get_acl(path)
             data = (await client.get(path)).data

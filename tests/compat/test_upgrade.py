@@ -54,7 +54,10 @@ async def test_released_program_runs(released_source, released, tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 async def test_rolling_upgrade(released_source, tmp_path):
-    """Replicas stay equal and sessions stay open under leaders of either version."""
+    """Under load, replicas stay equal and sessions stay open under leaders of either version.
+
+    Users are refused until the last old server has gone, and then it cannot come back.
+    """
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Server(tmp_path / f"data-{n}", n)) for n in (1, 2, 3)]
         first, second, third = servers
@@ -72,11 +75,12 @@ async def test_rolling_upgrade(released_source, tmp_path):
             (second, Server.stop, CURRENT, None, None),
             (third, Server.stop, CURRENT, third, first),
         ]
-        async with running_program(released_source, ",".join(each.client for each in servers)):
+        hosts = ",".join(each.client for each in servers)
+        async with running_program(released_source, hosts), _load(hosts) as pause:
             for number, (server, end, version, leader, entry) in enumerate(steps):
                 before = await contents.read_state(server, writers)
-                end(server)
-                server.serve(version, servers)
+                await asyncio.to_thread(end, server)
+                await asyncio.to_thread(server.serve, version, servers)
                 after = await contents.read_state(server, writers)
                 older, newer = (before, after) if version is CURRENT else (after, before)
                 for part in ("znodes", "history", "ended"):
@@ -85,8 +89,69 @@ async def test_rolling_upgrade(released_source, tmp_path):
                 if leader:
                     await _make_leader(leader)
                     await contents.fill(entry, f"/step-{number}", batches=1)
-                await _assert_equal_digests(servers)
+                if number < len(steps) - 1:
+                    await _assert_users_are_refused(first)
+                else:
+                    await _assert_users_work(servers)
+                async with pause:
+                    await _assert_equal_digests(servers)
         await contents.check_behaviour(third, "/before")
+        await _assert_no_downgrade(third, released_source, servers)
+
+
+@contextlib.asynccontextmanager
+async def _load(hosts):
+    """Write in one session throughout the block; each write must be applied exactly once.
+
+    Yields a lock that pauses the writes.
+    """
+    pause, done = asyncio.Lock(), asyncio.Event()
+
+    async def write(client):
+        acknowledged = 0
+        while not done.is_set():
+            async with pause:
+                batch = (client.set(contents.LOAD, b"x" * 100, timeout_s=120) for _ in range(8))
+                acknowledged += len(await asyncio.gather(*batch))
+            await asyncio.sleep(0.01)
+        assert (await client.get(contents.LOAD)).stat.version == acknowledged > 0
+
+    async with connect(hosts, session_timeout_s=60) as client, asyncio.TaskGroup() as tasks:
+        await client.create(contents.LOAD)
+        tasks.create_task(write(client))
+        yield pause
+        done.set()
+
+
+async def _assert_users_are_refused(server):
+    async with server.superuser() as client:
+        with pytest.raises(errors.UnimplementedError, match=r"need feature level 2.*upgrade"):
+            await client.admin.add_role("readers")
+        assert (await client.admin.status())["feature_level"] == 1
+
+
+async def _assert_users_work(servers):
+    async with asyncio.timeout(60), servers[0].superuser() as client:
+        while (await client.admin.status())["feature_level"] < 2:
+            await client.sync()
+        await client.admin.add_role("readers")
+        await client.admin.grant("readers", "read", "/before")
+        await client.admin.add_user("ann", password="compat", roles=["readers"])
+    for server in servers:
+        async with connect(server.client, auth=[("digest", "ann:compat")]) as client:
+            assert await client.exists("/before")
+            with pytest.raises(errors.NoAuthError):
+                await client.set("/before", b"")
+
+
+async def _assert_no_downgrade(server, released_source, servers):
+    """The release would serve the tree without its roles. It must refuse, and harm nothing."""
+    server.stop()
+    server.launch(released_source, servers)
+    assert server.wait_exit() == 65
+    assert "upgrade coord" in server.log().splitlines()[-1]
+    server.serve(CURRENT, servers)
+    await _assert_equal_digests(servers)
 
 
 async def _make_leader(server):
