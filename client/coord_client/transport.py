@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
+import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Protocol, cast
@@ -116,6 +117,19 @@ class Link(asyncio.Protocol):
             self._connector.link_lost(self, why)
 
 
+_turns: weakref.WeakValueDictionary[int, asyncio.Lock] = weakref.WeakValueDictionary()
+
+
+async def _wait_handshake_turn() -> None:
+    """Start at most one TLS handshake in each iteration of this event loop.
+
+    If thousands of clients in one process started together, none would finish within DIAL_S, and
+    every retry would fail in the same way.
+    """
+    async with _turns.setdefault(id(asyncio.get_running_loop()), asyncio.Lock()):
+        await asyncio.sleep(0)
+
+
 class TcpDialer:
     """Dials over TCP (or TLS), resolving the name every time.
 
@@ -156,11 +170,16 @@ class TcpDialer:
         self._order[host] = addresses
 
     async def _connect(self, address: str, host: Host, link: Link) -> None:
-        async with asyncio.timeout(DIAL_S):
-            if self._tls is None:
+        if self._tls is None:
+            async with asyncio.timeout(DIAL_S):
                 await asyncio.get_running_loop().create_connection(lambda: link, address, host.port)
-            else:
+            return
+        await _wait_handshake_turn()
+        try:
+            async with asyncio.timeout(DIAL_S):
                 stream = await dial(address, host.port, self._tls, host.name)
-                if hasattr(stream.raw, "max_size"):
-                    stream.raw.max_size = READ_BYTES
-                stream.attach(link)
+        except TimeoutError:
+            raise TimeoutError(f"no TLS connection within {DIAL_S:g} s") from None
+        if hasattr(stream.raw, "max_size"):
+            stream.raw.max_size = READ_BYTES
+        stream.attach(link)

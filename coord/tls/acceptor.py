@@ -15,7 +15,7 @@ from coord.tls.failures import HANDSHAKE_RECORD, TLS_REQUIRED, HandshakeError
 from coord.tls.stream import TlsStream
 
 TURN_S: Final = 0.003
-"""Time for handshakes in one iteration of the event loop. Each takes about a millisecond, so
+"""Time for handshakes in one iteration of the event loop. Each takes a millisecond or more, so
 thousands in one iteration would delay heartbeats beyond the election timeout."""
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 HANDSHAKE_BYTES_MAX: Final = 512 * 1_024
@@ -179,12 +179,9 @@ class _Accepted(TlsStream):
             except HandshakeError as error:
                 self._acceptor.failures.add(self._host, error)
             else:
-                text = f"the {self._other} closed the connection; it may not trust our certificate"
-                if not self._is_complete():
+                text = f"the {self._other} left; it timed out or does not trust our certificate"
+                if self._tls.version() is None:
                     self._acceptor.failures.add(self._host, HandshakeError("closed", text))
-
-    def _is_complete(self) -> bool:
-        return self._tls.version() is not None
 
     def time_out(self) -> None:
         """Close; a connection that sent nothing, such as a TCP health check, is no failure."""
