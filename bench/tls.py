@@ -1,0 +1,225 @@
+"""Measure the cost of mutual TLS on all connections, and a storm of reconnecting TLS clients.
+
+Rates: a plaintext and a TLS cluster of three servers take turns. The generator keeps 16 requests in
+flight on each of 16 ZooKeeper-protocol connections and only counts replies, so that the servers are
+the bottleneck. Storm: library clients of the leader all lose their connections at the same moment.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import resource
+import ssl
+import statistics
+import struct
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, cast
+
+import uvloop
+
+from bench.coord_servers import Coord, serve_compiled
+from bench.servers import HOST, ServersError
+from coord.cli.security.authority import CertificateDirectory
+from coord.model.errors import CoordError
+from coord.tls.authority import Holder
+from coord.tls.stream import dial
+from coord_client import Client, connect
+from coord_client.hosts import Host
+from coord_client.settings import SessionSettings
+from coord_client.tls import tls_context
+from coord_client.transport import Link, TcpDialer
+
+CONNECTIONS: Final = 16
+DEPTH: Final = 16
+VALUE: Final = b"x" * 100
+SESSION_MS: Final = 30_000
+STORM_S_MAX: Final = 120.0
+OPENED_AT_ONCE: Final = 20
+_INT: Final = struct.Struct(">i")
+
+
+class Plain(Coord):
+    """A plaintext cluster."""
+
+    name = "plaintext"
+    tls: ssl.SSLContext | None = None
+
+    async def statuses(self) -> list[dict[str, int]]:
+        """Each server's status."""
+        found = []
+        for number in range(self.count):
+            async with connect(self.address(number), session=False, tls=self.tls) as client:
+                found.append(await client.admin.status())
+        return found
+
+    def is_ready(self) -> bool:
+        """Whether all servers follow one leader."""
+        try:
+            leaders = {status["leader"] for status in asyncio.run(self.statuses())}
+        except CoordError:
+            return False
+        return len(leaders) == 1 and 0 not in leaders
+
+
+class Secure(Plain):
+    """A cluster that requires mutual TLS of peers and clients."""
+
+    name = "tls"
+
+    def prepare(self, number: int) -> None:
+        """Issue the server's certificate."""
+        super().prepare(number)
+        home = CertificateDirectory(self.directory / "certs")
+        home.open_ca(create=True)
+        home.ensure(Holder.server([number + 1], []))
+        self.tls = tls_context(home.ensure(Holder.client("bench")).path)
+
+    def command(self, number: int) -> list[str]:
+        """One server."""
+        own = self.directory / "certs" / f"server-{number + 1}"
+        return [*super().command(number), "--tls-dir", str(own)]
+
+
+def _sized(data: bytes) -> bytes:
+    return _INT.pack(len(data)) + data
+
+
+class Pipeline(asyncio.Protocol):
+    """A ZooKeeper session that sends one more ``request`` for each reply."""
+
+    def __init__(self, request: bytes) -> None:
+        self.replies = self.errors = 0
+        self.transport: asyncio.Transport
+        self._request = request
+        self._rest = b""
+        self._has_session = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Open the session and fill the pipeline."""
+        self.transport = cast("asyncio.Transport", transport)
+        hello = struct.pack(">iqiq", 0, 0, SESSION_MS, 0) + _sized(bytes(16))
+        self.transport.write(_sized(hello) + self._request * DEPTH)
+
+    def data_received(self, data: bytes) -> None:
+        """Count the complete replies."""
+        data, at, count = self._rest + data, 0, 0
+        while len(data) >= at + 4 and len(data) >= (end := at + 4 + _INT.unpack_from(data, at)[0]):
+            if self._has_session:
+                count += 1
+                self.errors += data[at + 16 : at + 20] != b"\0\0\0\0"
+            self._has_session, at = True, end
+        self._rest = data[at:]
+        self.replies += count
+        if count:
+            self.transport.write(self._request * count)
+
+
+async def rate(cluster: Plain, work: str, seconds: float) -> float:
+    """Replies a second for ``work``: "get" or "set"."""
+    loop, pipelines = asyncio.get_running_loop(), []
+    async with connect(cluster.hosts, tls=cluster.tls) as client:
+        for number in range(CONNECTIONS):
+            if not await client.exists(f"/k{number}"):
+                await client.create(f"/k{number}", VALUE)
+    for number in range(CONNECTIONS):
+        path, port = _sized(b"/k%d" % number), cluster.port + number % cluster.count
+        get = struct.pack(">ii", 1, 4) + path + b"\0"
+        put = struct.pack(">ii", 1, 5) + path + _sized(VALUE) + _INT.pack(-1)
+        pipelines.append(Pipeline(_sized(get if work == "get" else put)))
+        if cluster.tls is None:
+            await loop.create_connection(lambda: pipelines[-1], HOST, port)
+        else:
+            (await dial(HOST, port, cluster.tls, HOST)).attach(pipelines[-1])
+    await asyncio.sleep(min(1.0, seconds))
+    before, start_s = sum(each.replies for each in pipelines), time.perf_counter()
+    await asyncio.sleep(seconds)
+    result = (sum(each.replies for each in pipelines) - before) / (time.perf_counter() - start_s)
+    if any(each.errors or each.transport.is_closing() for each in pipelines):
+        raise ServersError(f"{cluster.name}: a {work} failed")
+    for each in pipelines:
+        each.transport.abort()
+    return result
+
+
+class Dialer(TcpDialer):
+    """Remembers its latest connection, so that it can be dropped."""
+
+    link: Link
+
+    async def __call__(self, host: Host, link: Link) -> None:
+        """Connect."""
+        self.link = link
+        await super().__call__(host, link)
+
+
+async def storms(cluster: Plain, count: int, runs: int) -> bool:
+    """Print the outcome of each storm; True if none caused an election or cost a session."""
+    leader = cluster.address((await cluster.statuses())[0]["leader"] - 1)
+    dialers = [Dialer(cluster.tls) for _ in range(count)]
+    clients = [Client(leader, SessionSettings(SESSION_MS), dial=each) for each in dialers]
+    seconds, elections = [], 0
+    try:
+        for at in range(0, count, OPENED_AT_ONCE):
+            await asyncio.gather(*(each.start() for each in clients[at : at + OPENED_AT_ONCE]))
+        sessions = [client.session_id for client in clients]
+        for _ in range(runs):
+            term = max(status["term"] for status in await cluster.statuses())
+            start_s = time.perf_counter()
+            for each in dialers:
+                each.link.abort("dropped by the benchmark")
+            await asyncio.gather(*(each.exists("/", timeout_s=STORM_S_MAX) for each in clients))
+            seconds.append(time.perf_counter() - start_s)
+            elections += max(status["term"] for status in await cluster.statuses()) - term
+        lost = sum(each.session_id != old for each, old in zip(clients, sessions, strict=True))
+    finally:
+        await asyncio.gather(*(each.close() for each in clients), return_exceptions=True)
+    print(
+        f"{count} TLS clients reconnect in {_spread(seconds, '.1f')} s;"
+        f" {elections} elections and {lost} lost sessions in {runs} runs"
+    )
+    return not (elections or lost)
+
+
+def _spread(values: Sequence[float], form: str) -> str:
+    return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
+
+
+def main() -> int:
+    """Run the benchmark; 1 if a storm caused an election or cost a session."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=5.0, help="of each rate measurement")
+    parser.add_argument("--clients", type=int, default=2_000, help="in the storm")
+    parser.add_argument("--port", type=int, default=24_000, help="the first of 60 ports")
+    parser.add_argument("--compiled", action="store_true", help="run the compiled servers")
+    options = parser.parse_args()
+    if options.compiled:
+        serve_compiled()
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    with contextlib.ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-tls-")))
+        plain = stack.enter_context(Plain(home, options.port))
+        secure = stack.enter_context(Secure(home, options.port + 30))
+        for work in ("get", "set"):
+            rates = [
+                [uvloop.run(rate(cluster, work, options.seconds)) for cluster in (plain, secure)]
+                for _ in range(options.runs)
+            ]
+            before, after = zip(*rates, strict=True)
+            print(
+                f"{work}/s: plaintext {_spread(before, ',.0f')}, TLS {_spread(after, ',.0f')},"
+                f" ratio {_spread([b / a for a, b in rates], '.0%')}"
+            )
+        plain.stop()
+        return 0 if uvloop.run(storms(secure, options.clients, options.runs)) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,218 @@
+"""Handshakes and traffic between the client's and the server's TLS, over loopback sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import ssl
+
+import pytest
+
+from coord.app.tls import ServerTls
+from coord.tls import acceptor as accepting
+from coord.tls.stream import dial
+from coord_client import tls as client_tls
+from coord_client.hosts import Host
+from coord_client.tls import tls_context
+from coord_client.transport import Link, TcpDialer
+from tests.tls.pki import Pki, configured
+
+HOST = "127.0.0.1"
+
+
+class Echo(asyncio.Protocol):
+    """Answers "who" with the client's subject, and anything else with itself."""
+
+    def connection_made(self, transport):
+        self.transport = transport
+
+    def data_received(self, data):
+        subject = self.transport.get_extra_info("subject")
+        self.transport.write(repr(subject).encode() if data == b"who" else data)
+
+
+class Caller:
+    """One connection of the client library's transport."""
+
+    def __init__(self):
+        self.link = Link(self)
+        self.events = asyncio.Queue()
+
+    def received(self, _link, data):
+        self.events.put_nowait(data)
+
+    def link_lost(self, _link, why):
+        self.events.put_nowait(why)
+
+    def flush_soon(self):
+        pass
+
+    async def ask(self, data=b"who"):
+        self.link.write(data)
+        return await self.events.get()
+
+
+class Served:
+    """An echo server behind a server's client acceptor."""
+
+    def __init__(self, tls, port):
+        self.tls, self.port, self.callers = tls, port, []
+        self.acceptor = tls.acceptors["client"]
+
+    async def connect(self, context):
+        self.callers.append(Caller())
+        await TcpDialer(context)(Host(HOST, self.port), self.callers[-1].link)
+        return self.callers[-1]
+
+    async def outcome(self, context, data=b"who"):
+        """The reply, or the client's reason for having none."""
+        try:
+            return await (await self.connect(context)).ask(data)
+        except OSError as error:
+            return str(error)
+
+    async def causes(self):
+        while not self.acceptor.failures.counts:
+            await asyncio.sleep(0.001)
+        return dict(self.acceptor.failures.counts)
+
+
+@contextlib.asynccontextmanager
+async def serving(directory, **settings):
+    """An echo server with the certificate in ``directory``."""
+    tls = ServerTls(configured(directory, **settings))
+    factory = tls.acceptors["client"].wrap(Echo)
+    async with await asyncio.get_running_loop().create_server(factory, HOST, 0) as server:
+        served = Served(tls, server.sockets[0].getsockname()[1])
+        yield served
+        for caller in served.callers:
+            caller.link.abort("done")
+        tls.drop_pending()
+        for _ in range(10):  # Both ends close their sockets in later iterations.
+            await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_large_messages_and_the_subject_arrive(pki, version):
+    """Also under the strict verification that Python 3.13 uses by default."""
+    context = tls_context(pki.client())
+    context.maximum_version = version
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    data = random.Random(1).randbytes(3_000_000)
+    async with serving(pki.server()) as served:
+        caller = await served.connect(context)
+        assert await caller.ask() == b"'CN=alice'"
+        echoed = await caller.ask(data)
+        while len(echoed) < len(data):
+            echoed += await caller.events.get()
+    assert echoed == data
+
+
+@pytest.mark.parametrize(
+    ("client", "said", "cause"),
+    [
+        (lambda pki: pki.client(age_days=40), "rejected our certificate: expired", "expired"),
+        (lambda pki: pki.client(signer=Pki(None)), "our certificate: unknown CA", "unknown_ca"),
+        (lambda pki: Pki(pki.home).client(), "signed by an unknown CA", "unknown_ca"),
+    ],
+)
+async def test_both_ends_name_a_bad_certificate(pki, client, said, cause):
+    """The alert reaches the other end, which asyncio's own TLS transport does not achieve."""
+    async with serving(pki.server()) as served:
+        assert said in await served.outcome(tls_context(client(pki)))
+        assert await served.causes() == {cause: 1}
+
+
+async def test_both_ends_name_a_wrong_host_name(pki):
+    """The client's message includes the name that it used."""
+    async with serving(pki.server()) as served:
+        with pytest.raises(OSError, match=r"wrong name.*b\.example"):
+            await dial(HOST, served.port, tls_context(pki.client()), "b.example")
+        assert await served.causes() == {"wrong_name": 1}
+
+
+async def test_a_client_without_a_certificate_gets_nothing(pki):
+    """Its request, sent before the server's verdict, never reaches the application."""
+    directory = pki.server()
+    async with serving(directory) as served:
+        said = await served.outcome(tls_context(ca=directory / "ca.crt"))
+        assert "requires a client certificate" in said
+        assert await served.causes() == {"no_certificate": 1}
+
+
+async def test_plaintext_on_a_tls_port_is_named(pki, caplog):
+    """The server logs it once, however often a client retries."""
+    async with serving(pki.server()) as served:
+        for _ in range(3):
+            assert "the server requires TLS" in await served.outcome(None, b"\x89CORD\r\n\x01")
+        assert await served.causes() == {"plaintext": 3}
+    assert caplog.text.count("sent plaintext to a TLS port") == 1
+
+
+async def test_optional_tls_serves_both_and_counts_plaintext(pki):
+    """The count tells an operator when a migration is complete."""
+    directory = pki.server()
+    async with serving(directory, mode="optional", client_auth="optional") as served:
+        assert await served.outcome(None) == b"None"
+        assert await served.outcome(tls_context(ca=directory / "ca.crt")) == b"''"
+        assert await served.outcome(tls_context(pki.client())) == b"'CN=alice'"
+        assert served.tls.status()["plaintext"]["client"] == 1
+        served.callers[0].link.abort("done")
+        while served.tls.status()["plaintext"]["client"]:
+            await asyncio.sleep(0.001)
+
+
+async def test_reload_keeps_connections_and_survives_bad_files(pki, monkeypatch):
+    """A half-finished renewal is reported; a new CA then replaces the old at both ends."""
+    monkeypatch.setattr(client_tls, "CHECK_INTERVAL_S", 0)
+    context, stale = tls_context(pki.client()), tls_context(pki.client("bob"))
+    other = Pki(pki.home)
+    async with serving(pki.server()) as served:
+        opened = await served.connect(context)
+        for name in ("server-1", "alice"):
+            (pki.home / name / "tls.key").write_bytes(other.ca.key_pem())
+        await served.tls.reload()
+        assert "is not the key of" in served.tls.status()["reload_error"]
+        assert await served.outcome(context) == b"'CN=alice'"
+
+        before = served.tls.status()["expires_ms"]
+        other.server(days=60)
+        other.client()
+        await served.tls.reload()
+        assert served.tls.status()["reload_error"] == ""
+        assert round((served.tls.status()["expires_ms"] - before) / 86_400_000) == 30
+        assert await served.outcome(context) == b"'CN=alice'"
+        assert "unknown CA" in await served.outcome(stale)
+        assert await opened.ask() == b"'CN=alice'"
+
+
+async def test_handshakes_leave_the_loop_to_other_work(pki, monkeypatch):
+    """With its time used up, an iteration runs one handshake step, however many are waiting."""
+    monkeypatch.setattr(accepting, "TURN_S", 0)
+    context, loop = tls_context(pki.client()), asyncio.get_running_loop()
+    iteration, started_in = [0], []
+
+    def count():
+        iteration[0] += 1
+        if len(started_in) < 20:
+            loop.call_soon(count)
+
+    async with serving(pki.server()) as served:
+        current = served.acceptor.context
+        served.acceptor.context = lambda: started_in.append(iteration[0]) or current()
+        count()
+        dials = [dial(HOST, served.port, context, HOST) for _ in range(20)]
+        for stream in await asyncio.gather(*dials):
+            stream.abort()
+    assert len(set(started_in)) == 20
+
+
+async def test_silent_connections_cannot_keep_clients_out(pki):
+    """At the limit, the oldest connection without a handshake is closed."""
+    async with serving(pki.server()) as served:
+        served.acceptor.pending_max = lambda: 2
+        silent = [await served.connect(None) for _ in range(2)]
+        assert await served.outcome(tls_context(pki.client())) == b"'CN=alice'"
+        assert "connection" in await silent[0].events.get()
+        assert silent[1].events.empty()

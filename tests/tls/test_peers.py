@@ -1,0 +1,116 @@
+"""Peer links over TLS: a certificate is bound to its server's id."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections import Counter
+
+import pytest
+
+from coord.app.tls import ServerTls
+from coord.node.peers.hello import Hello
+from coord.node.peers.roster import Roster
+from coord.node.peers.transport import PeerTransport
+from coord.tls.peers import PeerTls
+from coord_client.tls import tls_context
+from tests.tls.pki import Pki, configured
+
+
+class Links:
+    """A PeerHandler that records who has connected."""
+
+    def __init__(self):
+        self.up = Counter()
+
+    def on_link_up(self, peer, _hello):
+        self.up[peer] += 1
+
+    def on_link_lost(self, _peer):
+        pass
+
+
+def peer_tls(directory, number, **settings):
+    """The peer TLS of server ``number``."""
+    return ServerTls(configured(directory, number, **settings)).peers()
+
+
+@contextlib.asynccontextmanager
+async def pair(*tls):
+    """Servers 1 and 2, which dial each other; and whom server 1 has accepted."""
+    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in tls]
+    members = {n: f"127.0.0.1:{each.getsockname()[1]}" for n, each in enumerate(sockets, 1)}
+    servers, links = [], [Links(), Links()]
+    for number, address in members.items():
+        hello = Hello(number, number, bytes([number]) * 8, empty=True, peer=address)
+        roster = Roster(number, members, {})
+        own = tls[number - 1]
+        servers.append(PeerTransport(hello, roster, jitter=lambda _: 0, on_fatal=print, tls=own))
+        await servers[-1].listen(sockets[number - 1])
+    for server, handler in zip(servers, links, strict=True):
+        server.start(handler)
+    yield *servers, links[0].up
+    for server in servers:
+        server.close()
+    for each in filter(None, tls):
+        each.acceptor.drop_pending()
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+async def until(condition):
+    """Wait for a true value."""
+    while not (found := condition()):
+        await asyncio.sleep(0.001)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "plaintext"),
+    [("required", "required", 0), ("optional", "required", 0), ("optional", None, 2)],
+)
+async def test_each_step_of_a_migration_connects(pki, first, second, plaintext):
+    """Plaintext is used only with a peer that has no TLS."""
+    one = peer_tls(pki.server(1), 1, mode=first)
+    async with pair(one, second and peer_tls(pki.server(2), 2, mode=second)) as (_, _, up):
+        await until(lambda: up[2] >= 2)
+        assert one.acceptor.plaintext_connections() == plaintext
+
+
+async def test_one_server_cannot_act_as_another(pki):
+    """Server 2 runs with the certificate of server 3, and is refused in both directions."""
+    async with pair(peer_tls(pki.server(1), 1), peer_tls(pki.server(3), 3)) as (one, two, up):
+        for server in (one, two):
+            (said,) = (await until(server.last_errors)).values()
+            assert "the certificate is for server 3, not for server 2" in said
+        assert not up
+
+
+async def test_a_client_certificate_cannot_act_as_a_peer(pki, caplog):
+    """It is signed by the same CA, but names no server."""
+    context = tls_context(pki.client())
+    context.check_hostname = False
+    # Its own listener has a foreign certificate, so only its dialling could make a link.
+    impostor = PeerTls(peer_tls(Pki(pki.home).server(2), 2).acceptor, lambda: context)
+    first = peer_tls(pki.server(1), 1)
+    async with pair(first, impostor) as (_, _, up):
+        await until(lambda: first.acceptor.failures.counts["wrong_name"])
+        assert not up
+    assert "CN=alice is not a server's certificate" in caplog.text
+
+
+async def test_a_mismatch_of_tls_and_plaintext_is_named_by_both(pki):
+    """A server that requires TLS never falls back."""
+    async with pair(peer_tls(pki.server(1), 1), None) as (one, two, up):
+        assert "does not use TLS on this port" in (await until(one.last_errors))[2]
+        assert "the peer requires TLS" in (await until(two.last_errors))[1]
+        assert not up
+
+
+async def test_a_bad_certificate_does_not_cause_a_fallback(pki):
+    """The fault would stay hidden until TLS is required, and then split the cluster."""
+    stranger = peer_tls(Pki(pki.home).server(2), 2, mode="optional")
+    async with pair(peer_tls(pki.server(1), 1, mode="optional"), stranger) as (one, _, up):
+        assert "unknown CA" in (await until(one.last_errors))[2]
+        assert not up
