@@ -213,6 +213,20 @@ async def test_dig_follows_the_service_through_an_outage(coord_cluster):
         udp.bind(("127.0.0.1", port))
 
 
+def test_a_reply_is_not_tied_to_the_interface_of_its_query():
+    """A local client that asked an address of eth0 got no reply, because it left by eth0."""
+    interface, anywhere = b"\x02\0\0\0", bytes(4)
+    v4 = socket.inet_aton("192.0.2.1") * 2
+    v6, link_local = (socket.inet_pton(socket.AF_INET6, each) for each in ("fd00::1", "fe80::1"))
+
+    for level, received, sent in (
+        (socket.IPPROTO_IP, interface + v4, anywhere + v4),
+        (socket.IPPROTO_IPV6, v6 + interface, v6 + anywhere),
+        (socket.IPPROTO_IPV6, link_local + interface, link_local + interface),
+    ):
+        assert listener.as_source(level, 8, received) == (level, 8, sent)
+
+
 async def test_idle_connections_do_not_lock_clients_out(monkeypatch):
     """At the limit the least recently used connection closes, and so does one that stalls."""
     monkeypatch.setattr(listener, "TCP_CONNECTIONS_MAX", 1)

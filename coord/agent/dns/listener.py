@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ipaddress
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -49,7 +50,18 @@ def _on_datagram(udp: socket.socket, answer: Answer) -> None:
     with contextlib.suppress(OSError):  # The client retries a lost query or reply.
         query, destination, _, client = udp.recvmsg(65_535, 256)
         if reply := answer(query, False):
-            udp.sendmsg([reply], destination, 0, client)
+            udp.sendmsg([reply], [as_source(*each) for each in destination], 0, client)
+
+
+def as_source(level: int, kind: int, packet_info: bytes) -> tuple[int, int, bytes]:
+    """Turn a query's destination into its reply's source, and leave the interface to routing.
+
+    The reported interface is not the way back for a local client, or with asymmetric routes.
+    """
+    if level == socket.IPPROTO_IP:
+        return level, kind, bytes(4) + packet_info[4:]  # in_pktinfo begins with the interface.
+    is_link_local = ipaddress.IPv6Address(packet_info[:16]).is_link_local
+    return level, kind, packet_info if is_link_local else packet_info[:16] + bytes(4)
 
 
 class _Connections:
