@@ -204,7 +204,10 @@ class _Connection(web.RequestHandler):
     ) -> web.StreamResponse:
         """The answer to it, after which the connection is closed."""
         super().handle_error(request, status, exc, message)
-        answer = problem(status, message or "internal error; see the server log")
+        # After the colon aiohttp quotes the offending line, which may hold a credential.
+        answer = problem(
+            status, (message or "internal error; see the server log").partition(":")[0]
+        )
         answer.headers.update(HEADERS)
         answer.force_close()
         return answer
