@@ -17,7 +17,7 @@ def passing() -> tuple[Admin, list[Any]]:
         is_leader=False, raft=SimpleNamespace(leader=2), post=lambda *_: None
     )
     nothing: Any = None
-    admin = Admin(driver, nothing, nothing, nothing, nothing, nothing, "")
+    admin = Admin(driver, nothing, nothing, nothing, nothing, nothing, "", nothing)
     told: list[Any] = []
     request = rq.Admin(rq.MEMBER_CHANGE, {"action": "remove", "id": 3})
     admin.ask_leader(cast("Connection", object()), request, told.append)

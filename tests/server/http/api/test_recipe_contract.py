@@ -257,7 +257,7 @@ async def test_an_acl_that_locks_the_caller_out_is_an_error(root, user):
 @pytest.mark.uncompiled
 async def test_a_server_without_inherit_gets_read_only_lock_znodes(root, client, monkeypatch):
     """The lock works during a rolling upgrade."""
-    monkeypatch.setattr(native_requests, "SCHEMES", native_requests.SCHEMES - {"inherit"})
+    monkeypatch.setattr(native_requests, "SCHEMES", native_requests.SCHEMES - {"inherit", "sasl"})
     await root.create("/a", acl=users(ALL & ~ADMIN, "ann", "bob"))
     ann = Library(await client("ann"))
     await ann.acquire("/a")
