@@ -36,6 +36,8 @@ SESSION_TIMEOUT_MS_MIN: Final = 1_000
 SESSION_TIMEOUT_MS_MAX: Final = 60_000
 SESSION_TIMEOUT_MS: Final = 10_000
 SESSIONS_MAX: Final = 200_000
+SESSION_ID_MAX: Final = 2**64 - 1
+"""coord's own session ids are revisions. Those imported from ZooKeeper use all 64 bits."""
 EPHEMERALS_PER_SESSION_MAX: Final = 10_000
 WRITES_IN_FLIGHT_MAX: Final = 256
 """Unacknowledged write results kept per session; one more is refused."""

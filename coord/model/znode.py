@@ -6,7 +6,7 @@ import struct
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-_STAT: Final = struct.Struct(">qqqqiiiqiiq")
+_STAT: Final = struct.Struct(">qqqqiiiQiiq")
 STAT_BYTES: Final = _STAT.size
 assert STAT_BYTES == 68
 

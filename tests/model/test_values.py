@@ -17,7 +17,8 @@ from coord.model.znode import STAT_BYTES, CreateMode, Stat
 
 INT32 = st.integers(-(2**31), 2**31 - 1)
 INT64 = st.integers(-(2**63), 2**63 - 1)
-STATS = st.builds(Stat, INT64, INT64, INT64, INT64, INT32, INT32, INT32, INT64, INT32, INT32, INT64)
+OWNER = st.integers(0, 2**64 - 1)
+STATS = st.builds(Stat, INT64, INT64, INT64, INT64, INT32, INT32, INT32, OWNER, INT32, INT32, INT64)
 
 
 @given(STATS)

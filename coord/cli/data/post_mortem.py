@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from coord.cli.common import output
+from coord.model.limits import REVISION_MAX
 
 _HOW: Final = {
     "closed": "was closed by its client",
@@ -53,7 +54,9 @@ def _ended_facts(found: dict[str, Any], reason: dict[str, Any]) -> Iterator[tupl
         yield "pause", f"the leader stalled for {gap}, {ago} earlier"
     yield from _who(found)
     opened = output.moment(int(found.get("opened_wall_ms") or 0))
-    if opened:
+    if opened and found.get("opened_revision", 0) > REVISION_MAX:
+        yield "imported", opened
+    elif opened:
         yield "opened", f"{opened}, revision {found.get('opened_revision')}"
     for revision, wall_ms, address in found.get("attaches") or ():
         yield "attached", f"{output.moment(wall_ms)}, revision {revision}, from {address}"

@@ -28,9 +28,9 @@ BLOB: Final = 1
 TTL: Final = 2
 CONTAINER: Final = 4
 
-NODE: Final = struct.Struct(">IqqqqiiiqiiqQBHH")
+NODE: Final = struct.Struct(">IqqqqiiiQiiqQBHH")
 """crc, the eleven fields of Stat, changed, flags, ACL length, path length."""
-STAMPED: Final = struct.Struct(">IqqqqiiiqiiqQ")
+STAMPED: Final = struct.Struct(">IqqqqiiiQiiqQ")
 """crc, Stat and changed: what a new node begins with."""
 WRITTEN: Final = struct.Struct(">4x8s8x8s8xi16s4x12s8sBHH")
 """What a write reads of the old record: czxid, ctime, version, (cversion, aversion, owner),
@@ -38,7 +38,7 @@ WRITTEN: Final = struct.Struct(">4x8s8x8s8xi16s4x12s8sBHH")
 REWRITTEN: Final = struct.Struct(">4x8s8s8s8si16si12s8s")
 """What it makes: czxid, mzxid, ctime, mtime, version, (…), data length, (…), changed. Numbers that
 are only passed on stay bytes."""
-CHILDREN: Final = struct.Struct(">iiqiiq")
+CHILDREN: Final = struct.Struct(">iiQiiq")
 """cversion, aversion, ephemeral owner, data length, child count, pzxid: at CHILDREN_AT."""
 TTL_FIELDS: Final = struct.Struct(">QQ")
 

@@ -43,7 +43,14 @@ export function whyLeading(reason) {
 
 /** A session's id as the command line writes it. */
 export function sessionName(session) {
-  return `0x${session.toString(16)}`;
+  return `0x${BigInt(session).toString(16)}`;
+}
+
+/** Parses a response. Integers that a Number would round, such as imported session ids, become strings. */
+export function parseResponse(text) {
+  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  const exact = (token) => (/^\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token);
+  return JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, exact));
 }
 
 /** Milliseconds as one or two units: "350 ms", "4.2 s", "3 min 20 s", "2 d 4 h". */
