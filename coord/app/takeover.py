@@ -76,6 +76,8 @@ class Takeover:
         self._transport.start(self)
         quiet_s = max(former.session_wait_ms / 1_000, wiring.discovery_s(self._config))
         quiet = Wait(f"restored: waiting {quiet_s:g} s for the former cluster's sessions to expire")
+        if not former.cluster:
+            quiet = Wait(f"imported: checking for {quiet_s:g} s that no peer runs another cluster")
         deadline_s, reported = now() + quiet_s, None
         while not stop.is_set():
             clusters = self._foreign_clusters()
