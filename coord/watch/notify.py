@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 from coord.model.events import WatchEvent
 from coord.model.limits import KIB
+from coord.model.znode import Stat
 from coord.watch.registry import Stream, WatchRegistry
 
 PART_BYTES_MAX: Final = 256 * KIB
@@ -100,8 +101,16 @@ def event_bytes(event: WatchEvent, *, with_values: bool) -> int:
     """About how much of a message an event takes; never less than it really does."""
     size = _EVENT_BYTES + 4 * len(event.path)
     if with_values:
-        size += len(event.change.data or b"") + len(event.change.prev_data or b"")
+        change = event.change
+        size += _length(change.data, change.stat) + _length(change.prev_data, change.prev_stat)
     return size
+
+
+def _length(value: bytes | None, stat: bytes | None) -> int:
+    """A large value may not have been read yet."""
+    if value is not None:
+        return len(value)
+    return 0 if stat is None else Stat.unpack(stat).data_length
 
 
 def idle_streams(registry: WatchRegistry, since_revision: int) -> Iterator[Stream]:

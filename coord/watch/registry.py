@@ -320,8 +320,11 @@ class WatchRegistry:
         standing = self.standing
         tables = (self._data, self._child, self._exact, self._recursive)
         paths = {*chain(*tables), *standing.paths()}
-        watches = sum(map(len, self._owned.values())) + len(standing)
-        return Counts(len({*self._owned, *standing.owners()}), len(paths), watches)
+        return Counts(len({*self._owned, *standing.owners()}), len(paths), self.total())
+
+    def total(self) -> int:
+        """The number of watches. Unlike ``counts``, it does not visit each path."""
+        return sum(map(len, self._owned.values())) + len(self.standing)
 
     def count_of(self, owner: Owner) -> int:
         """Watches of one owner."""
@@ -340,6 +343,11 @@ class WatchRegistry:
         owned = self._owned.get(owner)
         stream = None if owned is None else owned.streams.get(watch_id)
         return stream or self._ended.get((owner, watch_id))
+
+    def is_open(self, stream: Stream) -> bool:
+        """Whether a stream still receives live events."""
+        owned = self._owned.get(stream.owner)
+        return owned is not None and owned.streams.get(stream.watch_id) is stream
 
     def streams(self) -> Iterator[Stream]:
         """Every open stream, owner by owner."""

@@ -8,6 +8,7 @@ from tests.broken.mutant import Edit, Mutant, one
 
 _REGISTRY = "coord.watch.registry"
 _STREAMS = "coord.node.gateway.streams"
+_CATCH_UP = "coord.node.gateway.catch_up"
 _REARM = "coord.node.gateway.watch_requests"
 _OUT = "coord.node.gateway.outboxes"
 
@@ -122,9 +123,10 @@ RESUMING: Final = (
         "resume-skips-a-change",
         (53, 54),
         "a resumed stream begins right after the revision it names",
-        _STREAMS,
-        "self._past.after(self.reader, revision, request.path)",
-        "self._past.after(self.reader, min(revision + 1, self.reader.revision), request.path)",
+        _CATCH_UP,
+        "self._past.after(self._reader(), revision, request.path)",
+        "self._past.after("
+        "self._reader(), min(revision + 1, self._reader().revision), request.path)",
         "resumes",
         drill=True,
     ),
@@ -132,9 +134,9 @@ RESUMING: Final = (
         "resume-repeats-a-change",
         (54,),
         "a resumed stream does not repeat what it has told",
-        _STREAMS,
-        "self._past.after(self.reader, revision, request.path)",
-        "self._past.after(self.reader, max(revision - 1, self.reader.floor), request.path)",
+        _CATCH_UP,
+        "self._past.after(self._reader(), revision, request.path)",
+        "self._past.after(self._reader(), max(revision - 1, self._reader().floor), request.path)",
     ),
     one(
         "resume-without-replay",
@@ -162,9 +164,9 @@ RESUMING: Final = (
         "bookmark-ahead-of-events",
         (54,),
         "a bookmark names what has been told",
-        _STREAMS,
-        "_bookmark(conn, xid, revision)",
-        "_bookmark(conn, xid, revision + 1)",
+        _CATCH_UP,
+        "bookmark_frame(conn, xid, revision)",
+        "bookmark_frame(conn, xid, revision + 1)",
         "watches",
     ),
     one(
@@ -181,15 +183,9 @@ RESUMING: Final = (
         (54,),
         "a stream begins where its listing ends",
         _STREAMS,
-        "        self.registry.add_stream(conn, xid, request.path, mode, request.with_values)\n"
-        "        entries",
-        "        self._scheduler.call_later(\n"
-        "            50,\n"
-        "            lambda: self.registry.add_stream(\n"
-        "                conn, xid, request.path, mode, request.with_values\n"
-        "            ),\n"
-        "        )\n"
-        "        entries",
+        "self.registry.add_stream(conn, xid, request.path, mode, request.with_values)\n",
+        "self._turns.slices.scheduler.call_later(50, lambda: self.registry.add_stream("
+        "conn, xid, request.path, mode, request.with_values))\n",
     ),
 )
 

@@ -14,7 +14,9 @@ from coord.model.errors import (
     NewerFormatError,
     StorageError,
 )
-from coord.raft import Index
+from coord.model.limits import KIB
+from coord.raft import Index, LogSlice
+from coord.raft.unstable import cut_to_bytes, payload_bytes
 from coord.store.apply.state_machine import cut_batch
 
 if TYPE_CHECKING:
@@ -22,7 +24,8 @@ if TYPE_CHECKING:
 
     from coord.node.core.events import DriverEvents
     from coord.node.ports import Clock, Scheduler
-    from coord.raft import LogSlice, RaftNode, ReadState
+    from coord.node.time_slices import Describe
+    from coord.raft import RaftNode, ReadState
     from coord.store.apply.applied import AppliedBatch
     from coord.store.store import MemberStore
 
@@ -30,6 +33,8 @@ APPLY_BUDGET_MS: Final = 5
 """An apply that takes longer is cut here and continued after ticks, heartbeats and peers."""
 APPLY_ENTRIES_MAX: int = 4_096
 """Not Final: a compiled copy would hold the number, and simulated nodes are given smaller ones."""
+APPLY_BYTES_MAX: Final = 64 * KIB
+"""Commands in one batch, unless the first is larger. A batch is published in one step."""
 APPLY_RETRY_MS: Final = 200
 APPLY_FAILURES_TO_LEAVE: Final = 10
 """After 2 s of failed applies a leader hands over."""
@@ -75,6 +80,8 @@ class Applier:
         )
         self._apply_failures = 0
         self.applied_entries = 0
+        self.report: Callable[[int, Describe], None] = lambda _took_ms, _describe: None
+        """Told how long a run took that used up its budget."""
 
     @property
     def is_stuck(self) -> bool:
@@ -128,10 +135,16 @@ class Applier:
             except self._storage_failures as error:
                 self._apply_failed(error)
                 return
-            if has_waited or self._clock.monotonic_ms() >= deadline_ms:
+            over_ms = self._clock.monotonic_ms() - deadline_ms
+            if has_waited or over_ms >= 0:
+                if over_ms > 0:
+                    self.report(over_ms + APPLY_BUDGET_MS, self._describe)
                 if self.has_work():
                     self._pause_apply(0)
                 return
+
+    def _describe(self) -> dict[str, object]:
+        return {"request": "apply", "revision": self._store.machine.applied_index}
 
     def has_work(self) -> bool:
         """Entries are waiting to be applied, or the tree needs flushing."""
@@ -186,13 +199,21 @@ class Applier:
 
     def _take_committed(self) -> list[LogSlice]:
         taken: list[LogSlice] = []
-        count = 0
+        count, room = 0, APPLY_BYTES_MAX
         for slice_ in self._committed:
-            if taken and count + len(slice_.payloads) > APPLY_ENTRIES_MAX:
+            room -= payload_bytes(slice_)
+            if taken and (room < 0 or count + len(slice_.payloads) > APPLY_ENTRIES_MAX):
                 break
             taken.append(slice_)
             count += len(slice_.payloads)
         del self._committed[: len(taken)]
+        if room < 0 and len(taken) == 1:
+            whole = taken[0]
+            head = taken[0] = cut_to_bytes(whole, APPLY_BYTES_MAX)
+            if tail := whole.payloads[len(head.payloads) :]:
+                self._committed.insert(
+                    0, LogSlice(Index(head.last + 1), head.term, head.kind, tail)
+                )
         taken, rest = cut_batch(taken)
         self._committed[:0] = rest
         return taken

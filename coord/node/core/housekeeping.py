@@ -8,6 +8,7 @@ from coord.model import commands
 from coord.model.errors import CorruptionError
 from coord.node.core.lock_paths import LockPathSweeper
 from coord.store.log.raft_log import LogWrite
+from coord.store.query.counts import FLUSHED_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,6 +39,8 @@ class Housekeeping:
         """The last look found as many as it takes on: look again soon."""
         self._folds = 0
         """Of the machine, at the last look."""
+        self._snapshot_due_at: int | None = None
+        """The machine's ``folds`` when a snapshot became due."""
         self.snapshots_taken = 0
         self.last_error: str | None = None
         self.on_snapshot_refused: Callable[[SnapshotMeta], None] = lambda _meta: None
@@ -51,10 +54,22 @@ class Housekeeping:
             machine.begin_fold()
             self._driver.wake()
         self._folds = machine.folds
-        if self._store.snapshots.should_take():
+        if not self._store.snapshots.should_take():
+            self._snapshot_due_at = None
+        elif self._store.tree.unflushed_bytes <= FLUSHED_BYTES_MAX:
             self.take_snapshot(lambda _outcome: None)
+        elif self._snapshot_due_at is None:
+            # Flush in steps first, and copy the file as that flush leaves it.
+            self._snapshot_due_at = machine.folds
+            machine.begin_fold()
+            self._driver.wake()
+        elif self._snapshot_due_at != machine.folds:
+            self._snapshot_due_at = None
+            self.take_snapshot(lambda _outcome: None, flush=False)
 
-    def take_snapshot(self, on_done: Callable[[SnapshotMeta | BaseException], None]) -> bool:
+    def take_snapshot(
+        self, on_done: Callable[[SnapshotMeta | BaseException], None], *, flush: bool = True
+    ) -> bool:
         """Start one; False if one is running. ``on_done`` gets the snapshot or the reason."""
 
         def done(outcome: SnapshotMeta | BaseException) -> None:
@@ -70,7 +85,7 @@ class Housekeeping:
                 self.cut_log()
             on_done(outcome)
 
-        return self._store.snapshots.take(done)
+        return self._store.snapshots.take(done, flush=flush)
 
     def cut_log(self) -> None:
         """Drop what a verified snapshot covers and no follower is being sent."""

@@ -1,11 +1,10 @@
-"""Serves multiRead, ephemeral lists, descendant counts, long child lists, whoAmI and auth.
+"""Serves multiRead, ephemeral lists, descendant counts, long child lists and whoAmI.
 
-Long requests run in time slices. Auth is handled here so that it takes effect in session order.
+Long requests run in time slices.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
@@ -17,18 +16,18 @@ from coord.model.errors import (
     StorageError,
     TooLargeError,
 )
-from coord.model.limits import MIB, PAGE_CHILDREN_MAX, TXN_OPERATIONS_MAX
+from coord.model.limits import MIB, TXN_OPERATIONS_MAX
 from coord.model.znode import Stat
-from coord.node.gateway.auth import authenticate
 from coord.node.gateway.identity import user_names
-from coord.node.gateway.listings import LISTED_AT_ONCE, Listings
+from coord.node.gateway.listings import LISTED_BETWEEN, Listing
+from coord.node.gateway.reads import READ_WORK, page_size
+from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
-    from coord.node.gateway.listings import Listing
     from coord.node.gateway.reads import ReadServer
     from coord.node.gateway.time_slices import Turns
     from coord.node.time_slices import Job
@@ -42,9 +41,6 @@ READ_AT_ONCE: Final = 100
 """More reads than these have a turn of their own."""
 COUNTED_AT_ONCE: Final = 1_000
 """Nodes of a subtree counted before others have a turn: about 2 ms."""
-LISTINGS_BEGUN_MAX: Final = 3
-"""A directory that changes while it is read in slices is read in one the last time, if that takes
-no more than some 50 ms or its client knows no pages."""
 
 
 class Questions:
@@ -55,32 +51,34 @@ class Questions:
         rq.Ephemerals,
         rq.CountDescendants,
         rq.WhoAmI,
-        rq.Auth,
     )
 
-    def __init__(self, reads: ReadServer, turns: Turns, super_digest: str) -> None:
+    def __init__(self, reads: ReadServer, turns: Turns, _super_digest: str = "") -> None:
         self.gateway: Responder
         self._reads = reads
         self._turns = turns
-        self._super_digest = super_digest
-        self._listings = Listings()
+        self._listings = turns.listings
         reads.list_in_turns = self._list
-        self._table: dict[type, _Answer] = {
-            rq.MultiRead: self._multi_read,
-            rq.Ephemerals: self._ephemerals,
-            rq.WhoAmI: lambda conn, _request: (user_names(conn.identities_here),),
-            rq.Auth: self._auth,
-        }
+        reads.slices, reads.postpone = turns.slices, turns.postpone
 
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
         """Answer now, or in a while what takes long; nothing overtakes the answer."""
         kind = type(request)
         if kind is rq.CountDescendants:
-            self._turns.add(conn, self._counting(conn, xid, request.path))
-        elif kind is rq.MultiRead and self._takes_long(request.reads):
-            self._turns.add(conn, lambda: self._answer(conn, xid, request, self._multi_read))
+            self._turns.add(conn, self._counting(conn, xid, request.path), request)
+        elif kind is rq.Ephemerals:
+            self._in_turns(conn, xid, request, self._ephemerals)
+        elif kind is not rq.MultiRead:
+            self._answer(conn, xid, request, _who_am_i)
+        elif self._takes_long(request.reads):
+            self._in_turns(conn, xid, request, self._multi_reading())
+        elif self._turns.slices.left <= 0:
+            self._turns.postpone(conn, xid, request)
         else:
-            self._answer(conn, xid, request, self._table[kind])
+            self._answer(conn, xid, request, self._multi_reading())
+
+    def _in_turns(self, conn: Connection, xid: int, request: Any, answer: _Answer) -> None:
+        self._turns.add(conn, lambda: self._answer(conn, xid, request, answer), request)
 
     def _answer(self, conn: Connection, xid: int, request: Any, answer: _Answer) -> bool:
         """False: there is none yet."""
@@ -90,8 +88,6 @@ class Questions:
             raise
         except CoordError as error:
             self.gateway.refuse(conn, xid, error)
-            if type(request) is rq.Auth and conn.is_zookeeper:
-                self.gateway.close(conn)
         else:
             if body is None:
                 return False
@@ -99,65 +95,103 @@ class Questions:
         return True
 
     def _takes_long(self, reads: tuple[rq.Get | rq.Children, ...]) -> bool:
-        return len(reads) > READ_AT_ONCE or any(
-            type(read) is rq.Children and self._reads.is_large(read) for read in reads
-        )
+        if len(reads) > READ_AT_ONCE:
+            return True
+        stats = [self._reads.reader.stat(it.path) for it in reads if type(it) is rq.Children]
+        return sum(Stat.unpack(stat).num_children for stat in stats if stat) > LISTED_BETWEEN
 
-    def _multi_read(self, conn: Connection, request: rq.MultiRead) -> tuple[Any, ...]:
-        if len(request.reads) > TXN_OPERATIONS_MAX:
-            raise TooLargeError(f"a multiRead can have at most {TXN_OPERATIONS_MAX} reads")
+    def _multi_reading(self) -> _Answer:
+        """Reads child lists in slices. They stay current, so the last slice has one revision."""
+        listings: dict[rq.Children, Listing] = {}
+
+        def read_on(conn: Connection, request: rq.MultiRead) -> tuple[Any, ...] | None:
+            if len(request.reads) > TXN_OPERATIONS_MAX:
+                raise TooLargeError(f"a multiRead can have at most {TXN_OPERATIONS_MAX} reads")
+            size, has_read = 0, False
+            for read in request.reads:
+                if type(read) is not rq.Children or read.limit:
+                    continue
+                try:
+                    stat = self._reads.check_readable(conn, read.path)
+                except (NoNodeError, NoAuthError):
+                    continue
+                listing = listings[read] = self._listings.current(self._reads.reader, read, stat)
+                while not listing.is_complete and size + listing.wire_bytes <= MULTI_READ_BYTES_MAX:
+                    if has_read and self._turns.slices.left <= 0:
+                        return None
+                    has_read = True
+                    self._turns.slices.charge(listing.read_on(self._reads.reader))
+                size += listing.wire_bytes
+                _check_size(size)
+            return self._multi_read(conn, request, listings)
+
+        return read_on
+
+    def _multi_read(
+        self, conn: Connection, request: rq.MultiRead, listings: dict[rq.Children, Listing]
+    ) -> tuple[Any, ...]:
         results: list[tuple[Any, ...]] = []
         size = 0
+        self._turns.slices.charge(READ_WORK * len(request.reads))
         for read in request.reads:
             try:
-                body = self._reads.read(conn, read)
+                if type(read) is rq.Children and not read.limit:
+                    stat = self._reads.check_readable(conn, read.path)
+                    body = self._listed(conn, read, listings[read], stat)
+                else:
+                    body = self._reads.read(conn, read)
             except StorageError:
                 raise
             except CoordError as error:
                 results.append((error.code,))
                 continue
-            size += _bytes_of(read, body)
-            if size > MULTI_READ_BYTES_MAX:
-                raise TooLargeError("multiRead results exceed 4 MiB; request fewer znodes")
+            size += _bytes_of(body[0])
+            _check_size(size)
             results.append((OK, *body))
         return tuple(results)
 
     def _ephemerals(self, conn: Connection, request: rq.Ephemerals) -> tuple[Any, ...]:
         owned = self._reads.reader.owners(conn.session)
+        self._turns.slices.charge(2 * len(owned))
         return ([path for path in owned if path.startswith(request.prefix)],)
 
-    def _auth(self, conn: Connection, request: rq.Auth) -> tuple[Any, ...]:
-        authenticate(conn, request, self._super_digest)
-        return ()
-
     def _list(self, conn: Connection, xid: int, request: rq.Children) -> None:
-        answer = self._listing()
-        self._turns.add(conn, lambda: self._answer(conn, xid, request, answer))
+        self._in_turns(conn, xid, request, self._listing())
 
     def _listing(self) -> _Answer:
-        """Reads a slice each time it is called, and begins again if names have come or gone."""
-        listing: Listing | None = None
-        begun = 0
+        """Reads one slice each time it is called."""
+        listing: Listing | None = None  # Other requests can share it while this refers to it.
 
         def read_on(conn: Connection, request: rq.Children) -> tuple[Any, ...] | None:
-            nonlocal listing, begun
-            packed = self._reads.check_readable(conn, request.path)
-            stat = Stat.unpack(packed)
-            if listing is None or not listing.is_of(stat):
-                listing = self._listings.current(request.path, stat)
-                begun += 1
-            is_last = begun >= LISTINGS_BEGUN_MAX
-            if is_last and stat.num_children > PAGE_CHILDREN_MAX and not conn.is_zookeeper:
-                raise TooLargeError(f"{request.path} is large and keeps changing; list it in pages")
-            limit = 0 if is_last else LISTED_AT_ONCE
-            if not listing.read_on(self._reads.reader, limit):
-                return None
-            names = listing.names
-            if request.after:
-                names = names[bisect_right(names, request.after) :]
-            return self._reads.listed(conn, request, names, packed, more=False)
+            nonlocal listing
+            reader, stat = self._reads.directory(conn, request)
+            if reader is self._reads.reader:
+                listing = self._listings.current(reader, request, stat)
+            elif listing is None:
+                listing = Listing(request.path, request.after, stat)
+            limit = page_size(request)
+            if not listing.covers(limit):
+                if not (limit or conn.is_zookeeper) and listing.name_bytes > REPLY_FRAME_BYTES_MAX:
+                    raise TooLargeError(f"{request.path} has too many children; list it in pages")
+                self._turns.slices.charge(listing.read_on(reader))
+                if not listing.covers(limit):
+                    return None
+            return self._listed(conn, request, listing, stat)
 
         return read_on
+
+    def _listed(
+        self, conn: Connection, request: rq.Children, listing: Listing, stat: bytes
+    ) -> tuple[Any, ...]:
+        limit = page_size(request)
+        names: list[str] | bytes
+        if conn.is_zookeeper:
+            names = listing.packed()
+            self._turns.slices.charge(len(names) >> 9)
+        else:
+            names = listing.names(limit)
+            self._turns.slices.charge(len(names) >> 3)
+        return self._reads.listed(conn, request, names, stat, more=0 < limit < listing.count)
 
     def _counting(self, conn: Connection, xid: int, path: str) -> Job:
         """What changes between two slices may count or not."""
@@ -174,6 +208,7 @@ class Questions:
                 return True
             last, found = reader.count(path, last, COUNTED_AT_ONCE)
             counted += found
+            self._turns.slices.charge(3 * found)
             if found == COUNTED_AT_ONCE:
                 return False
             self.gateway.send(conn, conn.codec.reply(xid, reader.revision, (counted,)))
@@ -182,8 +217,17 @@ class Questions:
         return count
 
 
-def _bytes_of(read: rq.Get | rq.Children, body: tuple[Any, ...]) -> int:
-    """About what an answer takes on the wire."""
-    if type(read) is rq.Get:
-        return len(body[0]) + 100
-    return sum(map(len, body[0])) + 8 * len(body[0]) + 100
+def _who_am_i(conn: Connection, _request: rq.WhoAmI) -> tuple[Any, ...]:
+    return (user_names(conn.identities_here),)
+
+
+def _check_size(size: int) -> None:
+    if size > MULTI_READ_BYTES_MAX:
+        raise TooLargeError("multiRead results exceed 4 MiB; request fewer znodes")
+
+
+def _bytes_of(found: bytes | list[str]) -> int:
+    """About what a value or a list of names takes in a reply."""
+    if isinstance(found, bytes):
+        return len(found) + 100
+    return sum(map(len, found)) + 4 * len(found) + 100

@@ -7,7 +7,7 @@ increase. Confirming a round confirms all earlier ones, because its read index w
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import authorization
 from coord.model import requests as rq
@@ -20,7 +20,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import PAGE_CHILDREN_MAX, PINNED_LISTING_MS_MAX, PINNED_LISTINGS_MAX
 from coord.model.znode import Stat
-from coord.node.gateway.listings import LISTED_BETWEEN
+from coord.node.gateway.listings import LISTED_BETWEEN, NAME_WORK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,8 +28,13 @@ if TYPE_CHECKING:
     from coord.node.core.driver import Driver
     from coord.node.gateway.connection import Connection
     from coord.node.ports import Clock
+    from coord.node.time_slices import TimeSlices
     from coord.store.query.reader import TreeReader
     from coord.watch.registry import WatchRegistry
+
+READ_WORK: Final = 6
+PINNED_LIFETIME_MS: Final = 60_000
+"""A paged listing that keeps asking for pages ends after this long."""
 
 
 class ReadRounds:
@@ -62,60 +67,60 @@ class ReadRounds:
         self.is_wanted = True
 
 
+class _Pin(NamedTuple):
+    reader: TreeReader
+    idle_until_ms: int
+    end_ms: int
+
+
 class Pages:
-    """Pinned read transactions of paged listings: at most 16 and 2 s each."""
+    """The pinned trees of paged listings: at most 16, each until it is unused for 2 s."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._pinned: dict[tuple[int, str, int], tuple[int, TreeReader]] = {}
+        self._pinned: dict[tuple[int, str, int], _Pin] = {}
 
-    def first(self, session: int, path: str, reader: TreeReader) -> TreeReader:
-        """Pin today's tree for the pages to come."""
+    def first(self, session: int, path: str, reader: TreeReader) -> None:
+        """Pin the current tree for the pages to come."""
         self.expire()
+        self.done(session, path, reader.revision)
         if len(self._pinned) >= PINNED_LISTINGS_MAX:
             self._make_room()
-        try:
-            pinned = reader.pin()
-        except StorageError:
-            return reader
-        key = (session, path, pinned.revision)
-        old = self._pinned.pop(key, None)
-        if old is not None:
-            old[1].close()
-        self._pinned[key] = (self._clock.monotonic_ms() + PINNED_LISTING_MS_MAX, pinned)
-        return pinned
+        now_ms = self._clock.monotonic_ms()
+        pin = _Pin(reader.pin(), now_ms + PINNED_LISTING_MS_MAX, now_ms + PINNED_LIFETIME_MS)
+        self._pinned[session, path, reader.revision] = pin
 
     def _make_room(self) -> None:
         """End the oldest listing of who has most: nobody can keep the others from theirs."""
         greedy = Counter(session for session, _, _ in self._pinned).most_common(1)[0][0]
-        oldest = next(key for key in self._pinned if key[0] == greedy)
-        self._pinned.pop(oldest)[1].close()
+        self.done(*next(key for key in self._pinned if key[0] == greedy))
 
     def next(self, session: int, path: str, revision: int) -> TreeReader:
         """The tree the first page was read from."""
         self.expire()
-        held = self._pinned.get((session, path, revision))
-        if held is None:
+        pin = self._pinned.get((session, path, revision))
+        if pin is None:
             raise ListingExpiredError(f"the listing of {path} at revision {revision} has expired")
-        return held[1]
+        until_ms = min(pin.end_ms, self._clock.monotonic_ms() + PINNED_LISTING_MS_MAX)
+        self._pinned[session, path, revision] = _Pin(pin.reader, until_ms, pin.end_ms)
+        return pin.reader
 
     def done(self, session: int, path: str, revision: int) -> None:
         """The last page was served."""
-        held = self._pinned.pop((session, path, revision), None)
-        if held is not None:
-            held[1].close()
+        pin = self._pinned.pop((session, path, revision), None)
+        if pin is not None:
+            pin.reader.close()
 
     def expire(self) -> None:
         """Close what is past its time."""
         now_ms = self._clock.monotonic_ms()
-        for key in [key for key, (end_ms, _) in self._pinned.items() if end_ms <= now_ms]:
-            self._pinned.pop(key)[1].close()
+        for key in [key for key, pin in self._pinned.items() if pin.idle_until_ms <= now_ms]:
+            self.done(*key)
 
     def close(self) -> None:
         """Close all: the tree underneath is going."""
-        for _, pinned in self._pinned.values():
-            pinned.close()
-        self._pinned.clear()
+        for key in list(self._pinned):
+            self.done(*key)
 
 
 class ReadServer:
@@ -126,6 +131,9 @@ class ReadServer:
         self.pages = Pages(clock)
         self.list_in_turns: Callable[[Connection, int, rq.Children], None]
         """Answers for a large directory, in a while."""
+        self.slices: TimeSlices
+        self.postpone: Callable[[Connection, int, Any], None]
+        """Queues a request that found the budget spent."""
         self._watches = watches
         self._table: dict[type, Callable[[Connection, Any], tuple[Any, ...]]] = {
             rq.Get: self._get,
@@ -141,6 +149,7 @@ class ReadServer:
 
     def check_readable(self, conn: Connection, path: str) -> bytes:
         """The packed Stat. Raises NoNodeError, NoAuthError."""
+        authorization.require_role(path, READ, conn.identities_here)
         stat = self.reader.stat(path)
         if stat is None:
             raise NoNodeError(f"znode {path} does not exist")
@@ -149,7 +158,11 @@ class ReadServer:
 
     def is_large(self, request: rq.Children) -> bool:
         """Whether it asks for more names than are read between two other requests."""
-        stat = None if request.limit else self.reader.stat(request.path)
+        if 0 < request.limit <= LISTED_BETWEEN:
+            return False
+        if request.limit and request.revision:
+            return True
+        stat = self.reader.stat(request.path)
         return stat is not None and Stat.unpack(stat).num_children > LISTED_BETWEEN
 
     def may_read(self, conn: Connection, path: str) -> bool:
@@ -159,6 +172,11 @@ class ReadServer:
     def serve(self, conn: Connection, xid: int, request: Any) -> bytes | None:
         """The reply frame; refusals become error replies. None: the connection is held until the
         reply has left."""
+        slices = self.slices
+        if slices.left <= 0:
+            self.postpone(conn, xid, request)
+            return None
+        slices.left -= READ_WORK
         if type(request) is rq.Children and self.is_large(request):
             self.list_in_turns(conn, xid, request)
             return None
@@ -177,6 +195,7 @@ class ReadServer:
         self._check(conn, self.reader, request.path, READ)
         if request.watch:
             self._watches.add_once(conn, request.path, "data")
+        self.slices.left -= len(found[0]) >> 10
         return found
 
     def _exists(self, conn: Connection, request: rq.Exists) -> tuple[Any, ...]:
@@ -190,32 +209,41 @@ class ReadServer:
         return (stat,)
 
     def _children(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
-        path, session = request.path, conn.session
-        paged = request.limit > 0
-        limit = min(request.limit or PAGE_CHILDREN_MAX, PAGE_CHILDREN_MAX)
-        reader = self.reader
-        if paged and request.revision:
-            if reader.stat(path) is not None:
-                self._check(conn, reader, path, READ)  # The pinned ACL may be out of date.
-            reader = self.pages.next(session, path, request.revision)
-        if paged and reader.stat(path) is not None:
-            self._check(conn, reader, path, READ)  # Before thousands of names are read.
-        found = reader.children(path, request.after, limit if paged else 0)
-        if found is None:
-            raise NoNodeError(f"znode {path} does not exist")
-        self._check(conn, reader, path, READ)
+        reader, _ = self.directory(conn, request)
+        found = reader.children(request.path, request.after, page_size(request))
+        assert found is not None, "the znode was found at this revision"
         names, stat, more = found
-        if paged and more and not request.revision:
-            reader = self.pages.first(session, path, self.reader)
-        elif paged and not more and request.revision:
-            self.pages.done(session, path, request.revision)
+        self.slices.left -= NAME_WORK * len(names)
         return self.listed(conn, request, names, stat, more=more)
 
+    def directory(self, conn: Connection, request: rq.Children) -> tuple[TreeReader, bytes]:
+        """The tree to list from, and the znode's packed Stat in it. Raises CoordError."""
+        path, reader = request.path, self.reader
+        if request.limit and request.revision:
+            if reader.stat(path) is not None:
+                self._check(conn, reader, path, READ)  # The pinned ACL may be out of date.
+            reader = self.pages.next(conn.session, path, request.revision)
+        stat = reader.stat(path)
+        if stat is None:
+            raise NoNodeError(f"znode {path} does not exist")
+        self._check(conn, reader, path, READ)
+        return reader, stat
+
     def listed(
-        self, conn: Connection, request: rq.Children, names: list[str], stat: bytes, *, more: bool
+        self,
+        conn: Connection,
+        request: rq.Children,
+        names: list[str] | bytes,
+        stat: bytes,
+        *,
+        more: bool,
     ) -> tuple[Any, ...]:
-        """The body of a reply with ``names``, which are there now, and the watch on them. Raises
+        """The body of a listing's reply. Sets its watch and pins or releases its tree. Raises
         CoordError."""
+        if more and not request.revision:
+            self.pages.first(conn.session, request.path, self.reader)
+        elif request.limit and request.revision and not more:
+            self.pages.done(conn.session, request.path, request.revision)
         if request.watch:
             self._watches.add_once(conn, request.path, "child")
         return (names, stat, more, request.revision or self.reader.revision)
@@ -241,3 +269,8 @@ class ReadServer:
             found = reader.acl(path)
             assert found is not None, "the znode was found in the same transaction"
             authorization.require(path, found[0], wanted, conn.identities_here)
+
+
+def page_size(request: rq.Children) -> int:
+    """The most names that the reply may hold; 0 for all."""
+    return min(request.limit, PAGE_CHILDREN_MAX)

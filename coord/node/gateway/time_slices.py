@@ -5,26 +5,15 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.node.gateway.connection import Pause, Phase
-from coord.node.time_slices import TimeSlices
+from coord.node.gateway.connection import Pause, Phase, Waiting
+from coord.node.gateway.listings import Listings
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
-    from coord.node.ports import Cancellable
-    from coord.node.time_slices import Job
+    from coord.node.time_slices import Job, TimeSlices
 
 LOGGED_PATH_CHARS_MAX: Final = 256
-
-
-class _NoClock:
-    def monotonic_ms(self) -> int:
-        return 0
-
-    def wall_ms(self) -> int:
-        return 0
 
 
 class Turns:
@@ -33,35 +22,32 @@ class Turns:
     A connection thus has at most one such job, and nothing overtakes the job's reply.
     """
 
-    def __init__(self, slices: Any) -> None:
+    def __init__(self, slices: TimeSlices) -> None:
         self.gateway: Responder
-        self.slices: TimeSlices = (
-            slices if isinstance(slices, TimeSlices) else TimeSlices(slices, _NoClock())
-        )
+        self.slices = slices
+        self.listings = Listings()
+        """The child lists that jobs share."""
 
     def add(self, conn: Connection, job: Job, request: Any = None) -> None:
         """Run a long job. ``request`` is named in the log if a slice is slow."""
         conn.pause(Pause.TIME_SLICES)
         self.slices.add(partial(self._run, conn, job), partial(describe, conn, request))
 
-    def defer(self, conn: Connection, job: Job, request: Any) -> None:
-        """Run a short request that found the budget spent."""
+    def postpone(self, conn: Connection, xid: int, request: Any) -> None:
+        """Put back a request that found the budget spent. It is served in the connection's turn."""
+        conn.wait_first(Waiting(xid, request, 0, 0, 0))
         conn.pause(Pause.TIME_SLICES)
-        self.slices.defer(partial(self._run, conn, job), partial(describe, conn, request))
-
-    def call_soon(self, call: Callable[[], None], /) -> object:
-        """Run a call in the next iteration."""
-        return self.slices.scheduler.call_soon(call)
-
-    def call_later(self, delay_ms: int, call: Callable[[], None]) -> Cancellable:
-        """Run a call after a delay."""
-        return self.slices.scheduler.call_later(delay_ms, call)
+        self.slices.defer(partial(self._run, conn, _nothing), partial(describe, conn, request))
 
     def _run(self, conn: Connection, job: Job) -> bool:
         if conn.phase is not Phase.CLOSED and not job():
             return False
         self.gateway.release(conn, Pause.TIME_SLICES)
         return True
+
+
+def _nothing() -> bool:
+    return True
 
 
 def describe(conn: Connection, request: Any) -> dict[str, object]:

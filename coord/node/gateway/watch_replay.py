@@ -14,6 +14,7 @@ from coord.model.paths import parent_of
 
 if TYPE_CHECKING:
     from coord.model.events import Change
+    from coord.store.query.history import Unread
     from coord.store.query.reader import TreeReader
 
 REPLAY_CHANGES: Final = 256
@@ -31,11 +32,12 @@ _revision: Final = attrgetter("revision")
 
 class Missed(NamedTuple):
     """``changes``: what a stream may have to hear next, up to revision ``end``. ``work``: how many
-    changes were read or are to be looked at."""
+    changes were read or are to be looked at. ``unread``: the large values that they leave out."""
 
     changes: list[Change]
     end: int
     work: int
+    unread: Unread
 
 
 class _Slice(NamedTuple):
@@ -47,6 +49,7 @@ class _Slice(NamedTuple):
     paths: set[str]
     """Those that changed and all above them: streams on others hear nothing."""
     size: int
+    unread: Unread
 
 
 class Past:
@@ -74,9 +77,9 @@ class Past:
                 work = len(piece.changes)
             if path in piece.paths:
                 changes = piece.changes[bisect_right(piece.changes, revision, key=_revision) :]
-                return Missed(changes, piece.end, work + len(changes))
+                return Missed(changes, piece.end, work + len(changes), piece.unread)
             revision = piece.end
-        return Missed([], revision, work)
+        return Missed([], revision, work, {})
 
     def forget(self) -> None:
         """Nobody resumes."""
@@ -88,8 +91,9 @@ class Past:
         begins."""
         end = self._kept[at].after if at < len(self._kept) else reader.revision
         changes: list[Change] = []
+        unread: Unread = {}
         size = 0
-        for change in reader.changes_after(revision, REPLAY_CHANGES):
+        for change in reader.changes_after(revision, REPLAY_CHANGES, unread):
             if change.revision > end:
                 break
             if size >= REPLAY_BYTES and change.revision > changes[-1].revision:
@@ -101,7 +105,7 @@ class Past:
             if len(changes) >= REPLAY_CHANGES:
                 end = changes[-1].revision
         size += _CHANGE_BYTES * (len(changes) + 1)
-        piece = _Slice(revision, end, changes, _concerned(changes), size)
+        piece = _Slice(revision, end, changes, _concerned(changes), size, unread)
         self._keep(piece, at)
         return piece
 

@@ -53,7 +53,7 @@ class WatchRequests:
         """Answer; a list of watches in a while, and nothing overtakes the answer."""
         if type(request) is rq.SetWatches:
             watches = _armed_in(request)
-            self._turns.add(conn, lambda: self._set(conn, xid, request.revision, watches))
+            self._turns.add(conn, lambda: self._set(conn, xid, request.revision, watches), request)
             return
         try:
             if type(request) is rq.AddWatch:
@@ -89,6 +89,7 @@ class WatchRequests:
         except CoordError as error:
             self.gateway.refuse(conn, xid, error)
             return True
+        self._turns.slices.charge(6 * count)
         if count == REARMED_AT_ONCE:
             self.gateway.flush()
             return False

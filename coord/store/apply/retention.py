@@ -5,20 +5,29 @@ It depends only on the log, so all replicas keep the same records.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import Final
+
+import msgpack
 
 from coord.model.limits import (
     JOURNAL_BLOCK_ENTRIES,
     SESSION_FOLD_ENTRIES,
 )
 from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps
+from coord.store.engine.kv import Table
 from coord.store.tables.journal_rows import block_end, block_key, rows_of
-from coord.store.tables.schema import CRC_BYTES, GRAVE_BLOB, U64, unseal
+from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, GRAVE_BLOB, U64, unseal
 from coord.store.tables.sessions import session_key
 
 _FOLD_MASK: Final = SESSION_FOLD_ENTRIES - 1
 _FORGOTTEN_MAX: Final = 1_000
 """Ended sessions forgotten at a block's end; entries of one block end 64 by themselves."""
+EARLY_TRIM_LEVEL: Final = 2
+"""From this feature level, history that is an eighth over its size limit is trimmed at once."""
+_OPERATION_BYTES: Final = 4_096
+"""Reading this much of the journal takes about as long as one operation."""
 
 
 def last_fold(index: int) -> int:
@@ -35,13 +44,21 @@ def end_block(run: Run) -> Steps:
     """The entry just applied was the last of its journal block."""
     index = run.index
     run.journal.end_block(index)
-    if not index & _FOLD_MASK:
+    if not index & _FOLD_MASK or _is_oversized(run):
         _fold(run)
         if run.oldest_ms is None:
             run.oldest_ms = _oldest_ms(run)
         yield from _trim(run)
     if run.ended_due is not None and run.ended_due <= run.log_ms:
         _forget_ended(run)
+
+
+def _is_oversized(run: Run) -> bool:
+    """The entries between two regular folds can add a gigabyte of history."""
+    if run.history_size <= run.limits.history_bytes * 9 // 8:
+        return False
+    record = run.others("facts").load(FEATURE_LEVEL)
+    return record is not None and int(msgpack.unpackb(record[CRC_BYTES:])) >= EARLY_TRIM_LEVEL
 
 
 def _fold(run: Run) -> None:
@@ -66,11 +83,23 @@ def _drop_block(run: Run) -> Steps:
     """Delete the oldest block. Its checksums were verified on becoming the oldest, and a wrong one
     would show in the digest."""
     txn, table, block = run.txn, run.tables.journal, run.first_block
-    for key, record in list(txn.scan(table, block_key(block), block_key(block + 1))):
+    start, stop = block_key(block), block_key(block + 1)
+    # One record at a time: a block of 64 transactions can hold 256 MiB.
+    while (found := next(txn.scan(table, start, stop), None)) is not None:
+        key, record = found
         run.journal.forget(key, record)
+        start = key + b"\0"
+        yield from _worked(run, 1 + len(record) // _OPERATION_BYTES)
     yield from _empty_graves(run, floor_of(block), floor_of(block + 1))
     run.first_block = block + 1
     run.oldest_ms = _oldest_ms(run)
+
+
+def _worked(run: Run, operations: int) -> Steps:
+    run.work += operations
+    if run.work >= STEP_OPERATIONS:
+        run.work = 0
+        yield
 
 
 def _oldest_ms(run: Run) -> int | None:
@@ -84,8 +113,7 @@ def _empty_graves(run: Run, before: int, floor: int) -> Steps:
     """Delete tombstones and superseded blobs that no kept row can name, now that the history floor
     moves from ``before``. One transaction may have left a thousand."""
     tree, table = run.tree, run.tables.graves
-    graves = list(run.txn.scan(table, U64.pack(before + 1), U64.pack(floor + 1)))
-    for done, (grave, record) in enumerate(graves, 1):
+    for grave, record in _in_pages(run, table, U64.pack(before + 1), U64.pack(floor + 1)):
         tree.graves.store(grave, None)
         what, key = grave[8:9], grave[9:]
         if what == GRAVE_BLOB:
@@ -93,8 +121,14 @@ def _empty_graves(run: Run, before: int, floor: int) -> Steps:
             tree.buried -= U64.unpack(unseal("graves", grave, record))[0]
         else:
             tree.gone.store(key, None)
-        if not done % STEP_OPERATIONS:
-            yield
+        yield from _worked(run, 1)
+
+
+def _in_pages(run: Run, table: Table, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """A scan that stays valid across writes and pauses."""
+    while page := list(islice(run.txn.scan(table, start, stop), 4 * STEP_OPERATIONS)):
+        yield from page
+        start = page[-1][0] + b"\0"
 
 
 def _forget_ended(run: Run) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 
 Layer = dict[bytes, bytes | None]
@@ -22,6 +22,12 @@ class SortedLayer:
     def __init__(self, records: Layer) -> None:
         self.records = records
         self._keys: list[bytes] = []
+
+    def copy(self) -> SortedLayer:
+        """A layer that later writes to this one do not change."""
+        copied = SortedLayer(self.records.copy())
+        copied._keys = self._keys.copy()
+        return copied
 
     def forget(self) -> None:
         """Keys have gone."""
@@ -62,13 +68,19 @@ def laid_over(
     return merged(base, changed, descending=descending) if changed else base
 
 
+def _as_is(_key: bytes, record: bytes) -> bytes:
+    return record
+
+
 def merged(
     base: Iterator[tuple[bytes, bytes]],
     changed: list[tuple[bytes, bytes | None]],
     *,
     descending: bool,
+    finish: Callable[[bytes, bytes], bytes] = _as_is,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """``base`` with ``changed`` laid over it; both in the same order."""
+    """``base`` with ``changed`` laid over it; both in the same order. ``finish`` is applied to a
+    changed record only when the scan reaches it."""
     at = 0
     for found in base:
         key = found[0]
@@ -76,14 +88,14 @@ def merged(
             name, record = changed[at]
             at += 1
             if record is not None:
-                yield name, record
+                yield name, finish(name, record)
         if at < len(changed) and changed[at][0] == key:
             record = changed[at][1]
             at += 1
             if record is not None:
-                yield key, record
+                yield key, finish(key, record)
         else:
             yield found
     for name, record in changed[at:]:
         if record is not None:
-            yield name, record
+            yield name, finish(name, record)

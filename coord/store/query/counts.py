@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from coord.model.errors import StorageError
+from coord.model.limits import KIB
 from coord.store.tables.schema import open_tables
 from coord.store.tables.write_behind import WriteBehind
+
+FLUSHED_BYTES_MAX: Final = 256 * KIB
+"""Flushing more in one step would delay the event loop."""
 
 
 class TreeCounts(NamedTuple):
@@ -19,10 +23,11 @@ class TreeCounts(NamedTuple):
 
 
 def tree_counts(env: WriteBehind) -> TreeCounts:
-    """As of the newest committed state; bytes as of the last fold, if no more can be folded now."""
+    """Counts as of the last commit. While the server is busy, bytes are as of the last flush."""
     tables = open_tables(env)
-    with suppress(StorageError):
-        env.folded()
+    if env.unflushed_bytes <= FLUSHED_BYTES_MAX:
+        with suppress(StorageError):
+            env.folded()
     with env.read() as txn:
         state = env.head
         assert state is not None, "the state machine has initialised the tree"

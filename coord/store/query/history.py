@@ -18,11 +18,22 @@ from coord.store.tables.journal_rows import (
     rows_of,
 )
 from coord.store.tables.schema import CRC_BYTES, U64, Tables, missing, unseal, verify
-from coord.store.tables.znode_record import BLOB, STAT_AT, STAT_END, Node, acl_of, packed_acl_of
+from coord.store.tables.znode_record import (
+    BLOB,
+    FLAGS_AT,
+    STAT_AT,
+    STAT_END,
+    Node,
+    acl_of,
+    packed_acl_of,
+)
 
 _ACL: Final = int(ChangeKind.ACL)
 SKIPPED_MAX: Final = 500
 """Changes of a path passed over to find where its history is to begin: some 50 ms."""
+
+Unread = dict[int, tuple[bytes, bytes]]
+"""By ``id`` of a Change, the blob keys of its new and old value; b"" where nothing is left out."""
 
 
 class Touched(NamedTuple):
@@ -93,7 +104,9 @@ class JournalReader:
         return unseal("journal", key, record)
 
 
-def changes_after(journal: JournalReader, revision: int, limit: int) -> Iterator[Change]:
+def changes_after(
+    journal: JournalReader, revision: int, limit: int, unread: Unread | None = None
+) -> Iterator[Change]:
     """Changes of the revisions after ``revision``, in order.
 
     Stops between two revisions once ``limit`` changes (0: no limit) have been given.
@@ -106,17 +119,27 @@ def changes_after(journal: JournalReader, revision: int, limit: int) -> Iterator
             return
         for change in journal.changes(row):
             given += 1
-            has_data = change.kind != _ACL
-            yield Change(
+            new, old = (None, None) if change.kind == _ACL else (change.new, change.old)
+            keys = (b"", b"") if unread is None else (_blob_key(new), _blob_key(old))
+            made = Change(
                 change.kind,
                 change.path,
                 row.revision,
                 _stat_of(change.new),
-                journal.data_of(change.new) if has_data else None,
+                None if keys[0] else journal.data_of(new),
                 _stat_of(change.old),
-                journal.data_of(change.old) if has_data else None,
+                None if keys[1] else journal.data_of(old),
                 packed_acl_of(change.new or change.old or b""),
             )
+            if unread is not None and any(keys):
+                unread[id(made)] = keys
+            yield made
+
+
+def _blob_key(record: bytes | None) -> bytes:
+    if record is None or not record[FLAGS_AT] & BLOB:
+        return b""
+    return record[Node.of(record).data_at :]
 
 
 def _require_kept(journal: JournalReader, revision: int) -> None:

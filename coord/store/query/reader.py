@@ -20,6 +20,7 @@ from coord.store.engine.layers import Layer
 from coord.store.query.history import (
     JournalReader,
     Touched,
+    Unread,
     acls_left,
     changes_after,
     head_of,
@@ -39,7 +40,7 @@ from coord.store.tables.schema import (
     verify,
 )
 from coord.store.tables.state import load_state
-from coord.store.tables.write_behind import LiveView, WriteBehind
+from coord.store.tables.write_behind import LiveView, PinnedView, WriteBehind
 from coord.store.tables.znode_record import (
     BLOB,
     FLAGS_AT,
@@ -91,8 +92,8 @@ class TreeReader:
         "revision",
     )
 
-    def __init__(self, env: Environment) -> None:
-        """``env``: the tree's, or what a fold left in its engine (``pin``)."""
+    def __init__(self, env: Environment, txn: ReadTxn | None = None) -> None:
+        """``env``: the tree's, or its engine. ``txn``: a view of it other than the latest."""
         self._env = env
         self._tables = open_tables(env)
         self._nodes: Any = self._tables.nodes
@@ -100,19 +101,16 @@ class TreeReader:
         self._keys = PathKeys()
         self._prefixes = self._keys.cache
         self._left: tuple[int, dict[str, bytes]] = (0, {})
-        self._bind(env.read())
+        self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:
         """Move to the newest committed state. After every applied batch."""
         self._bind(self._env.refresh(self._txn))
 
     def pin(self) -> TreeReader:
-        """Another reader that stays at the newest committed state; to be closed soon.
-
-        Folds. Raises StorageError.
-        """
-        assert isinstance(self._env, WriteBehind), "who is pinned cannot pin"
-        return TreeReader(self._env.folded())
+        """Another reader that stays at the newest committed state; to be closed soon."""
+        assert isinstance(self._env, WriteBehind), "only a reader of the live tree can pin"
+        return TreeReader(self._env, self._env.pinned())
 
     def close(self) -> None:
         """Let go of the transaction. Idempotent."""
@@ -159,20 +157,23 @@ class TreeReader:
         at = PATH_AT + length
         return acls.unpack(record[at : at + acl_length]), record[STAT_AT:STAT_END]
 
-    def children(self, path: str, after: str = "", limit: int = 0) -> Listing | None:
+    def children(
+        self, path: str, after: str = "", limit: int = 0, bytes_max: int = 0
+    ) -> Listing | None:
         """(names behind ``after`` in byte order, packed Stat, whether there are more), or None.
 
-        ``limit`` 0: all of them.
+        Stops after ``limit`` names, or after reading ``bytes_max`` of records. 0 is no bound.
         """
         record = self._find(path)
         if record is None:
             return None
         names: list[str] = []
-        more = False
-        for name, _ in self._children(path, after):
-            if limit and len(names) == limit:
+        more, size = False, 0
+        for name, child in self._children(path, after):
+            if (limit and len(names) == limit) or (bytes_max and size >= bytes_max):
                 more = True
                 break
+            size += len(child)
             names.append(name)
         if not after and not more:
             check_count(path, Node.of(record).children, len(names))
@@ -260,12 +261,25 @@ class TreeReader:
         packed = self._left[1].get(path)
         return None if packed is None else acls.unpack(packed)
 
-    def changes_after(self, revision: int, limit: int = 0) -> Iterator[Change]:
+    def changes_after(
+        self, revision: int, limit: int = 0, unread: Unread | None = None
+    ) -> Iterator[Change]:
         """All changes after a revision; ends between two revisions past ``limit`` (0: none).
 
+        With ``unread``, values that are stored as blobs are left out and noted there.
         Raises CompactedError at the first step if ``revision`` is below ``floor``.
         """
-        return changes_after(self._journal(), revision, limit)
+        return changes_after(self._journal(), revision, limit, unread)
+
+    def blob(self, key: bytes) -> bytes:
+        """A value that ``changes_after`` left out, of a revision above ``floor``."""
+        return self._blob(key, self._get(key, None, self._tables.blobs))
+
+    def flushed_blob(self, key: bytes) -> bytes:
+        """A value that the batch just applied left out. History may have dropped it already, but
+        the tree's file has not."""
+        table: Any = self._tables.blobs
+        return self._blob(key, self._source.engine_get(key, None, table.base))
 
     def touched_after(self, revision: int, limit: int) -> Iterator[Touched]:
         """As ``changes_after``, but briefly: what changed, and what it was before."""
@@ -283,8 +297,11 @@ class TreeReader:
         self._get = txn.get
         self._base: Any = self._nodes
         self._recent: Layer = {}
-        if isinstance(txn, LiveView):
-            self._source: Any = txn.env
+        if isinstance(txn, PinnedView):
+            self._source: Any = _Pinned(txn.get)
+            state = txn.head
+        elif isinstance(txn, LiveView):
+            self._source = txn.env
             self._base, self._recent = self._nodes.base, self._nodes.dirty
             state = txn.env.head
         else:
@@ -314,12 +331,13 @@ class TreeReader:
     def _data(self, record: bytes) -> bytes:
         flags, acl_length, length = _shape_of(record, FLAGS_AT)
         tail = record[PATH_AT + length + acl_length + (TTL_FIELDS.size if flags & TTL else 0) :]
-        if not flags & BLOB:
-            return tail
-        blob = self._get(tail, None, self._tables.blobs)
-        if blob is None:
-            raise missing("blobs", tail, "a node's data")
-        return unseal("blobs", tail, blob)
+        return self.blob(tail) if flags & BLOB else tail
+
+    @staticmethod
+    def _blob(key: bytes, record: bytes | None) -> bytes:
+        if record is None:
+            raise missing("blobs", key, "a node's data")
+        return unseal("blobs", key, record)
 
     def _children(self, path: str, after: str) -> Iterator[tuple[str, bytes]]:
         """(name, record) of the children behind ``after``."""

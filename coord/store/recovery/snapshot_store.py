@@ -107,8 +107,9 @@ class SnapshotStore:
         wanted = max(self._policy.log_bytes_min, self._keeper.env.used_bytes())
         return grown > wanted + wanted * self._policy.delay_eighths // 8
 
-    def take(self, on_done: OnTaken) -> bool:
-        """Snapshot what is committed now. False if one is being taken or installed.
+    def take(self, on_done: OnTaken, *, flush: bool = True) -> bool:
+        """Snapshot what is committed now, or without ``flush`` what the tree's file holds. False if
+        one is being taken or installed.
 
         Copying runs on a worker thread under a read transaction, the check in a child process;
         ``on_done`` gets the verified snapshot, or the reason why there is none.
@@ -120,7 +121,7 @@ class SnapshotStore:
             on_done(StorageError(f"not enough space to take a snapshot: {shortage}"))
             return True
         try:
-            env = self._keeper.env.folded()
+            env = self._keeper.env.folded() if flush else self._keeper.env.engine
         except StorageError as error:
             on_done(error)
             return True

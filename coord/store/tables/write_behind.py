@@ -13,8 +13,8 @@ not flushed) and the engine, with recently flushed records cached in ``clean``. 
 placeholder checksum until they are flushed. ``get`` and ``scan`` return real checksums; hot paths
 read the layers directly.
 
-The buffer is not thread-safe, and its views always show the latest commit. For a stable view, or
-access from another thread, use the engine that ``folded`` returns.
+The buffer is not thread-safe, and its views always show the latest commit. ``pinned`` returns a
+stable view. For access from another thread, use the engine that ``folded`` returns.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from zlib import crc32
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import MIB
-from coord.store.engine.kv import Environment, Table, WriteTxn
+from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
 from coord.store.tables.digest import FACTOR
 from coord.store.tables.schema import CRC_BYTES, REMEMBERED, SEALED_BY_WRITER, seal
@@ -39,14 +39,17 @@ FOLD_CHANGES: Final = 12_288
 """Changed records, counted anew by each commit, that make a fold due. Fewer would write more: a
 fold rewrites every page it touches, and a thousand random records touch most pages of a small tree.
 More would take memory."""
-FOLD_BYTES: Final = 16 * MIB
-"""The same for their bytes. As much again may gather while a fold is under way."""
+FOLD_BYTES: Final = 8 * MIB
+"""The same for their bytes, which the engine's commit writes in one step.
+As much again may gather while a fold is under way."""
 
 CLEAN_RECORDS_MAX: Final = 16_384
 """Folded records that a table remembers; past it all are forgotten."""
 CLEAN_BYTES_MAX: Final = 16 * MIB
 STEP_RECORDS: Final = 128
 """Records written in one step of a fold, in half a millisecond."""
+STEP_BYTES: Final = 1 * MIB
+"""A step also ends once it has written or replaced this many bytes."""
 
 Changed = list[tuple[bytes, bytes | None]]
 Steps = Generator[None, None, None]
@@ -103,8 +106,7 @@ class BehindTable:
 
     def is_flushed(self, key: bytes) -> bool:
         """Whether only the engine holds the record."""
-        del key
-        return False
+        return key not in self.fresh and key not in self.dirty
 
     def settle(self, folded: Changed) -> None:
         """These records are in the engine now; what has changed since stays dirty."""
@@ -125,18 +127,16 @@ class BehindTable:
 
     def shown(self, key: bytes, record: bytes | None) -> bytes | None:
         """A record of a layer as readers get it: sealed."""
-        if record is None or not self.is_lazy:
-            return record
-        return seal(key, record[CRC_BYTES:])
+        return None if record is None else self.sealed(key, record)
 
-    def changed(self, start: bytes, stop: bytes | None, *layers: SortedLayer) -> Layer:
-        """What the layers hold in a range, as readers get it; a later layer hides an earlier."""
+    def sealed(self, key: bytes, record: bytes) -> bytes:
+        """A record of a layer with its real checksum."""
+        return seal(key, record[CRC_BYTES:]) if self.is_lazy else record
+
+    def changed(self, start: bytes, stop: bytes | None, layers: tuple[SortedLayer, ...]) -> Layer:
+        """The layers' unsealed records in a range. A later layer hides an earlier one."""
         self.complete()
-        return {
-            key: self.shown(key, layer.records[key])
-            for layer in layers
-            for key in layer.within(start, stop)
-        }
+        return {key: layer.records[key] for layer in layers for key in layer.within(start, stop)}
 
 
 class WriteBehind:
@@ -167,6 +167,7 @@ class WriteBehind:
         """What it writes, by the measures of ``is_fold_due``."""
         self._has_failed = False
         """The last fold has."""
+        self.pins: set[PinnedView] = set()
 
     # --- Environment ----------------------------------------------------------------------------
 
@@ -186,9 +187,20 @@ class WriteBehind:
         """Begin a write transaction; nothing of it is seen before its commit."""
         return BehindWriter(self)
 
+    def pinned(self) -> PinnedView:
+        """A view that later commits do not change. It does not flush. Close it soon, because the
+        engine cannot reuse pages meanwhile."""
+        for table in self._tables.values():
+            table.complete()
+        layers = {table.name: table.committed.copy() for table in self._tables.values()}
+        return PinnedView(self, self._engine.read(), layers)
+
     def refresh(self, txn: Any) -> LiveView:
-        """Views are live: nothing to do."""
+        """Move a pinned view to the latest commit. Other views are live."""
         view: LiveView = txn
+        if isinstance(view, PinnedView):
+            view.close()
+            return self.pinned()
         return view
 
     def sync(self) -> None:
@@ -205,6 +217,8 @@ class WriteBehind:
         if not self._is_closed:
             self._is_closed = True
             self.drop_fold()
+            for view in list(self.pins):
+                view.close()
             self._txn.close()
             self._engine.close()
 
@@ -290,10 +304,12 @@ class WriteBehind:
         with self._engine.write() as txn:
             for table, changed in frozen:
                 write = _fold_sealing if table.is_lazy else _fold_as_is
-                for at in range(0, len(changed), STEP_RECORDS):
+                at = 0
+                while at < len(changed):
                     terms = write(txn, table.base, changed[at : at + STEP_RECORDS])
-                    digest += terms[0]
-                    size += terms[1]
+                    at += terms[0]
+                    digest += terms[1]
+                    size += terms[2]
                     yield
             adopt = finish(txn, digest, size)
             txn.commit()
@@ -321,30 +337,15 @@ class WriteBehind:
         record: bytes | None = self.engine_get(key, None, table.base)
         return record
 
-    def scan(
-        self, table: BehindTable, start: bytes, stop: bytes | None, *layers: SortedLayer
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Records of the range, ascending: the engine's under those of ``layers``."""
-        changed = table.changed(start, stop, *layers)
-        base = self._txn.scan(table.base, start, stop)
-        return merged(base, sorted(changed.items()), descending=False) if changed else base
+    @property
+    def engine(self) -> Environment:
+        """The engine, which lacks what is not flushed."""
+        return self._engine
 
-    def scan_back(
-        self, table: BehindTable, start: bytes, stop: bytes | None, *layers: SortedLayer
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """The same, descending."""
-        changed = table.changed(start, stop, *layers)
-        base = self._txn.scan_back(table.base, start, stop)
-        if not changed:
-            return base
-        return merged(base, sorted(changed.items(), reverse=True), descending=True)
-
-    def count(self, table: BehindTable, *layers: SortedLayer) -> int:
-        """Number of records in the table."""
-        total = self._txn.count(table.base)
-        for key, record in table.changed(b"", None, *layers).items():
-            total += (record is not None) - (self.engine_get(key, None, table.base) is not None)
-        return total
+    @property
+    def engine_txn(self) -> ReadTxn:
+        """The engine as of the last fold."""
+        return self._txn
 
     def commit(self) -> None:
         """What the writer left in ``fresh`` is committed, and ``head`` with it."""
@@ -371,26 +372,32 @@ def _nothing(_txn: WriteTxn, _digest: int, _size: int) -> Callable[[], None]:
     return lambda: None
 
 
-def _fold_as_is(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int]:
+def _fold_as_is(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int, int]:
     put, delete = txn.put, txn.delete
+    done = moved = 0
     for key, record in changed:
         if record is None:
             delete(key, db=base)
         else:
             put(key, record, db=base)
-    return 0, 0
+            moved += len(record)
+        done += 1
+        if moved >= STEP_BYTES:
+            break
+    return done, 0, 0
 
 
-def _fold_sealing(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int]:
-    """Seal and write; returns what that adds to digest (any integer, mod 2⁶⁴) and size."""
+def _fold_sealing(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int, int]:
+    """Seal and write up to STEP_BYTES. Returns the number of records done, and what they add to
+    the digest (any integer, mod 2⁶⁴) and to the size."""
     put, delete, get = txn.put, txn.delete, txn.get
-    digest = size = 0
+    done = digest = removed = added = 0
     for key, record in changed:
         old = get(key, None, base)
         if old is not None:
             crc = _crc_of(old)[0]
             digest -= (crc + FACTOR) * crc
-            size -= len(old) + len(key)
+            removed += len(old) + len(key)
             if record is None:
                 delete(key, db=base)
         if record is not None:
@@ -398,8 +405,11 @@ def _fold_sealing(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, in
             crc = crc32(body, crc32(key))
             put(key, _pack_crc(crc) + body, db=base)
             digest += (crc + FACTOR) * crc
-            size += len(record) + len(key)
-    return digest, size
+            added += len(record) + len(key)
+        done += 1
+        if added + removed >= STEP_BYTES:
+            break
+    return done, digest, added - removed
 
 
 class LiveView:
@@ -414,8 +424,11 @@ class LiveView:
         """The committed record, sealed."""
         return self.env.get(key, default, db)
 
-    @staticmethod
-    def layers(table: BehindTable) -> tuple[SortedLayer, ...]:
+    def base(self) -> ReadTxn:
+        """The engine under the layers."""
+        return self.env.engine_txn
+
+    def layers(self, table: BehindTable) -> tuple[SortedLayer, ...]:
         """What lies over the engine here, oldest first."""
         return (table.committed,)
 
@@ -424,14 +437,20 @@ class LiveView:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Records with start <= key < stop, ascending."""
         table = cast("BehindTable", db)
-        return self.env.scan(table, start, stop, *self.layers(table))
+        changed = table.changed(start, stop, self.layers(table))
+        base = self.base().scan(table.base, start, stop)
+        if not changed:
+            return base
+        return merged(base, sorted(changed.items()), descending=False, finish=table.sealed)
 
     def scan_back(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
         """The same, descending."""
         table = cast("BehindTable", db)
-        return self.env.scan_back(table, start, stop, *self.layers(table))
+        changed = sorted(table.changed(start, stop, self.layers(table)).items(), reverse=True)
+        base = self.base().scan_back(table.base, start, stop)
+        return merged(base, changed, descending=True, finish=table.sealed)
 
     def scan_keys(self, db: Table, start: bytes, stop: bytes | None = None) -> Iterator[bytes]:
         """Keys of the same records as ``scan``."""
@@ -440,7 +459,11 @@ class LiveView:
     def count(self, db: Table) -> int:
         """Number of records in the table."""
         table = cast("BehindTable", db)
-        return self.env.count(table, *self.layers(table))
+        base = self.base()
+        total, get = base.count(table.base), base.get
+        for key, record in table.changed(b"", None, self.layers(table)).items():
+            total += (record is not None) - (get(key, None, table.base) is not None)
+        return total
 
     def close(self) -> None:
         """Nothing is pinned."""
@@ -457,13 +480,47 @@ class LiveView:
         self.close()
 
 
+class PinnedView(LiveView):
+    """Reads the state of one commit: an engine transaction under copies of the layers."""
+
+    __slots__ = ("_layers", "_txn", "head")
+
+    def __init__(self, env: WriteBehind, txn: ReadTxn, layers: dict[str, SortedLayer]) -> None:
+        super().__init__(env)
+        self.head = env.head
+        self._txn = txn
+        self._layers = layers
+        env.pins.add(self)
+
+    def base(self) -> ReadTxn:
+        """The engine as it was."""
+        return self._txn
+
+    def layers(self, table: BehindTable) -> tuple[SortedLayer, ...]:
+        """What was not flushed then."""
+        return (self._layers[table.name],)
+
+    def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
+        """The record as it was, sealed."""
+        table = cast("BehindTable", db)
+        records = self._layers[table.name].records
+        if key in records:
+            return table.shown(key, records[key])
+        return self._txn.get(key, default, table.base)
+
+    def close(self) -> None:
+        """Release the engine's transaction. Idempotent."""
+        if self in self.env.pins:
+            self.env.pins.remove(self)
+            self._txn.close()
+
+
 class BehindWriter(LiveView):
     """The one write transaction. Its changes lie in ``fresh`` of the tables."""
 
     __slots__ = ()
 
-    @staticmethod
-    def layers(table: BehindTable) -> tuple[SortedLayer, ...]:
+    def layers(self, table: BehindTable) -> tuple[SortedLayer, ...]:
         """Its own changes on top."""
         return (table.committed, table.written)
 

@@ -104,9 +104,9 @@ def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPa
     read = 0
     changes_after = TreeReader.changes_after
 
-    def counted(reader: TreeReader, revision: int, limit: int = 0) -> Iterator[Change]:
+    def counted(reader: TreeReader, *arguments) -> Iterator[Change]:
         nonlocal read
-        for change in changes_after(reader, revision, limit):
+        for change in changes_after(reader, *arguments):
             read += 1
             yield change
 

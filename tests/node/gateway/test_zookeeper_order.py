@@ -4,6 +4,7 @@ they survive.
 
 from __future__ import annotations
 
+import weakref
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -11,7 +12,6 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import TooLargeError
 from coord.model.limits import CONNECTION_REQUESTS_MAX
-from coord.model.znode import Stat
 from coord.node.gateway.listings import LISTING_BYTES_KEPT, LISTINGS_KEPT, Listings
 from coord.store.query.reader import TreeReader
 from tests.node.single import Single
@@ -414,9 +414,9 @@ def test_a_large_directory_is_read_once_for_all(
     read: list[str] = []
     scan = TreeReader.children
 
-    def counted(reader: TreeReader, path: str, after: str = "", limit: int = 0) -> Any:
+    def counted(reader: TreeReader, path: str, after: str, *limits: int) -> Any:
         read.append(after)
-        return scan(reader, path, after, limit)
+        return scan(reader, path, after, *limits)
 
     monkeypatch.setattr(TreeReader, "children", counted)
     for peer in peers:
@@ -430,15 +430,24 @@ def test_a_large_directory_is_read_once_for_all(
 
 def test_few_listings_are_kept() -> None:
     """Those asked for last, and fewer if they are long."""
-    listings, stat = Listings(), Stat(*range(11))
-    old = [listings.current(f"/{n}", stat) for n in range(LISTINGS_KEPT + 1)]
-    assert listings.current("/1", stat) is old[1]
-    assert listings.current("/0", stat) is not old[0]
+    listings, stat, reader = Listings(), bytes(68), object()
 
-    old[1].size = LISTING_BYTES_KEPT + 1
-    assert listings.current("/1", stat) is old[1]
-    listings.current("/0", stat)
-    assert listings.current("/1", stat) is not old[1]
+    def ask(path: str) -> Any:
+        return weakref.ref(listings.current(reader, rq.Children(path, False, 1, "", 0, 0), stat))
+
+    old = [ask(f"/{n}") for n in range(LISTINGS_KEPT + 1)]
+    assert ask("/1")() is old[1]()
+    assert old[0]() is None
+
+    old[1]().wire_bytes = LISTING_BYTES_KEPT
+    assert ask("/1")() is old[1]()
+    ask("/0")
+    assert old[1]() is None
+
+    newest = ask("/0")
+    listings.expire()
+    listings.expire()
+    assert newest() is None
 
 
 def change_until(single: Single, other: ZooPeer, is_answered: Callable[[], bool]) -> None:
@@ -461,7 +470,7 @@ def test_a_large_directory_that_changes_while_it_is_read(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Is listed as it was at one moment, and soon, however often it changes."""
-    monkeypatch.setattr("coord.node.gateway.queries.LISTED_AT_ONCE", 10)
+    monkeypatch.setattr("coord.node.gateway.listings.LISTED_AT_ONCE", 20)
     peer, other = zoo(single), zoo(single)
     fill(peer, 1_000)
     (xid,) = peer.send(children("/d"))
@@ -478,12 +487,9 @@ def test_a_large_directory_that_changes_while_it_is_read(
 def test_who_knows_pages_is_asked_to_take_them(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A large directory that changes all the time would be read in one go, for each who asks."""
-    monkeypatch.setattr("coord.node.gateway.queries.PAGE_CHILDREN_MAX", 100)
-    monkeypatch.setattr("coord.node.gateway.queries.LISTED_AT_ONCE", 10)
-    peer, other = single.client(), zoo(single)
-    fill(other, 300)
-    peer.send(rq.Children("/d", False, 1, "", 0, 0))
-    before = len(peer.link.received)
-    change_until(single, other, lambda: len(peer.link.received) > before)
-    assert [reply.code for reply in peer.link.received[before:]] == [TooLargeError.code]
+    """A list that cannot fit in a frame is refused before all of it is read."""
+    monkeypatch.setattr("coord.node.gateway.queries.REPLY_FRAME_BYTES_MAX", 100)
+    monkeypatch.setattr("coord.node.gateway.listings.LISTED_AT_ONCE", 10)
+    peer = single.client()
+    fill(zoo(single), 300)
+    assert peer.call(rq.Children("/d", False, 1, "", 0, 0)).code == TooLargeError.code

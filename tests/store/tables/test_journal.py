@@ -176,6 +176,26 @@ def test_history_is_trimmed_by_its_size() -> None:
     assert 0 < log.reader.floor < FOLD
 
 
+@pytest.mark.parametrize(("level", "least", "most"), [(1, 900, FOLD), (2, 200, 225 + 64)])
+def test_history_far_over_its_size_is_trimmed_at_once(level: int, least: int, most: int) -> None:
+    """From feature level 2; level 1 must keep what release 0.1.0 keeps. Results survive it."""
+    value = bytes(2_000)
+    log = limited(size=200 * 2_300)
+    log.apply(commands.raise_feature_level(level))
+    session = log.open_session()
+    log.create("/a", value, session=session)
+    created = log.machine.result_of(session, 1)
+    peak = 0
+    for _ in range(90):
+        log.apply_all(*[log.command(0, requests.Set("/a", value, -1))] * 10)
+        peak = max(peak, log.machine.applied_index - log.reader.floor)
+
+    assert least < peak < most
+    log.reopen()
+    assert log.machine.result_of(session, 1) == created
+    check_structure(log.env)
+
+
 def test_replaced_data_that_lies_apart_counts_as_history() -> None:
     """However large the values, history takes no more than its limit and what comes between two
     looks at it."""

@@ -1,0 +1,350 @@
+"""No request does more than a bounded amount of work in one iteration of the event loop."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import ALL, Acl
+from coord.model.limits import MIB
+from coord.node.gateway.admission import WINDOW_BYTES
+from coord.node.gateway.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
+from coord.node.gateway.reads import READ_WORK
+from coord.node.gateway.subtrees import ENTRIES_AT_ONCE
+from coord.node.time_slices import INLINE_WORK, SLOW_SLICE_MS, TURN_WORK, TimeSlices
+from coord.protocol.native.client import StreamPush
+from coord.store.query.reader import TreeReader
+from coord.store.tables import write_behind
+from coord.store.tables.records import Records
+from tests.node import zookeeper as zk
+from tests.node.single import Hands, Peer, Single, create, get, put
+
+pytestmark = pytest.mark.uncompiled
+MEGABYTE = bytes(1_000_000)
+
+
+def iterate(single):
+    """Run one iteration of the loop, and finish one log write. False if there was nothing to do."""
+    hands = single.hands
+    had_work = bool(hands.soon or hands.writes)
+    for _ in range(len(hands.soon)):
+        hands.soon.popleft()()
+    if hands.writes:
+        write, done = hands.writes.popleft()
+        single.store.log.write([write])
+        done(None)
+    return had_work
+
+
+def growth(single, measure):
+    """How much ``measure()`` grows in each iteration until the server is idle."""
+    steps, before = [], measure()
+    while iterate(single):
+        steps.append(measure() - before)
+        before += steps[-1]
+    return steps
+
+
+def write(peer, *operations):
+    """Commit a transaction."""
+    (xid,) = peer.send(rq.Multi(operations), acked=peer.seq)
+    peer.single.run()
+    assert peer.reply(xid).code == 0
+
+
+def fill(peer, count, data=b""):
+    """Create /d with children, and return their names."""
+    names = [f"{n:05}" for n in range(count)]
+    peer.call(create("/d"))
+    for at in range(0, count, 500):
+        write(peer, *(create(f"/d/{name}", data) for name in names[at : at + 500]))
+    return names
+
+
+def changes(peer):
+    """The changes that a client's streams have received."""
+    return [c for it in peer.link.received if isinstance(it, StreamPush) for c in it.changes]
+
+
+@pytest.fixture
+def scanned(monkeypatch):
+    """The sizes of the child records that are read."""
+    sizes, children = [], TreeReader._children
+
+    def counted(*arguments):
+        for name, record in children(*arguments):
+            sizes.append(len(record))
+            yield name, record
+
+    monkeypatch.setattr(TreeReader, "_children", counted)
+    return sizes
+
+
+def test_a_short_job_does_not_wait_for_long_ones():
+    """Long jobs rotate, one slice per iteration; deferred work runs before all of them."""
+    hands, ran = Hands(), []
+    slices = TimeSlices(hands, hands)
+    for name in "abc":
+        slices.add(lambda name=name: ran.append(name), dict)
+    hands.soon.popleft()()
+    slices.defer(lambda: ran.append("short") is None, dict)
+    for _ in range(3):
+        hands.soon.popleft()()
+
+    assert ran == ["a", "short", "b", "c", "a"]
+
+
+def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
+    """The log names the session, the request and the path, and the lag reaches the histogram."""
+    single = Single()
+    peer = single.client()
+    fill(peer, 300)
+    children = TreeReader.children
+
+    def slow(*arguments):
+        single.hands.now_ms += 3 * SLOW_SLICE_MS
+        return children(*arguments)
+
+    monkeypatch.setattr(TreeReader, "children", slow)
+    peer.call(rq.Children("/d", False, 1, "", 0, 0))
+    single.pass_ms(20)
+
+    (record,) = [it for it in caplog.records if it.message == "slow time slice"]
+    assert (record.request, record.path, record.duration_ms) == ("Children", "/d", 300)
+    assert record.session == hex(peer.conn.session)
+    assert 0.25 < single.node.slices.lag_s.total < 0.35
+
+
+def test_reads_that_waited_for_a_round_are_served_in_slices():
+    """Confirming one round used to serve every waiting read of every connection at once."""
+    single = Single()
+    peers = [single.client() for _ in range(10)]
+    sent = [peer.send(*[get("/", 0)] * 600) for peer in peers]
+
+    steps = growth(single, lambda: sum(len(peer.link.received) for peer in peers))
+
+    assert 0 < max(steps) <= (INLINE_WORK + 3 * TURN_WORK) // READ_WORK < sum(steps)
+    for peer, xids in zip(peers, sent, strict=True):
+        assert [reply.xid for reply in peer.link.received[1:]] == xids
+
+
+def test_a_herd_of_views_shares_one_listing(scanned):
+    """Even while the group changes: each view gets a listing and then exactly what followed it."""
+    single = Single()
+    writer = single.client()
+    names = fill(writer, 1_000, b"x")
+    peers = [single.client() for _ in range(20)]
+    xids = [peer.send(rq.ListWatch("/d", True, True))[0] for peer in peers]
+    for number in range(10):
+        writer.send(create(f"/d/new-{number}"), acked=writer.seq)
+        names.append(f"new-{number}")
+        before = len(scanned)
+        iterate(single)
+        assert len(scanned) - before <= ENTRIES_AT_ONCE + 1
+    single.run()
+
+    assert len(scanned) < 1_100
+    for peer, xid in zip(peers, xids, strict=True):
+        listed = [path for path, _, _ in peer.reply(xid).body[2]]
+        assert listed[1:] + [it.path for it in changes(peer)] == [f"/d/{it}" for it in names]
+    assert not single.store.tree.pins
+
+
+def test_a_shared_listing_shows_each_client_what_it_may_read():
+    """In either order of asking, and a change makes the next listing a new one."""
+    single = Single()
+    owner, other = single.client(), Peer(single, "192.0.2.9:1")
+    other.connect()
+    fill(owner, 500)
+    owner.call(rq.SetAcl("/d/00007", (Acl(ALL, "ip", "198.51.100.7"),), -1))
+
+    def listed(peer):
+        return {path: data for path, data, _ in peer.call(rq.ListWatch("/d", True, True)).body[2]}
+
+    assert ["/d/00007" in listed(peer) for peer in (owner, other, owner)] == [True, False, True]
+    owner.call(put("/d/00001", b"new"))
+    assert listed(owner)["/d/00001"] == b"new"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_changing_directory_is_read_once_in_slices(seed, scanned, monkeypatch):
+    """Reading used to start over after each change, and then read everything in one step."""
+    monkeypatch.setattr("coord.node.gateway.listings.LISTED_AT_ONCE", 40)
+    monkeypatch.setattr("coord.node.gateway.listings.CHUNK_NAMES", 2)
+    single, dice = Single(), random.Random(seed)
+    writer, peer, native = single.client(), zk.zoo(single), single.client()
+    names = set(fill(writer, 400))
+    history = {single.node.reader.revision: sorted(names)}
+    asked = []
+    for _ in range(40):
+        if not asked or peer.reply(asked[-1]):
+            asked += peer.send(zk.children("/d"))
+        toggled = {f"{dice.randrange(450):05}{dice.choice(['', 'é'])}" for _ in range(20)}
+        operations = [
+            rq.Delete(f"/d/{it}", -1) if it in names else create(f"/d/{it}")
+            for it in sorted(toggled)
+        ]
+        names ^= toggled
+        history[max(history) + 1] = sorted(names)
+        writer.send(rq.Multi(tuple(operations)), acked=writer.seq)
+        before = len(scanned)
+        iterate(single)
+        assert len(scanned) - before <= 41
+    single.run()
+
+    assert len(scanned) < 2 * 400
+    assert len(asked) > 2
+    for reply in map(peer.reply, asked):
+        reader = reply.reader()
+        assert reader.vector(reader.text) == history[reply.zxid]
+    assert native.call(rq.Children("/d", False, 1, "", 0, 0)).body[0] == sorted(names)
+
+
+def test_listing_slices_are_bounded_by_bytes(scanned):
+    """Children with large records make for fewer names per slice."""
+    single = Single()
+    peer = single.client()
+    names = fill(peer, 1_500, bytes(1_000))
+    (xid,) = peer.send(rq.Children("/d", False, 1, "", 0, 0))
+
+    assert max(growth(single, lambda: sum(scanned))) < LISTED_BYTES_AT_ONCE + 5_000
+    assert peer.reply(xid).body[0] == names
+
+
+def test_long_pages_and_multi_reads_are_read_in_slices(scanned):
+    """Pages show the first page's revision, and pinning it does not flush the tree."""
+    single = Single()
+    peer, other = single.client(), zk.zoo(single)
+    names = fill(peer, 5_000)
+    folds = single.store.machine.folds
+    page, _, more, revision = peer.call(rq.Children("/d", False, 1, "", 300, 0)).body
+    write(peer, rq.Delete("/d/04000", -1))
+    (xid,) = peer.send(rq.Children("/d", False, 1, page[-1], 10_000, revision))
+    (read,) = other.send(zk.multi_read(zk.children("/d"), zk.get("/d")))
+
+    assert max(growth(single, lambda: len(scanned))) <= LISTED_AT_ONCE + 1
+    assert (more, page + peer.reply(xid).body[0]) == (True, names)
+    assert other.reply(read).err == 0
+    assert (single.store.machine.folds, single.store.tree.pins) == (folds, set())
+
+
+def large_values(single, count):
+    """A client that has stored flushed values of 1 MB, and the requests that delete them."""
+    writer = single.client()
+    writer.call(create("/d"))
+    for number in range(count):
+        writer.call(create(f"/d/{number}", bytes([number]) * 1_000_000))
+    single.store.machine.fold()
+    return writer, [rq.Delete(f"/d/{number}", -1) for number in range(count)]
+
+
+def test_deleted_values_are_not_read_unless_watched(monkeypatch):
+    """Deleting used to load every value, and so did resuming any stream afterwards."""
+    single = Single()
+    writer, deletes = large_values(single, 3)
+    watcher, seen = single.client(), single.node.reader.revision
+    watcher.call(rq.Watch("/d", 2, False, None))
+    sizes, load = [], Records.load
+
+    def counted(*arguments):
+        record = load(*arguments)
+        sizes.append(len(record or b""))
+        return record
+
+    monkeypatch.setattr(Records, "load", counted)
+    monkeypatch.setattr(TreeReader, "_blob", None)
+    write(writer, *deletes)
+    watcher.call(rq.Watch("/d", 2, False, (single.store.machine.history_id, seen)))
+
+    assert max(sizes) < 1_000
+    assert len(changes(watcher)) == 6
+
+
+@pytest.mark.parametrize("by_itself", [False, True])
+def test_a_watcher_of_values_gets_every_deleted_value(by_itself):
+    """A few megabytes per iteration, unless its own write waits for the events."""
+    single = Single()
+    writer, deletes = large_values(single, 8)
+    watcher = writer if by_itself else single.client()
+    watcher.call(rq.Watch("/d", 2, True, None))
+    writer.send(rq.Multi(tuple(deletes)))
+
+    steps = growth(single, lambda: len(changes(watcher)))
+
+    assert [it.prev_data for it in changes(watcher)] == [bytes([n]) * 1_000_000 for n in range(8)]
+    assert by_itself or max(steps) <= 4
+    writer.call(create("/d/live"))
+    assert changes(watcher)[-1].path == "/d/live"
+
+
+def test_a_large_value_reaches_a_crowd_in_slices():
+    """Each stream hears each change once and in order, live or from history."""
+    single = Single()
+    writer = single.client()
+    writer.call(create("/a"))
+    peers = [single.client() for _ in range(30)]
+    for peer in peers:
+        peer.call(rq.Watch("/a", 1, True, None))
+    writer.send(put("/a", MEGABYTE), put("/a", b"small"))
+
+    steps = growth(single, lambda: sum(len(changes(peer)) for peer in peers))
+
+    assert max(steps) <= 12
+    assert {tuple(len(it.data) for it in changes(peer)) for peer in peers} == {(1_000_000, 5)}
+
+
+def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
+    """It was bounded by 128 records, which can be 128 MB."""
+    single = Single()
+    writer = single.client()
+    for number in range(5):
+        writer.call(create(f"/{number}", MEGABYTE))
+    summed, crc32 = [0], write_behind.crc32
+    monkeypatch.setattr(
+        write_behind, "crc32", lambda *it: (summed.append(len(it[0])), crc32(*it))[1]
+    )
+    single.store.machine.begin_fold()
+    single.node.driver.wake()
+
+    steps = growth(single, lambda: sum(summed))
+
+    assert max(steps) < 2 * MIB < sum(steps)
+
+
+@pytest.mark.parametrize(
+    "heavy",
+    [put("/a", MEGABYTE), rq.Multi((put("/a", b""),) * 1_000)],
+    ids=["large values", "long transactions"],
+)
+def test_a_small_write_does_not_queue_behind_a_flood(heavy):
+    """Heavy writers take turns, in order and without errors, and the small write passes them."""
+    single = Single()
+    small, floods = single.client(), [single.client() for _ in range(3)]
+    start = small.call(create("/a")).revision
+    sent = [peer.send(*[heavy] * 4) for peer in floods]
+    assert single.node.gateway.admission.bytes_in_flight < WINDOW_BYTES + MIB
+
+    assert small.call(put("/a", b"x")).revision <= start + 4
+
+    pairs = zip(floods, sent, strict=True)
+    revisions = [[peer.reply(xid).revision for xid in xids] for peer, xids in pairs]
+    assert {reply.code for peer in floods for reply in peer.link.received} == {0}
+    assert all(own == sorted(own) for own in revisions)
+    assert revisions[2][0] < revisions[1][-1]
+    assert single.node.gateway.admission.bytes_in_flight == 0
+
+
+def test_a_batch_of_transactions_is_applied_in_parts(monkeypatch):
+    """A batch is published in one step, so its size is bounded by bytes."""
+    monkeypatch.setattr("coord.node.core.applier.APPLY_BYTES_MAX", 1_000)
+    single = Single()
+    peer = single.client()
+    peer.call(create("/a"))
+    xids = peer.send(*[rq.Multi((put("/a", bytes(400)),))] * 9)
+    writes = peer.link.writes
+    single.run()
+
+    assert peer.link.writes - writes == 5
+    assert [peer.reply(xid).code for xid in xids] == [0] * 9
