@@ -9,8 +9,10 @@ from collections.abc import AsyncIterator
 import pytest
 
 from coord.model.limits import MIB
+from coord.node.time_slices import TimeSlices
 from coord.server import connection
 from coord.server.listener import ClientListener
+from tests.node.single import Hands
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 
@@ -23,6 +25,7 @@ class Door:
 
     def __init__(self) -> None:
         self.closed = asyncio.Event()
+        self.slices = TimeSlices(Hands(), Hands())
         self.listener = ClientListener(
             self,  # type: ignore[arg-type]  # a gateway that nobody gets as far as
             connections_max=10,

@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
+from coord.node.time_slices import TimeSlices
 from coord.server.listener import ClientListener
+from tests.node.single import Hands
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 
@@ -23,6 +25,7 @@ class Front:
     def __init__(self, connections_max: int = 10, per_address_max: int = 10) -> None:
         self.heard: list[str] = []
         self.news = asyncio.Event()
+        self.slices = TimeSlices(Hands(), Hands())
         self.listener = ClientListener(
             self,  # type: ignore[arg-type]  # a gateway, as far as a connection uses it
             connections_max=connections_max,

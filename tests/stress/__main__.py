@@ -1,0 +1,103 @@
+"""Run each kind of request at its usual size, at ten times that and at its limit.
+
+Another client makes small writes meanwhile. A run fails on an election, a lost session, an event
+loop iteration above 50 ms of CPU, a p99 of 100 ms for the small writes, or 512 MiB of heap in a
+server. Elections and latencies are meaningful only on an otherwise idle machine.
+"""
+
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import dataclasses
+import json
+import resource
+import sys
+import tempfile
+from pathlib import Path
+
+from coord_client.errors import CoordError
+from tests.stress.cases import CASES
+from tests.stress.world import Result, World, running_cluster
+
+SIZES = ("usual", "tenfold", "limit")
+CASE_S_MAX = 900
+ROW = "{:<14} {:>9} {:>8} {:>9} {:>9} {:>7} {:>9}  {}"
+
+
+def _parser():
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.stress",
+        description=__doc__,
+        epilog="cases:\n" + "\n".join(f"  {n:<14} {it[0].__doc__}" for n, it in CASES.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("cases", nargs="*", metavar="CASE", help="the cases to run (default: all)")
+    add("--size", choices=SIZES, action="append", help="run only this size; may be repeated")
+    add("--scale", type=float, default=1.0, help="multiply sizes by this, at most 1 (default: 1)")
+    add("--nodes", type=int, choices=(1, 3, 5), default=3, help="servers (default: 3)")
+    add("--dir", type=Path, help="where to put the data directories, which need up to 12 GB")
+    add("--profile", action="store_true", help="show where the longest slice spent its time")
+    add("--json", action="store_true", help="print each result as a line of JSON")
+    return parser
+
+
+async def _run(cluster, name, root, size):
+    result = Result(name, size)
+    try:
+        async with asyncio.timeout(CASE_S_MAX), contextlib.AsyncExitStack() as stack:
+            world = World(cluster, result, stack)
+            await world.find_leader()
+            await CASES[name][0](world, root, size)
+    except (AssertionError, CoordError, EOFError, OSError) as error:
+        result.errors.append(f"{type(error).__name__}: {error}")
+    return result
+
+
+def _show(result, options):
+    failures = result.failures()
+    if options.json:
+        print(json.dumps({**dataclasses.asdict(result), "failures": failures}), flush=True)
+        return
+    figures = (f"{result.seconds:.1f}", result.elections, round(result.slice_ms))
+    verdict = "FAILED: " + ", ".join(failures) if failures else "ok"
+    more = (round(result.p99_ms), result.heap_mib, verdict)
+    print(ROW.format(result.case, result.size, *figures, *more), flush=True)
+    for stack, samples in result.stacks:
+        print(f"    {samples:>3} {stack}", flush=True)
+
+
+def main():
+    """Run the chosen cases, each on a new cluster. Returns 1 if any failed."""
+    parser = _parser()
+    options = parser.parse_args()
+    if unknown := [name for name in options.cases if name not in CASES]:
+        parser.error(f"unknown case {unknown[0]}; choose from {', '.join(CASES)}")
+    if not 0 < options.scale <= 1:
+        parser.error("--scale must be above 0 and at most 1")
+    _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+    if not options.json:
+        head = ("case", "size", "seconds", "elections", "slice ms", "p99 ms", "heap MiB", "")
+        print(ROW.format(*head), flush=True)
+    failed = 0
+    for name in options.cases or CASES:
+        with (
+            tempfile.TemporaryDirectory(prefix="coord-stress-", dir=options.dir) as directory,
+            running_cluster(Path(directory), options.nodes, profile=options.profile) as cluster,
+        ):
+            for label, size in zip(SIZES, CASES[name][1], strict=True):
+                if label in (options.size or SIZES):
+                    scaled = max(1, round(size * options.scale))
+                    result = asyncio.run(_run(cluster, name, f"/{label}", scaled))
+                    _show(result, options)
+                    failed += bool(result.failures())
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

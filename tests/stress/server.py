@@ -1,0 +1,77 @@
+"""Runs ``coord serve`` with a probe that records the CPU time of long event loop iterations.
+
+    python -m tests.stress.server FILE serve ...
+
+The loop runs its timers once per iteration, so the thread's CPU time between two calls of a short
+timer is an upper bound for the iterations in between. Other processes do not distort it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import sys
+import time
+import traceback
+from collections import Counter
+from pathlib import Path
+
+from coord.app.application import Application
+from coord.cli.main import main
+
+INTERVAL_S = 0.002
+RECORDED_MS = 10
+SAMPLE_S = 0.005
+
+
+class Probe:
+    """Appends a line of JSON to ``file`` for each long iteration."""
+
+    def __init__(self, file):
+        self._file = Path(file)
+        self._cpu_s = 0.0
+        self._samples = Counter()
+
+    def start(self):
+        """Begin, on the server's loop. With STRESS_PROFILE, also sample the stack."""
+        if os.environ.get("STRESS_PROFILE"):
+            signal.signal(signal.SIGPROF, self._sample)
+            signal.siginterrupt(signal.SIGPROF, False)
+            signal.setitimer(signal.ITIMER_PROF, SAMPLE_S, SAMPLE_S)
+        self._cpu_s = time.thread_time()
+        self._look()
+
+    def _sample(self, _number, frame):
+        names = [it.f_code.co_qualname for it, _ in traceback.walk_stack(frame)]
+        self._samples[" < ".join(names[:5])] += 1
+
+    def _look(self):
+        cpu_ms = 1_000 * (time.thread_time() - self._cpu_s)
+        if cpu_ms >= RECORDED_MS:
+            line = [time.monotonic(), cpu_ms, self._samples.most_common(4)]
+            with self._file.open("a", encoding="utf-8") as file:
+                file.write(json.dumps(line) + "\n")
+        self._samples.clear()
+        self._cpu_s = time.thread_time()
+        asyncio.get_running_loop().call_later(INTERVAL_S, self._look)
+
+
+def serve():
+    """Run the command line that follows the file name."""
+    probe, live = Probe(sys.argv.pop(1)), Application.live
+
+    async def probed(*arguments):
+        probe.start()
+        return await live(*arguments)
+
+    Application.live = probed
+    try:
+        main()
+    finally:
+        signal.setitimer(signal.ITIMER_PROF, 0)
+
+
+if __name__ == "__main__":
+    serve()

@@ -1,0 +1,178 @@
+"""A cluster under observation: starts the servers and measures them while a load runs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import sys
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from coord_client import connect
+from tests.integration.processes import Cluster, ServedNode
+from tests.stress.server import RECORDED_MS
+from tests.stress.zookeeper import Session
+
+SLICE_MS_MAX = 50
+P99_MS_MAX = 100
+HEAP_MIB_MAX = 512
+WINDOW_S_MIN = 2.0
+"""A load is observed for at least this long, to include the background work that it causes."""
+SETTLE_S = 0.5
+
+
+@dataclass
+class Result:
+    """What one load did to the cluster."""
+
+    case: str
+    size: int
+    seconds: float = 0
+    elections: int = 0
+    slice_ms: float = 0
+    p99_ms: float = 0
+    heap_mib: int = 0
+    errors: list[str] = field(default_factory=list)
+    stacks: list = field(default_factory=list)
+    """With ``--profile``, where the longest slice spent its time."""
+
+    def failures(self):
+        """The requirements that were not met."""
+        exceeded = {
+            "election": self.elections > 0,
+            f"slice above {SLICE_MS_MAX} ms": self.slice_ms > SLICE_MS_MAX,
+            f"p99 of {P99_MS_MAX} ms or more": self.p99_ms >= P99_MS_MAX,
+            f"heap of {HEAP_MIB_MAX} MiB or more": self.heap_mib >= HEAP_MIB_MAX,
+        }
+        return [name for name, is_so in exceeded.items() if is_so] + self.errors
+
+
+class ProbedNode(ServedNode):
+    """A server that records its long event loop iterations."""
+
+    def command(self, initial, *more):
+        """The command line, with the probe in front."""
+        python, _, _, *arguments = super().command(initial, *more)
+        return [python, "-m", "tests.stress.server", str(self._probe_file), *arguments]
+
+    @property
+    def _probe_file(self):
+        return self.directory.with_suffix(".slices")
+
+    def slices_since(self, since_s):
+        """(CPU milliseconds, stack samples) of the long iterations after a monotonic time."""
+        lines = self._probe_file.read_text().split("\n")[:-1] if self._probe_file.exists() else []
+        return [(ms, stacks) for at_s, ms, stacks in map(json.loads, lines) if at_s >= since_s]
+
+    def heap_mib(self):
+        """Resident anonymous memory, which excludes LMDB's mapped files."""
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        return int(status.partition("RssAnon:")[2].split()[0]) >> 10
+
+
+class World:
+    """What a case works with. Its load goes to the leader, where a stall does most harm."""
+
+    def __init__(self, cluster, result, stack):
+        self.result = result
+        self.nodes = list(cluster.nodes.values())
+        self.leader = self.nodes[0]
+        self._hosts = cluster.hosts
+        self._stack = stack
+
+    async def statuses(self):
+        """The status of every server."""
+        found = []
+        for node in self.nodes:
+            async with connect(node.client, session=False) as client:
+                found.append(await client.admin.status(60))
+        return found
+
+    async def find_leader(self):
+        """Update ``leader``."""
+        for node, status in zip(self.nodes, await self.statuses(), strict=True):
+            if status["role"] == "leader":
+                self.leader = node
+
+    async def client(self, node=None):
+        """A native client, which fails the case if it loses its session."""
+        client = connect((node or self.leader).client, session_timeout_s=60)
+        await self._stack.enter_async_context(client)
+        self._stack.callback(self._check_session, client, client.session_id)
+        return client
+
+    def _check_session(self, client, session):
+        if client.session_id != session:
+            self.result.errors.append("lost session")
+
+    async def clients(self, count):
+        """Native clients of the leader."""
+        return [await self.client() for _ in range(count)]
+
+    async def sessions(self, count, node=None):
+        """ZooKeeper sessions."""
+        made = [Session() for _ in range(count)]
+        for session in made:
+            self._stack.callback(session.disconnect)
+        address = (node or self.leader).address
+        for at in range(0, count, 200):
+            await asyncio.gather(*(it.connect(address) for it in made[at : at + 200]))
+        return made
+
+    @contextlib.asynccontextmanager
+    async def measured(self):
+        """Observe the servers and the small writer while the body runs."""
+        result, pipe = self.result, asyncio.subprocess.PIPE
+        writer = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "tests.stress.small_writer", self._hosts, stdin=pipe, stdout=pipe
+        )
+        sampler = asyncio.create_task(self._sample_heap())
+        try:
+            await writer.stdout.readline()
+            term, began = await self._term(), time.monotonic()
+            yield
+            result.seconds = time.monotonic() - began
+            await asyncio.sleep(max(SETTLE_S, WINDOW_S_MIN - result.seconds))
+        finally:
+            sampler.cancel()
+            writer.stdin.close()
+            output = await writer.stdout.read()
+            await writer.wait()
+        latencies_ms, has_lost_session = json.loads(output)
+        done = sorted(it for it in latencies_ms if it is not None)
+        result.p99_ms = done[len(done) * 99 // 100] if done else 0
+        result.errors += ["a small write failed"] * (len(done) < len(latencies_ms))
+        result.errors += ["lost session"] * has_lost_session
+        result.elections = await self._term() - term
+        slices = [it for node in self.nodes for it in node.slices_since(began)]
+        result.slice_ms, result.stacks = max(slices, default=(RECORDED_MS, []))
+
+    async def _term(self):
+        return max(status["term"] for status in await self.statuses())
+
+    async def _sample_heap(self):
+        while True:
+            self.result.heap_mib = max(self.result.heap_mib, *(n.heap_mib() for n in self.nodes))
+            await asyncio.sleep(0.05)
+
+
+@contextlib.contextmanager
+def running_cluster(directory, count, *, profile):
+    """Servers that accept any number of connections from loopback."""
+    cluster = Cluster(directory, count)
+    environment = {
+        "COORD_LIMITS_CONNECTIONS_MAX": "12000",
+        "COORD_LIMITS_CONNECTIONS_PER_ADDRESS_MAX": "12000",
+        "STRESS_PROFILE": "1" if profile else "",
+    }
+    try:
+        for node in cluster.nodes.values():
+            node.__class__ = ProbedNode
+            node.start(cluster.initial, environment=environment)
+        for node in cluster.nodes.values():
+            node.wait_ready()
+        yield cluster
+    finally:
+        cluster.close()

@@ -1,0 +1,60 @@
+"""A minimal ZooKeeper client, cheap enough to run ten thousand of in one process."""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+
+from tests.protocol import jute
+
+SESSION_TIMEOUT_MS = 60_000
+EVENT_XID = -1
+
+
+class Session:
+    """One session. It sends no heartbeats, so it must be used at least once a minute."""
+
+    def __init__(self):
+        self.id, self.password, self.zxid, self.events = 0, bytes(16), 0, 0
+        self._reader = self._writer = None
+
+    async def connect(self, address):
+        """Open the session, or attach it again. Fails if it has expired."""
+        self._reader, self._writer = await asyncio.open_connection(*address, limit=1 << 22)
+        self._writer.write(jute.handshake(self.id, self.password, SESSION_TIMEOUT_MS, self.zxid))
+        timeout_ms, session, self.password = struct.unpack_from(">4xiq4x16s", await self._frame())
+        assert timeout_ms, f"session {self.id:#x} was lost"
+        self.id = session
+        return self
+
+    def disconnect(self):
+        """Drop the connection and leave the session open."""
+        if self._writer is not None:
+            self._writer.transport.abort()
+
+    async def call(self, *requests):
+        """Pipeline requests, check that all succeed, and return the last reply's body."""
+        numbered = enumerate(requests, 1)
+        self._writer.writelines(jute.request(it[2] or n, it[0], it[1]) for n, it in numbered)
+        for _ in requests:
+            while (body := await self._message()) is None:
+                pass
+        return body
+
+    async def wait_events(self, count):
+        """Wait until this many watch events have arrived in all."""
+        while self.events < count:
+            await self._message()
+
+    async def _message(self):
+        frame = await self._frame()
+        xid, zxid, error = struct.unpack_from(">iqi", frame)
+        assert not error, f"a request failed with error {error}"
+        if xid == EVENT_XID:
+            self.events += 1
+            return None
+        self.zxid = max(self.zxid, zxid)
+        return memoryview(frame)[16:]
+
+    async def _frame(self):
+        return await self._reader.readexactly(int.from_bytes(await self._reader.readexactly(4)))
