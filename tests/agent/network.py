@@ -23,7 +23,7 @@ SERVER = "192.0.2.1:2181"
 _CLONE_NEWNET = 0x40000000
 
 
-def can_create_namespaces():
+def can_create_namespaces() -> bool:
     """Whether this process has the privileges."""
     with contextlib.suppress(OSError):
         return not subprocess.run(["unshare", "-n", "true"], check=False).returncode

@@ -148,6 +148,20 @@ async def test_planned_moves_update_neighbours_without_fencing(network, tmp_path
 
 
 @namespaces
+async def test_address_is_removed_without_a_carrier(network, tmp_path):
+    """The host still reaches the cluster through another device, and campaigns again later."""
+    host = network.hosts[0]
+    host.ip("link add name eth1 up type veth peer name far", "link set far up")
+    process = host.coord("vip", "203.0.113.1/24", "eth1")
+    await until(lambda: host.has("203.0.113.1"))
+    host.ip("link set far down")
+    await until(lambda: not host.has("203.0.113.1"))
+    host.ip("link set far up")
+    await until(lambda: host.has("203.0.113.1"))
+    process.kill()
+
+
+@namespaces
 async def test_administrators_addresses_stay(network, tmp_path):
     """One was added to the subnet after the virtual address; the other was made permanent."""
     host = network.hosts[0]

@@ -27,7 +27,6 @@ class State(NamedTuple):
 
     number: int
     """The interface index."""
-    is_up: bool
     mac: bytes | None
     """None if the device has no neighbours to notify."""
     lifetime_s: int | None
@@ -62,11 +61,15 @@ class Device:
         has_arp = link["ifi_type"] == _ARPHRD_ETHER and not link["flags"] & _IFF_NOARP
         return State(
             link["index"],
-            link["flags"] & _IFF_UP_AND_RUNNING == _IFF_UP_AND_RUNNING,
             bytes.fromhex(link.get("IFLA_ADDRESS").replace(":", "")) if has_arp else None,
             max((s for each, s in lifetimes.items() if each.ip == self._address.ip), default=None),
             any(e.network == self._address.network and s == _FOREVER for e, s in lifetimes.items()),
         )
+
+    async def is_up(self) -> bool:
+        """Whether the device is up and has a carrier."""
+        (link,) = await self._call(lambda: self._route.link("get", ifname=self._name))
+        return bool(link["flags"] & _IFF_UP_AND_RUNNING == _IFF_UP_AND_RUNNING)
 
     async def check_permission(self, state: State) -> None:
         """Send a change that changes nothing: it needs CAP_NET_ADMIN all the same."""

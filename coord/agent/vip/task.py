@@ -112,6 +112,11 @@ def _is_foreign(state: State) -> bool:
     return state.lifetime_s is not None and state.lifetime_s > LIFETIME_MAX_S
 
 
+def _horizon(hold: Hold) -> float:
+    """The time by which an address that is renewed now must be gone."""
+    return now() + min(hold.remaining_s, LIFETIME_MAX_S + EXPIRY_DELAY_S)
+
+
 class _Vip(Resource):
     margin_s = EXPIRY_DELAY_S + 1
 
@@ -124,24 +129,26 @@ class _Vip(Resource):
         self._announcer = announcer
         self._report = report
         self._fields = {"address": str(settings.address), "device": settings.device}
+        self._not_ours = f"{self.key} is on {settings.device}, but this process did not add it"
         self._gone_by: float | None = None
         """When the kernel will have removed the address; None if this process has not added it."""
 
     async def problem(self) -> str | None:
         name = self._settings.device
         try:
-            state = await self._device.state()
+            if not await self._device.is_up():
+                return f"{name} is down or has no carrier"
+            is_there = not self._gone_by and (await self._device.state()).lifetime_s is not None
         except OSError as error:
             return _explain(error, name)
-        if state.lifetime_s is not None and self._gone_by is None:
-            return f"{self.key} is on {name}, but this process did not add it"
-        return None if state.is_up else f"{name} is down or has no carrier"
+        # This process may have added the address meanwhile.
+        return self._not_ours if is_there and self._gone_by is None else None
 
     async def serve(self, hold: Hold) -> None:
         address, name = self._settings.address, self._settings.device
         try:
             if (state := await self._device.state()).lifetime_s is not None:
-                raise ResourceError(f"{self.key} is on {name}, but this process did not add it")
+                raise ResourceError(self._not_ours)
             self._protect_secondaries()
             await self._renew(hold, state)
             self._announce(state)
@@ -151,15 +158,14 @@ class _Vip(Resource):
             raise ResourceError(f"cannot add {address} to {name}: {error.strerror}") from None
 
     async def _maintain(self, hold: Hold) -> None:
-        gaps = list(_ANNOUNCE_GAPS_S)
+        gaps, renewed_to = list(_ANNOUNCE_GAPS_S), 0.0
         while True:
             must_announce = bool(gaps)
             await asyncio.sleep(gaps.pop(0) if gaps else POLL_S / 2)
-            assert self._gone_by is not None
             # Each renewal wakes every program that watches addresses, so skip useless ones.
-            is_due = now() + lifetime_for(hold.remaining_s) + EXPIRY_DELAY_S > self._gone_by + 0.5
-            if not (is_due or must_announce):
+            if not must_announce and _horizon(hold) < renewed_to + 0.5:
                 continue
+            renewed_to = _horizon(hold)
             state = await self._device.state()
             if _is_foreign(state):
                 # Resigning would put the address on two hosts.
