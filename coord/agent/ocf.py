@@ -17,7 +17,7 @@ from xml.etree import ElementTree as ET
 from coord.agent.failover import watchdog
 from coord.agent.failover.candidate import Resource, ResourceError
 from coord.agent.jobs.guardian import now
-from coord.agent.jobs.holding import RENEW_INTERVAL_S, finish, hold_environment
+from coord.agent.jobs.holding import finish, hold_environment
 from coord.agent.jobs.job import inherited_environment
 from coord.agent.tasks import connection_environment
 from coord.model.errors import ConfigError
@@ -31,6 +31,10 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 20.0
 """For actions whose timeout the agent's metadata does not give."""
 MONITOR_INTERVAL_S: Final = 10.0
+
+_RENEW_INTERVAL_S: Final = 0.5
+_WATCHDOG_DELAY_S: Final = 0.4
+"""The watchdog acts this much later than a working agent would."""
 
 _NOT_INSTALLED: Final = 5
 _NOT_RUNNING: Final = 7
@@ -166,9 +170,9 @@ class OcfResource(Resource):
             raise ResourceError(f"the watchdog process failed to start: {error}") from None
 
         async def renew() -> None:
-            # The watchdog acts a little later than this process would.
-            while dog.renew(now() + hold.remaining_s - self.margin_s + 2 * RENEW_INTERVAL_S):  # noqa: ASYNC110
-                await asyncio.sleep(RENEW_INTERVAL_S)
+            margin_s = self.margin_s - _WATCHDOG_DELAY_S
+            while dog.renew(now() + hold.remaining_s - margin_s):  # noqa: ASYNC110
+                await asyncio.sleep(_RENEW_INTERVAL_S)
             raise ResourceError(f"the watchdog of {self._name} has exited")
 
         await first_of(renew(), self._run())
