@@ -91,17 +91,19 @@ export class Shell {
   }
 
   drawUser() {
-    const { user } = app.login;
+    const { user, csrf } = app.login;
+    // A user of a client certificate has no login to end.
+    const [onclick, title] = csrf ? [signOut, "Sign out"] : [() => signIn(), "Sign in as another user"];
     keepFocus(this.user, () =>
       replace(
         this.user,
         user
           ? h(
               "button",
-              { type: "button", onclick: signOut, title: "Sign out" },
+              { type: "button", onclick, title },
               icon("user"),
               h("bdi", {}, user),
-              h("span.visually-hidden", {}, "sign out"),
+              h("span.visually-hidden", {}, title.toLowerCase()),
             )
           : h("button", { type: "button", onclick: () => signIn() }, "Sign in"),
       ),

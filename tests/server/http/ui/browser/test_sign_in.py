@@ -1,0 +1,42 @@
+"""The page of a server that requires a login."""
+
+from __future__ import annotations
+
+from coord.node.gateway.identity import digest_of
+from coord_client.sync import connect
+from tests.integration.processes import HOST, ServedNode, free_port, initial_members
+from tests.server.http.ui.browser.conftest import PATIENCE_MS
+
+
+def test_a_user_sees_its_part_of_the_tree_until_it_is_deleted(chromium, tmp_path):
+    """Before and after that, the page shows only the request to sign in."""
+    node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
+    settings = ("--set", "auth.required=true", "--set", f"node.http={http}")
+    secret = {"COORD_ZOOKEEPER_SUPER_DIGEST": digest_of("root:toor")}
+    node.start(initial_members([node]), *settings, environment=secret)
+    page = chromium.new_page()
+    page.set_default_timeout(PATIENCE_MS)
+    try:
+        node.wait_ready()
+        with connect(node.client, auth=[("digest", "root:toor")]) as root:
+            page.goto(f"http://{http}/")
+            page.get_by_text("Sign in required").wait_for()
+            while root.call(lambda it: it.admin.status())["feature_level"] < 2:
+                page.wait_for_timeout(20)
+            root.create("/granted")
+            root.create("/withheld")
+            root.call(lambda it: it.admin.add_role("app", {"/granted": "read"}))
+            root.call(lambda it: it.admin.add_user("ann", password="secret", roles=["app"]))
+            page.get_by_role("main").get_by_role("button", name="Sign in").click()
+            page.get_by_label("User").fill("ann")
+            page.get_by_label("Password").fill("secret")
+            page.keyboard.press("Enter")
+            page.get_by_role("tree").get_by_text("granted").wait_for()
+            assert page.get_by_text("withheld").count() == 0
+
+            root.call(lambda it: it.admin.delete_user("ann"))
+            page.get_by_text("Sign in required").wait_for()
+            assert page.get_by_text("granted").count() == 0
+    finally:
+        page.close()
+        node.kill()
