@@ -30,7 +30,7 @@ from coord.model.errors import (
     SessionExpiredError,
     from_code,
 )
-from coord.model.limits import FRAME_BYTES_MAX, REVISION_MAX
+from coord.model.limits import FRAME_BYTES_MAX, REVISION_MAX, SESSION_ID_MAX
 from coord.model.paths import check_path
 from coord.node.core.replacement import tolerance
 from coord.node.gateway.identity import user_names
@@ -438,8 +438,9 @@ _PRIVATE: Final = frozenset({"secret_hash", "results"})
 def _integer(arguments: dict[str, Any], name: str, default: int | None = None) -> int:
     """A number as ids and revisions are. Raises BadArgumentsError, KeyError if it is missing."""
     value = arguments[name] if default is None else arguments.get(name) or default
-    if type(value) is not int or not 0 <= value <= REVISION_MAX:
-        raise BadArgumentsError(f"{name} must be an integer from 0 to {REVISION_MAX}")
+    highest = SESSION_ID_MAX if name in ("session", "after") else REVISION_MAX
+    if type(value) is not int or not 0 <= value <= highest:
+        raise BadArgumentsError(f"{name} must be an integer from 0 to {highest}")
     return value
 
 

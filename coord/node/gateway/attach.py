@@ -134,7 +134,7 @@ class Attachments:
             conn.stop_reading()
         conn.client = request.client
         conn.timeout_ms = self._clamp(request.timeout_ms or SESSION_TIMEOUT_MS)
-        wanted = max(request.last_revision, request.session_id)
+        wanted = self._revision_needed(request)
         if wanted > self._store.machine.applied_index:
             wait_ms = min(conn.timeout_ms // 3, CATCH_UP_MS_MAX)
             self._behind[conn] = _Behind(
@@ -144,11 +144,17 @@ class Attachments:
         else:
             self._start(conn, xid, request)
 
+    def _revision_needed(self, request: Connect) -> int:
+        """An unknown session may be opened by the entry whose index is its id. A known one needs
+        no wait: if it was imported from ZooKeeper, its id is not an index."""
+        is_known = self._store.machine.sessions.get(request.session_id) is not None
+        return max(request.last_revision, 0 if is_known else request.session_id)
+
     def _without_quorum(self, conn: Connection, xid: int, request: Connect) -> None:
         """Nothing can enter the log: served reads alone, if both sides want that, else closed."""
         applied = self._store.machine.applied_index
         is_made_up = request.session_id >= read_only.LOCAL_SESSION
-        seen = max(request.last_revision, 0 if is_made_up else request.session_id)
+        seen = request.last_revision if is_made_up else self._revision_needed(request)
         is_ahead = seen > applied  # a session that this node has not heard of yet has not ended
         if is_ahead or not self._gateway.is_read_only or not read_only.is_content(conn):
             self._gateway.close(conn)
@@ -315,7 +321,8 @@ class Attachments:
     def on_revision(self, revision: int) -> None:
         """This node has applied up to ``revision``: handshakes that waited for it go on."""
         if self._behind:
-            ready = [entry for entry in self._behind.values() if entry.revision <= revision]
+            needed = self._revision_needed
+            ready = [it for it in self._behind.values() if needed(it.request) <= revision]
             for entry in ready:
                 self._behind.pop(entry.conn, None)
                 self._start(entry.conn, entry.xid, entry.request)
@@ -345,7 +352,7 @@ class Attachments:
         return (
             entry.request.session_id != NO_SESSION
             and self._rounds.confirmed >= entry.round
-            and entry.revision > self._store.machine.applied_index
+            and self._revision_needed(entry.request) > self._store.machine.applied_index
         )
 
     def _too_late(self, entry: _Behind) -> CoordError:

@@ -25,6 +25,7 @@ from coord.server.http.common.schemas import (
     LEVEL,
     PATH,
     REVISION,
+    SESSION_ID,
     STAT,
     TEXT,
     array,
@@ -199,7 +200,7 @@ def _watcher(owner: Any, is_recursive: bool) -> dict[str, Any]:
     }
 
 
-_WATCHER: Final = obj({"session": REVISION, "address": TEXT, "client": TEXT, "recursive": FLAG})
+_WATCHER: Final = obj({"session": SESSION_ID, "address": TEXT, "client": TEXT, "recursive": FLAG})
 _CHILD: Final = obj({"name": TEXT}, {"stat": or_null(STAT)})
 
 ENDPOINTS: Final = (

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final
 
-from coord.model.limits import REVISION_MAX
+from coord.model.limits import SESSION_ID_MAX
 from coord.server.http.common.errors import CONTENT_TYPE
 from coord.server.http.common.logins import COOKIE, CSRF
 from coord.server.http.common.params import SEQUENCE, SESSION
@@ -24,8 +24,8 @@ _PATH_PARAMETERS: Final[dict[str, Schema]] = {
     "session": {
         "description": "Session id, in decimal or as 0x followed by hexadecimal digits",
         "anyOf": [
-            number(1, REVISION_MAX),
-            {"type": "string", "pattern": "^0x[0-9a-f]{1,14}$"},
+            number(1, SESSION_ID_MAX),
+            {"type": "string", "pattern": "^0x[0-9a-f]{1,16}$"},
         ],
     },
 }

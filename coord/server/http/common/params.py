@@ -21,7 +21,7 @@ SEQUENCE: Final = "Coord-Sequence"
 _TRUE: Final = frozenset({"true", "1", "yes", ""})
 _FALSE: Final = frozenset({"false", "0", "no"})
 _LEVELS: Final = {level.name.lower(): level for level in ReadLevel}
-_DIGITS_MAX: Final = 19
+_DIGITS_MAX: Final = 20
 
 
 class Asked(NamedTuple):

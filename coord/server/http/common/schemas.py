@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from coord.model.limits import REVISION_MAX
+from coord.model.limits import REVISION_MAX, SESSION_ID_MAX
 from coord.server.http.common.forms import KINDS, MODES
 
 Schema = dict[str, Any]
@@ -43,6 +43,7 @@ TEXT: Final[Schema] = {"type": "string"}
 FLAG: Final[Schema] = {"type": "boolean"}
 INTEGER: Final[Schema] = {"type": "integer"}
 REVISION: Final[Schema] = number(0, REVISION_MAX)
+SESSION_ID: Final[Schema] = number(0, SESSION_ID_MAX)
 COUNT: Final[Schema] = number(0, REVISION_MAX)
 MILLISECONDS: Final[Schema] = {"type": "integer", "description": "Unix time in milliseconds"}
 VERSION: Final[Schema] = number(-1, 2**31 - 1)
@@ -71,7 +72,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
         "version": INTEGER,
         "children_version": INTEGER,
         "acl_version": INTEGER,
-        "owner_session": REVISION,
+        "owner_session": SESSION_ID,
         "bytes": COUNT,
         "children": COUNT,
         "children_revision": REVISION,

@@ -1,5 +1,7 @@
 // Asking this node. Every failure is a Problem: what happened, in words for people.
 
+import { parseResponse } from "/page/js/format.js";
+
 const PATIENCE_MS = 10_000;
 
 export class Problem extends Error {
@@ -51,7 +53,7 @@ export async function ask(method, path, { query = {}, body, headers = {}, signal
 function understood(answer, text) {
   let value = null;
   try {
-    value = text ? JSON.parse(text) : null;
+    value = text ? parseResponse(text) : null;
   } catch {
     throw new Problem(`The response is not JSON (status ${answer.status}).`, answer.status || 500);
   }

@@ -4,6 +4,8 @@
 // hidden. A message's id says up to which revision all has been
 // told; a stream that is opened again goes on from there.
 
+import { parseResponse } from "/page/js/format.js";
+
 const SILENCE_MS = 12_000;
 const PAUSES_MS = [300, 700, 1500, 3000, 5000];
 const ADDRESS_MAX = 6000;
@@ -121,7 +123,7 @@ export class Live extends EventTarget {
     this.attempts = 0;
     const isFirst = this.token === null;
     if (event.lastEventId) this.token = event.lastEventId;
-    const detail = JSON.parse(event.data);
+    const detail = parseResponse(event.data);
     if (kind === "changes") nameStats(detail.dirs);
     this.become("live");
     // Before the first message nothing was told: what was read until then may be out of date.
