@@ -178,7 +178,7 @@ class Node:
             self.rounds,
             self.streams,
             (
-                Questions(self.reads, turns, self.settings.super_digest),
+                Questions(self.reads, turns),
                 WatchRequests(self.registry, self.reads, turns),
                 SaslLogins(self.logins, random_bytes),
                 Reconfigurer(

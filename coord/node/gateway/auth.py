@@ -1,38 +1,16 @@
-"""Records a connection's authenticated identities and resolves the ACLs in its writes."""
+"""Resolves the ACLs in a connection's writes."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from coord.model import requests as rq
-from coord.model.acl import OPEN, Acl, identities_of_address
-from coord.model.errors import AuthFailedError
+from coord.model.acl import OPEN, Acl
 from coord.model.limits import COMMAND_BYTES_MAX
-from coord.node.gateway.identity import prove, resolve_acl
+from coord.node.gateway.identity import resolve_acl
 
 if TYPE_CHECKING:
-    from coord.model.acl import Identity
     from coord.node.gateway.connection import Connection
-
-IDENTITIES_MAX: Final = 16
-"""Per connection: they travel with each of its writes."""
-
-
-def authenticate(conn: Connection, request: rq.Auth, super_digest: str) -> None:
-    """Add what the credential proves to what the connection has proven. Raises AuthFailedError."""
-    known = conn.identities or ()
-    proven = prove(request.scheme, request.credential, super_digest)
-    identities = tuple(dict.fromkeys((*known, *proven)))
-    if len(identities) > IDENTITIES_MAX:
-        raise AuthFailedError(f"a connection can have at most {IDENTITIES_MAX} identities")
-    adopt(conn, identities)
-
-
-def adopt(conn: Connection, identities: tuple[Identity, ...]) -> None:
-    """Make ``identities``, proven elsewhere, all that the connection has proven."""
-    if identities:
-        conn.identities = identities
-        conn.identities_here = (*identities_of_address(conn.address), *identities)
 
 
 def with_acls_resolved(request: Any, conn: Connection) -> Any:
