@@ -69,7 +69,7 @@ _PING: Final = int(Shape.PING)
 _AUTH: Final = int(Shape.AUTH)
 _SASL: Final = int(Shape.SASL)
 
-_NEGOTIATED: Final = struct.Struct(">iiq")
+_NEGOTIATED: Final = struct.Struct(">iiQ")
 _INVALID_SESSION: Final = _NEGOTIATED.pack(0, 0, 0) + packed_buffer(bytes(SECRET_BYTES))
 
 _RESULT: Final = struct.Struct(">i?i")

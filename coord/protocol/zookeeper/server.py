@@ -170,6 +170,7 @@ class ZooKeeperCodec:
     def _connect(self, body: Body) -> Connect:
         body.integer()  # the protocol's version: there has been one
         last_revision, timeout_ms, session = body.long(), body.integer(), body.long()
+        session %= 2**64  # ZooKeeper servers with an id above 127 issued negative ids.
         secret = body.buffer() or b""
         if not body.is_exhausted:
             self.read_only_allowed = body.boolean()

@@ -108,7 +108,7 @@ def test_a_new_session_needs_no_password(password: bytes | None) -> None:
 def test_handshake_with_odd_numbers() -> None:
     """A time-out of nothing is the least there is; nobody has seen a negative revision."""
     ((_, connect, _, _),) = ZooKeeperCodec().feed(jute.handshake(-3, b"p" * 16, -5, -9))
-    assert connect == rq.Connect(-3, b"p" * 16, 1, 0, "zookeeper")
+    assert connect == rq.Connect(2**64 - 3, b"p" * 16, 1, 0, "zookeeper")
 
 
 @pytest.mark.parametrize("with_flag", [True, False])
