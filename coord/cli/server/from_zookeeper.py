@@ -1,0 +1,172 @@
+"""``coord config from-zookeeper``: read zoo.cfg and the files it names, and write coord's TOML."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import re
+import textwrap
+from pathlib import Path
+from typing import Final
+
+import click
+
+from coord.cli.common import output
+from coord.config.zookeeper.properties import Properties
+from coord.config.zookeeper.servers import parse_host, read_servers
+from coord.config.zookeeper.translate import Local, Translation, translate
+from coord.model.errors import ConfigError
+from coord.model.text import printable
+
+_FILE_BYTES_MAX: Final = 1_024 * 1_024
+
+
+@click.command("from-zookeeper")
+@click.argument("zoo_cfg", type=click.Path(path_type=Path))
+@click.option(
+    "--id",
+    "myid",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help="This server's id in ZooKeeper. Default: the file myid in dataDir.",
+)
+@click.option(
+    "--dir",
+    "directory",
+    default="/var/lib/coord",
+    show_default=True,
+    metavar="DIR",
+    help="Data directory for coord.",
+)
+@click.option(
+    "--host",
+    default="",
+    metavar="NAME",
+    help="This server's host name, if the file has only 0.0.0.0 or no address for it.",
+)
+@click.option(
+    "--tls-dir",
+    default="",
+    metavar="DIR",
+    help="This server's ca.crt, tls.crt and tls.key. Turns on TLS between servers.",
+)
+@click.option(
+    "--output",
+    "-o",
+    "target",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Write to this new file instead of standard output.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the settings and the report as JSON.")
+def from_zookeeper_command(
+    zoo_cfg: Path, *, myid: int | None, directory: str, host: str, tls_dir: str,
+    target: Path | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Translate a ZooKeeper server's zoo.cfg into a file for `coord serve --config`.
+
+    Run it for each server. It also reads myid and the dynamic configuration file. coord gets
+    ZooKeeper's addresses and ports, but its own data directory. Each key that is not carried over
+    is named on standard error. Passwords are never copied or printed.
+
+    \b
+    Example:
+      coord config from-zookeeper /etc/zookeeper/conf/zoo.cfg -o /etc/coord/coord.toml
+    """  # noqa: D301 - click's marker for text that must not be wrapped
+    try:
+        host = parse_host(host)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--host") from None
+    properties = _read_configuration(zoo_cfg)
+    if myid is None and (servers := read_servers(properties)):
+        myid = next(iter(servers)) if len(servers) == 1 else _read_myid(properties)
+    directory = _absolute(directory)
+    for key in ("dataDir", "dataLogDir"):
+        theirs = properties.text(key)
+        if theirs and os.path.realpath(theirs) == os.path.realpath(directory):
+            raise ConfigError(f"{directory} is ZooKeeper's {key}: choose another --dir")
+        properties.used.discard(key)  # Read, but still not carried over.
+    made = translate(properties, Local(myid, directory, host, tls_dir and _absolute(tls_dir)))
+    if target is not None:
+        _write(target, _toml(made))
+    if as_json:
+        output.json_line(made._asdict())
+        return
+    if target is None:
+        click.echo(_toml(made), nl=False)
+    for key, reason in made.omitted.items():
+        output.note(f"not carried over: {key}: {reason}")
+    for note in made.notes:
+        output.note(f"note: {note}")
+    output.note("note: Java flags, such as -Djute.maxbuffer, were not read")
+    if target is not None:
+        output.note(f"wrote {target}; check it with `coord serve --check --config {target}`")
+
+
+def _absolute(path: str) -> str:
+    return os.path.abspath(os.path.expanduser(path))  # noqa: PTH100, PTH111 - these never raise
+
+
+def _read_configuration(zoo_cfg: Path) -> Properties:
+    properties = Properties()
+    properties.load(_read(zoo_cfg), str(zoo_cfg))
+    if named := properties.text("dynamicConfigFile"):
+        # zoo.cfg may be a copy from another host, or from a container.
+        beside = zoo_cfg.parent / Path(named).name
+        dynamic = Path(named) if os.path.exists(named) else beside  # noqa: PTH110 - never raises
+        properties.load(_read(dynamic), str(dynamic))
+    return properties
+
+
+def _read(path: Path) -> bytes:
+    try:
+        with path.open("rb") as stream:
+            data = stream.read(_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    if len(data) > _FILE_BYTES_MAX:
+        raise ConfigError(f"{path} is too large for a ZooKeeper configuration")
+    return data
+
+
+def _read_myid(properties: Properties) -> int:
+    from coord_client.files import read_text
+
+    if not properties.text("dataDir"):
+        raise ConfigError("dataDir is not set, so there is no myid file: pass --id")
+    path = Path(properties.text("dataDir"), "myid")
+    try:
+        match = re.match(r"\s*([0-9]{1,19})\s*$", read_text(path), re.MULTILINE)
+    except ConfigError as error:
+        raise ConfigError(f"{error}; run this on the ZooKeeper server, or pass --id") from error
+    if match is None:
+        raise ConfigError(f"{path} does not contain a server id: pass --id")
+    return int(match[1])
+
+
+def _toml(made: Translation) -> str:
+    lines = ["# Translated from zoo.cfg. `coord config keys` describes each setting."]
+    for section, keys in itertools.groupby(made.settings, lambda key: key.partition(".")[0]):
+        lines += ["", f"[{section}]"]
+        for key in keys:
+            # JSON's strings, numbers, booleans and lists are TOML's too, except for DEL.
+            value = json.dumps(made.settings[key], ensure_ascii=False).replace("\x7f", "\\u007f")
+            lines.append(f"{key.partition('.')[2]} = {value}")
+    if made.omitted:
+        lines += ["", *textwrap.wrap(
+            printable(f"Not carried over: {', '.join(made.omitted)}"),
+            100, initial_indent="# ", subsequent_indent="# ",
+        )]  # fmt: skip
+    return "\n".join(lines) + "\n"
+
+
+def _write(target: Path, text: str) -> None:
+    from coord_client.files import replace_file
+
+    if os.path.lexists(target):
+        raise ConfigError(f"{target} already exists: remove it, or choose another --output")
+    try:
+        replace_file(target, text.encode(), mode=0o644)
+    except OSError as error:
+        raise ConfigError(f"cannot write {target}: {error.strerror}") from error

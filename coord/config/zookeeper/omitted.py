@@ -1,0 +1,46 @@
+"""Why a key of zoo.cfg is not carried over, and what to use instead."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+from typing import Final
+
+_REASONS: Final = {
+    "*superDigest *superPassword": (
+        "secrets are not copied; put the digest in a file and set zookeeper.super_digest_file"
+    ),
+    "*.password *.passwordPath": "passwords are not copied",
+    "dataDir dataLogDir": "coord needs its own directory, node.dir; import the data into it",
+    "initLimit syncLimit cnxTimeout connectToLearnerMasterLimit": (
+        "coord detects a failed leader in under a second; on a slow network, raise raft.*"
+    ),
+    "autopurge.* snapCount snapSizeLimitInKb preAllocSize snapshot.*": (
+        "snapshots and compaction are automatic; see storage.snapshot_log_bytes"
+    ),
+    "forceSync": "coord always syncs its log",
+    "skipACL": "coord always enforces ACLs",
+    "extendedTypesEnabled enforceQuota leaderServes": "always on in coord",
+    "standaloneEnabled": "a coord cluster of any size can grow",
+    "peerType": "the role in the server.N line decides",
+    "group.* weight.* oraclePath": "coord has only majority quorums, with one vote per server",
+    "localSessions*": "all sessions are replicated",
+    "metricsProvider.*": "Prometheus metrics are at /metrics on node.http",
+    "audit.*": "set audit.file to keep an audit log",
+    "admin.commandURL": "the commands are always under /commands",
+    "admin.server*": "the AdminServer is disabled",
+    "ssl.*Store.*": "coord reads one set of PEM files; see tls.dir",
+    "ssl.*": "coord uses TLS 1.2 or later, verifies peers and reloads changed certificates",
+    "quorum.auth.*": "servers authenticate each other with TLS certificates",
+    "authProvider.* kerberos.* jaasLoginRenew requireClientAuthScheme enforce.auth.*": (
+        "clients log in with a password, token or certificate; see `coord user --help`"
+    ),
+    "serverCnxnFactory clientCnxnSocket jvm.*": "applies only to Java",
+}
+
+
+def why_omitted(key: str) -> str | None:
+    """The reason, or None for a key that is not known here."""
+    for patterns, reason in _REASONS.items():
+        if any(fnmatchcase(key, pattern) for pattern in patterns.split()):
+            return reason
+    return None

@@ -1,0 +1,119 @@
+"""Java properties files, the syntax of zoo.cfg.
+
+The files hold passwords, so errors name a key and its line, but never a value.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from coord.model.errors import ConfigError
+from coord.model.user_input import decode_text
+
+_BLANK: Final = " \t\f"
+_ENTRY: Final = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*([=:]?)(.*)", re.DOTALL)
+_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
+_CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
+
+
+class Entry(NamedTuple):
+    """One property. ``is_assignment``: it has "=" or ":", and a value."""
+
+    key: str
+    value: str
+    where: str
+    is_assignment: bool
+
+    def error(self, problem: str) -> ConfigError:
+        """An error about this entry's value."""
+        return ConfigError(f"{self.where}: {self.key} {problem}")
+
+
+class Properties:
+    """The entries of one or more files, and which of them have been looked up."""
+
+    def __init__(self) -> None:
+        self.entries: dict[str, Entry] = {}
+        self.used: set[str] = set()
+
+    def load(self, data: bytes, origin: str) -> None:
+        """Add a file's entries. As in Java, the last one with a key wins. Raises ConfigError."""
+        try:
+            text = decode_text(data, origin)
+        except ConfigError:
+            text = data.decode("latin-1")  # The encoding that Java assumes.
+        if "\0" in text:
+            raise ConfigError(f"{origin} is not a text file")
+        for number, line in _logical_lines(text):
+            match = _ENTRY.fullmatch(line)
+            assert match is not None
+            key, value = _unescaped(match[1]), _unescaped(match[3])
+            is_assignment = bool(match[2] and value.strip("="))
+            self.entries[key] = Entry(key, value, f"{origin}, line {number}", is_assignment)
+
+    def text(self, key: str, default: str = "") -> str:
+        """A key's value, or ``default`` if it is missing or empty."""
+        entry = self.entries.get(key)
+        if entry is None:
+            return default
+        self.used.add(key)
+        if re.search(r"password\s*[=:]", entry.value, re.IGNORECASE):
+            raise entry.error("runs into a password; check for a backslash at the end of the line")
+        if "\0" in entry.value:
+            raise entry.error("contains a null character")
+        return entry.value or default
+
+    def number(self, key: str, default: int = 0) -> int:
+        """A decimal or hexadecimal integer."""
+        value = self.text(key, str(default))
+        if not re.fullmatch(r"[-+]?[0-9]{1,19}|0[xX][0-9a-fA-F]{1,16}", value):
+            raise self.entries[key].error("must be a whole number, with nothing after it")
+        return int(value, 16 if "x" in value.lower() else 10)
+
+    def port(self, key: str, default: int = 0) -> int:
+        """A TCP port."""
+        value = self.number(key, default)
+        if value != default and not 0 < value < 65_536:
+            raise self.entries[key].error("must be a port from 1 to 65535")
+        return value
+
+    def choice(self, key: str, *words: str) -> str:
+        """One of ``words``, in any case. The first is the default."""
+        value = self.text(key, words[0]).lower()
+        if value not in words:
+            raise self.entries[key].error(f"must be one of {', '.join(words)}")
+        return value
+
+    def switch(self, key: str, *, default: bool = False) -> bool:
+        """True or false."""
+        words = ("true", "false") if default else ("false", "true")
+        return self.choice(key, *words) == "true"
+
+
+def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Lines joined at trailing backslashes, without comments, each with its first line number."""
+    first, joined = 0, ""
+    for number, raw in enumerate([*re.split(r"\r\n|\r|\n", text), ""], 1):
+        line = raw.lstrip(_BLANK)
+        if not joined:
+            if not line.strip() or line[0] in "#!":
+                continue
+            first = number
+        joined += line
+        if (len(line) - len(line.rstrip("\\"))) % 2:
+            joined = joined[:-1]
+        else:
+            yield first, joined
+            joined = ""
+
+
+def _unescaped(text: str) -> str:
+    def character(match: re.Match[str]) -> str:
+        code = match[1]
+        return chr(int(code[1:], 16)) if len(code) > 1 else _CONTROLS.get(code, code)
+
+    # Java writes a character above U+FFFF as two escapes.
+    units = _ESCAPE.sub(character, text).encode("utf-16", "surrogatepass")
+    return units.decode("utf-16", "replace").strip()

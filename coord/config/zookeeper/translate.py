@@ -1,0 +1,301 @@
+"""From ZooKeeper's properties to coord's settings, with a report of what differs."""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from coord.config.loader import is_loopback, load
+from coord.config.options import OPTIONS
+from coord.config.parsers import NODE_ID_MAX
+from coord.config.zookeeper.omitted import why_omitted
+from coord.config.zookeeper.properties import Properties
+from coord.config.zookeeper.servers import Address, Server, parse_host, read_servers
+from coord.model.errors import ConfigError
+from coord.model.networks import ip_of
+from coord.protocol.sniff import FOUR_LETTER_WORDS
+
+_TICK_MS: Final = 3_000
+_ADMIN_PORT: Final = 8_080
+"""ZooKeeper's defaults."""
+_STANDALONE_PEER: Final = Address("127.0.0.1", 2_281)
+_CLIENT_AUTH: Final = {"need": "required", "want": "optional", "none": "off"}
+
+
+class Local(NamedTuple):
+    """What zoo.cfg does not say about this server. ``myid`` is None for a standalone server."""
+
+    myid: int | None
+    directory: str
+    host: str = ""
+    tls_dir: str = ""
+
+
+class Translation(NamedTuple):
+    """``omitted`` maps each key that is not carried over to the reason."""
+
+    settings: dict[str, Any]
+    omitted: dict[str, str]
+    notes: list[str]
+
+
+def translate(properties: Properties, local: Local) -> Translation:
+    """Settings that the loader accepts. Raises ConfigError."""
+    made = _Translator(properties, local).run()
+    load({key: (value, "from-zookeeper") for key, value in made.settings.items()}, {}, None)
+    return made
+
+
+class _Translator:
+    def __init__(self, properties: Properties, local: Local) -> None:
+        self._zoo = properties
+        self._local = local
+        self._settings: dict[str, Any] = {}
+        self._omitted: dict[str, str] = {}
+        self._notes: list[str] = []
+
+    def run(self) -> Translation:
+        own = self._members()
+        client, tls_mode = self._client_port(own)
+        self._tls(tls_mode)
+        self._http(client, own)
+        self._timeouts()
+        self._limits()
+        self._features()
+        for key, entry in self._zoo.entries.items():
+            if key not in self._zoo.used:
+                reason = why_omitted(key)
+                # A line that is not KEY=VALUE may be a password that was wrapped by an editor.
+                name = key if reason or entry.is_assignment else entry.where
+                self._omitted[name] = reason or "coord has no such setting"
+        settings = {key: self._settings[key] for key in OPTIONS if key in self._settings}
+        return Translation(settings, self._omitted, self._notes)
+
+    def _carry(self, source: str, key: str, value: int) -> None:
+        """Set a number, unless it is outside coord's range."""
+        try:
+            self._settings[key] = OPTIONS[key].parse(value)
+        except ValueError as error:
+            self._omitted[source] = f"{key} {error}, not {value}; its default applies"
+
+    def _host(self, key: str) -> str:
+        try:
+            return parse_host(self._zoo.text(key))
+        except ValueError as error:
+            raise self._zoo.entries[key].error(str(error)) from None
+
+    # --- addresses ------------------------------------------------------------------------------
+
+    def _members(self) -> Server:
+        """Set the id, the peer addresses and the initial members. Return this server."""
+        servers, myid = read_servers(self._zoo), self._local.myid
+        if not servers:
+            myid = 1 if myid is None else myid
+            servers = {myid: Server("", _STANDALONE_PEER, Address(), Address(), False, False)}
+        if myid not in servers:
+            raise ConfigError(f"this server's id is {myid}, but there is no server.{myid} line")
+        own = servers[myid]
+        listens_everywhere = self._zoo.switch("quorumListenOnAllIPs") or not own.peer.host
+        if not own.peer.host:
+            own = servers[myid] = own._replace(peer=Address(self._local.host, own.peer.port))
+        for server in servers.values():
+            if not server.peer.host:
+                remedy = "pass --host with" if server is own else "replace it with"
+                raise ConfigError(
+                    f"{server.key} has a wildcard address: {remedy} the host name that the other"
+                    " servers' files give for it"
+                )
+            if server.has_more_addresses:
+                self._notes.append(f"{server.key} has several addresses; coord uses the first")
+        ids = self._renumbered(list(servers))
+        # Without client addresses, the list is the same whichever server's file it comes from.
+        voters = [f"{ids[n]}={it.peer}" for n, it in servers.items() if not it.is_observer]
+        peer = own.peer._replace(host=_wildcard(own)) if listens_everywhere else own.peer
+        self._settings |= {
+            "node.id": ids[myid],
+            "node.dir": self._local.directory,
+            "node.peer": str(peer),
+            "node.advertise_peer": str(own.peer),
+            "cluster.initial": voters,
+        }
+        if own.is_observer:
+            self._settings["cluster.join"] = True
+        self._notes += [
+            f"{it.key} is an observer: once it and the voters run, add it as a learner with"
+            f" `coord member add {ids[n]}`"
+            for n, it in servers.items()
+            if it.is_observer
+        ]
+        return own
+
+    def _renumbered(self, ids: list[int]) -> dict[int, int]:
+        """Ids that coord does not allow, such as 0, become the lowest unused ones."""
+        unused = (n for n in itertools.count(1) if n not in ids)
+        found = {n: n if 1 <= n <= NODE_ID_MAX else next(unused) for n in ids}
+        self._notes += [
+            f"server {old} becomes server {new}: ids range from 1 to {NODE_ID_MAX}"
+            for old, new in found.items()
+            if old != new
+        ]
+        return found
+
+    def _address(self, key: str, listed: Address) -> Address:
+        """A client address from the keys ``key`` and ``key``Address, or the server.N line."""
+        given = Address(self._host(f"{key}Address"), self._zoo.port(key))
+        if given.port and listed.port and given.port != listed.port:
+            raise self._zoo.entries[key].error("differs from the port in this server's line")
+        return Address(listed.host or given.host, listed.port or given.port)
+
+    def _client_port(self, own: Server) -> tuple[Address, str]:
+        """Set the client addresses. Return the listen address and its TLS mode."""
+        plain = self._address("clientPort", own.client)
+        secure = self._address("secureClientPort", own.secure_client)
+        if not plain.port and not secure.port:
+            raise ConfigError("no client port: set clientPort (keys are case-sensitive)")
+        mode = "optional" if self._zoo.switch("client.portUnification") else "off"
+        if secure.port:
+            mode = "optional" if plain.port else "required"
+        if plain.port and secure.port:
+            self._omitted["secureClientPort"] = (
+                f"coord has one client port: TLS clients must use {plain.port}, not {secure.port}"
+            )
+        client = plain if plain.port else secure
+        listen = Address(client.host or _wildcard(own), client.port)
+        advertised = Address(client.host or self._local.host or own.peer.host, client.port)
+        if not (own.key or client.host or self._local.host):
+            self._notes.append(
+                f"clients that read /zookeeper/config are sent to {advertised}: pass --host if"
+                " they run on other hosts"
+            )
+        self._settings |= {"node.client": str(listen), "node.advertise_client": str(advertised)}
+        return listen, mode
+
+    def _http(self, client: Address, own: Server) -> None:
+        """HTTP also serves the data, so by default it is no more exposed than the client port."""
+        if not self._zoo.switch("admin.enableServer", default=True):
+            return
+        host = client.host
+        if self._zoo.text("admin.serverAddress"):
+            host = self._host("admin.serverAddress") or _wildcard(own)
+        address = str(Address(host, self._zoo.port("admin.serverPort", _ADMIN_PORT)))
+        self._settings["node.http"] = address
+        names = {host, own.peer.host, self._local.host} - {"", "localhost"}
+        if known := sorted(name for name in names if ip_of(name) is None):
+            self._settings["node.http_names"] = known
+        if not is_loopback(address):
+            self._notes.append(
+                f"{address} serves the web UI and the HTTP API, which can change data, as well as"
+                " /commands: restrict it like the client port"
+            )
+
+    # --- TLS ------------------------------------------------------------------------------------
+
+    def _tls(self, clients: str) -> None:
+        """Never less protection than ZooKeeper had: without certificates, refuse."""
+        zoo, settings, directory = self._zoo, self._settings, self._local.tls_dir
+        http = "required" if clients == "required" else "off"
+        if zoo.switch("admin.forceHttps"):
+            http = "required"
+        elif zoo.switch("admin.portUnification") and http == "off":
+            http = "optional"
+        secured = [key for key in ("sslQuorum", "quorum.auth.enableSasl") if zoo.switch(key)]
+        voters = [member.partition("=")[2] for member in settings["cluster.initial"]]
+        if directory:
+            settings["tls.dir"] = directory
+        elif secured:
+            raise zoo.entries[secured[0]].error(
+                "is set, and coord's servers need their own certificates to authenticate each"
+                " other: create them with `coord certs init` and pass --tls-dir"
+            )
+        elif not all(is_loopback(peer) for peer in (settings["node.peer"], *voters)):
+            settings["peers.insecure"] = True
+            self._notes.append(
+                "as in ZooKeeper, servers do not authenticate each other: firewall the peer port,"
+                " or pass --tls-dir"
+            )
+        if not directory and clients == http == "off":
+            return
+        settings |= {"tls.peers": "required" if directory else "off"}
+        settings |= {"tls.clients": clients, "tls.http": http}
+        settings["tls.client_auth"] = _CLIENT_AUTH[zoo.choice("ssl.clientAuth", *_CLIENT_AUTH)]
+        if zoo.switch("admin.needClientAuth"):
+            settings["tls.http_auth"] = "required"
+        elif clients != "required":
+            settings["tls.http_auth"] = "off"
+        if not directory:
+            settings["tls.cert"] = self._pem("ssl.keyStore")
+            if settings["tls.client_auth"] != "off" or settings.get("tls.http_auth") == "required":
+                settings["tls.ca"] = self._pem("ssl.trustStore")
+
+    def _pem(self, store: str) -> str:
+        location = self._zoo.text(f"{store}.location")
+        kind = self._zoo.text(f"{store}.type", Path(location).suffix.removeprefix("."))
+        if not location or kind.upper() != "PEM":
+            raise ConfigError(
+                f"TLS is on, but {store}.location does not name a PEM file: convert the stores to"
+                " ca.crt, tls.crt and tls.key, or run `coord certs init`, and pass --tls-dir"
+            )
+        return location
+
+    # --- behaviour ------------------------------------------------------------------------------
+
+    def _timeouts(self) -> None:
+        tick_ms = self._zoo.number("tickTime", _TICK_MS)
+        if tick_ms <= 0:
+            raise self._zoo.entries["tickTime"].error("must be positive")
+        for end, ticks in (("min", 2), ("max", 20)):
+            source = f"{end}SessionTimeout"
+            given = self._zoo.number(source, -1)
+            if given == -1:
+                source, given = f"{source} ({ticks} times tickTime)", ticks * tick_ms
+            self._carry(source, f"sessions.timeout_ms_{end}", given)
+
+    def _limits(self) -> None:
+        zoo, settings = self._zoo, self._settings
+        total, each = "limits.connections_max", "limits.connections_per_address_max"
+        per_address = zoo.number("maxClientCnxns")
+        if zoo.number("maxCnxns") > 0:
+            self._carry("maxCnxns", total, zoo.number("maxCnxns"))
+        elif per_address > OPTIONS[total].default:
+            self._carry("maxClientCnxns", total, per_address)
+        ceiling = settings.get(total, OPTIONS[total].default)
+        if per_address > 0 or total in settings:
+            settings[each] = min(per_address, ceiling) if per_address > 0 else ceiling
+        for source in ("maxCnxns", "maxClientCnxns"):
+            if zoo.number(source, 1) <= 0:
+                self._omitted[source] = f"connections are always limited: {total} is {ceiling}"
+        for source, key in (
+            ("jute.maxbuffer", "zookeeper.request_bytes_max"),
+            ("znode.container.checkIntervalMs", "tree.reap_interval_ms"),
+        ):
+            if zoo.text(source):
+                self._carry(source, key, zoo.number(source))
+
+    def _features(self) -> None:
+        zoo, settings = self._zoo, self._settings
+        for source, key in (
+            ("reconfigEnabled", "zookeeper.reconfig"),
+            ("readonlymode.enabled", "zookeeper.read_only"),
+            ("sessionRequireClientSASLAuth", "auth.required"),
+            ("enforce.auth.enabled", "auth.required"),
+        ):
+            if zoo.switch(source):
+                settings[key] = True
+        if "auth.required" in settings:
+            self._notes.append(
+                "clients must log in: set zookeeper.super_digest_file, then create their accounts"
+                " with `coord user add`"
+            )
+        if "4lw.commands.whitelist" not in zoo.entries:
+            return
+        words = {word.strip() for word in zoo.text("4lw.commands.whitelist").split(",")} - {""}
+        words |= {"srvr", "isro"} if "zookeeper.read_only" in settings else {"srvr"}  # Implicit.
+        known = {word.decode() for word in FOUR_LETTER_WORDS}
+        settings["zookeeper.words"] = "*" if "*" in words else sorted(words & known)
+        if unknown := sorted(words - known - {"*"}):
+            self._omitted["4lw.commands.whitelist"] = f"coord does not have {', '.join(unknown)}"
+
+
+def _wildcard(own: Server) -> str:
+    return "[::]" if own.peer.host.startswith("[") else "0.0.0.0"  # noqa: S104 - as in ZooKeeper

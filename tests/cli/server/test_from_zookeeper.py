@@ -1,0 +1,221 @@
+"""``coord config from-zookeeper``: from zoo.cfg to a configuration that starts a cluster."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tomllib
+
+import pytest
+from click.testing import CliRunner
+
+from coord.cli.server.config import config_group
+from coord.config import load
+from coord.model.errors import ConfigError
+from tests.integration.processes import Cluster, ServedNode, four_letter_word, free_port
+from tests.polling import until
+
+ENSEMBLE = """\
+tickTime=2000
+dataDir=zk
+clientPort=2181
+server.1=a.example:2888:3888
+server.2=b.example:2888:3888
+server.3=c.example:2888:3888
+"""
+SECRET = "hunter2"
+
+
+@pytest.fixture(autouse=True)
+def server_2(tmp_path, monkeypatch):
+    """The working directory has the data directory of ZooKeeper server 2."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "zk").mkdir()
+    (tmp_path / "zk/myid").write_text("2\n")
+
+
+def run(text, *flags):
+    """The result of the command for a zoo.cfg with this content."""
+    with open("zoo.cfg", "wb") as file:  # noqa: PTH123
+        file.write(text if isinstance(text, bytes) else text.encode())
+    arguments = ["from-zookeeper", "zoo.cfg", *flags]
+    return CliRunner().invoke(config_group, arguments, catch_exceptions=False)
+
+
+def translated(text, *flags):
+    """The settings, the omitted keys and the notes."""
+    return json.loads(run(text, "--json", *flags).stdout).values()
+
+
+def test_an_ensemble_is_translated(tmp_path):
+    """The file loads, and keeps the addresses and session timeouts that clients rely on."""
+    directory = str(tmp_path / 'a "b"\\\n\x7fé')
+    result = run(ENSEMBLE + "initLimit=10\nmystery=1\n", "--dir", directory, "-o", "coord.toml")
+
+    assert tomllib.loads((tmp_path / "coord.toml").read_text()) == {
+        "node": {
+            "id": 2, "dir": directory, "client": "0.0.0.0:2181", "peer": "b.example:2888",
+            "http": "0.0.0.0:8080", "http_names": ["b.example"],
+            "advertise_client": "b.example:2181", "advertise_peer": "b.example:2888",
+        },
+        "cluster": {"initial": ["1=a.example:2888", "2=b.example:2888", "3=c.example:2888"]},
+        "peers": {"insecure": True},
+        "sessions": {"timeout_ms_min": 4_000, "timeout_ms_max": 40_000},
+    }  # fmt: skip
+    assert load({}, {}, tmp_path / "coord.toml").node.id == 2
+    omitted = [line.split(": ")[1] for line in result.stderr.splitlines() if "not carried" in line]
+    assert omitted == ["dataDir", "initLimit", "mystery"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        ENSEMBLE.replace("\n", "\r"),
+        ENSEMBLE.replace("=", " : ").replace("\n", " \r\n\t").encode("utf-16"),
+        ENSEMBLE.replace("=", " ").encode("utf-8-sig"),
+        f"# Zürich \\\n{ENSEMBLE}! clientPort=1".encode("latin-1"),
+        ENSEMBLE.replace(":", "\\:").replace("tickTime", "tick\\u0054ime"),
+        "clientPort=1\n" + ENSEMBLE.replace(":3888", "\\\n   :3888") + "\\",
+    ],
+)
+def test_java_properties_syntax(text):
+    """Separators, escapes, continuations, comments and encodings do not change the result."""
+    assert list(translated(text)) == list(translated(ENSEMBLE))
+
+
+@pytest.mark.parametrize(
+    ("line", "peer", "client", "advertised"),
+    [
+        ("b:2888:3888:participant;2182", "b:2888", "0.0.0.0:2182", "b:2182"),
+        ("b:2888:3888;0.0.0.0:2182", "b:2888", "0.0.0.0:2182", "b:2182"),
+        ("b:2888;10.0.0.2:2182", "b:2888", "10.0.0.2:2182", "10.0.0.2:2182"),
+        ("b:2888:3888|b2:2889:3889;2182", "b:2888", "0.0.0.0:2182", "b:2182"),
+        ("[fd00::2]:2888:3888;[0:0:0:0:0:0:0:0]:2", "[fd00::2]:2888", "[::]:2", "[fd00::2]:2"),
+    ],
+)
+def test_server_lines_in_a_dynamic_file(tmp_path, line, peer, client, advertised):
+    """A dynamic file is also found beside a zoo.cfg that was copied from elsewhere."""
+    (tmp_path / "zoo.cfg.dynamic.1f").write_text(f"server.1=a:2888:3888;2181\nserver.2={line}\n")
+
+    settings, _, _ = translated("dataDir=zk\ndynamicConfigFile=/absent/zoo.cfg.dynamic.1f")
+
+    found = [settings[f"node.{key}"] for key in ("peer", "client", "advertise_client")]
+    assert found == [peer, client, advertised]
+    assert settings["cluster.initial"] == ["1=a:2888", f"2={peer}"]
+
+
+@pytest.mark.parametrize(
+    ("more", "flags", "expected"),
+    [
+        ("server.0=z:1:2", ["--id=0"], {"node.id": 4}),
+        ("server.2=b:1:2:observer", [],
+         {"cluster.join": True, "cluster.initial": ["1=a.example:2888", "3=c.example:2888"]}),
+        ("server.2=0.0.0.0:1:2", ["--host=b"],
+         {"node.peer": "0.0.0.0:1", "node.advertise_peer": "b:1"}),
+        ("quorumListenOnAllIPs=true", [], {"node.peer": "0.0.0.0:2888"}),
+        ("clientPortAddress=::1", [], {"node.client": "[::1]:2181", "node.http": "[::1]:8080"}),
+        ("admin.enableServer=false", [], {"node.http": None}),
+        ("minSessionTimeout=-1\nmaxSessionTimeout=9000", [],
+         {"sessions.timeout_ms_min": 4_000, "sessions.timeout_ms_max": 9_000}),
+        ("tickTime=200", [], {"sessions.timeout_ms_min": None, "sessions.timeout_ms_max": 4_000}),
+        ("maxCnxns=500\nmaxClientCnxns=0", [], {"limits.connections_per_address_max": 500}),
+        ("maxClientCnxns=20000", [],
+         {"limits.connections_max": 20_000, "limits.connections_per_address_max": 20_000}),
+        ("jute.maxbuffer=0xfffff", [], {"zookeeper.request_bytes_max": 1_048_575}),
+        ("4lw.commands.whitelist=ruok, gtmk", [], {"zookeeper.words": ["ruok", "srvr"]}),
+        ("4lw.commands.whitelist=*", [], {"zookeeper.words": "*"}),
+        ("reconfigEnabled=TRUE\nenforce.auth.enabled=true", [],
+         {"zookeeper.reconfig": True, "auth.required": True}),
+        ("sslQuorum=true", ["--tls-dir=/tls"],
+         {"tls.peers": "required", "tls.clients": "off", "peers.insecure": None}),
+        ("secureClientPort=2281\nssl.clientAuth=want", ["--tls-dir=/tls"],
+         {"node.client": "0.0.0.0:2181", "tls.clients": "optional", "tls.client_auth": "optional"}),
+        (("clientPort=\nsecureClientPort=2281\nssl.keyStore.location=/k.pem\n"
+         "ssl.trustStore.location=/t\nssl.trustStore.type=PEM"), [],
+         {"node.client": "0.0.0.0:2281", "tls.cert": "/k.pem", "tls.ca": "/t",
+          "tls.clients": "required", "tls.http": "required", "tls.http_auth": None}),
+    ],
+)  # fmt: skip
+def test_keys_are_carried_over(more, flags, expected):
+    """Each line gives these settings. None means that coord's default applies."""
+    settings, _, _ = translated(ENSEMBLE + more, *flags)
+
+    assert {key: settings.get(key) for key in expected} == expected
+
+
+def test_a_standalone_server_needs_no_myid():
+    """Its peer port stays on loopback."""
+    settings, _, _ = translated("dataDir=absent\nclientPort=2181")
+
+    assert settings["cluster.initial"] == ["1=127.0.0.1:2281"]
+    assert "peers.insecure" not in settings
+
+
+def test_partly_translated_keys_are_named():
+    """A value that coord cannot take is reported like an unknown key."""
+    more = "minSessionTimeout=5\n4lw.commands.whitelist=gtmk\nsecureClientPort=1\nmaxCnxns=0"
+
+    _, omitted, _ = translated(ENSEMBLE + more, "--tls-dir=/tls")
+
+    assert omitted.keys() == {"dataDir", *(line.split("=")[0] for line in more.splitlines())}
+
+
+@pytest.mark.parametrize("flags", [[], ["--json"]])
+def test_secrets_are_not_shown(flags):
+    """Not even one that an editor wrapped onto its own line, where it reads as a key."""
+    keys = ("ssl.keyStore.password", "DigestAuthenticationProvider.superDigest", "x.token")
+    more = "".join(f"{key}={SECRET}\n" for key in keys) + f"{SECRET}\n{SECRET}Password\n"
+
+    shown = run(ENSEMBLE + more, *flags).output
+
+    assert SECRET not in shown
+    assert all(key in shown for key in (*keys, "line 10", "line 11"))
+
+
+@pytest.mark.parametrize(
+    ("more", "flags", "message"),
+    [
+        (f"clientPort={SECRET}", [], "line 7: clientPort must be a whole number"),
+        (f"dataDir=C:\\\nssl.keyStore.password={SECRET}", [], "line 7: dataDir runs into"),
+        (f"server.4={SECRET}", [], "line 7: server.4 must have the form"),
+        ("server.4=d:99999:1", [], "port outside"),
+        ("server.02=d:1:2", [], "same id as server.2"),
+        ("server.2=0.0.0.0:1:2", [], "pass --host"),
+        ("server.2=b:1:2;2182", [], "clientPort differs"),
+        ("sslQuorum=true", [], "pass --tls-dir"),
+        ("secureClientPort=1\nssl.keyStore.location=k.jks", [], "pass --tls-dir"),
+        ("dataDir=absent", [], "pass --id"),
+        ("", ["--id=9"], "no server.9 line"),
+        ("", ["--dir=zk"], "is ZooKeeper's dataDir"),
+        ("", ["-o", "zoo.cfg"], "already exists"),
+    ],
+)
+def test_bad_input_is_refused(more, flags, message):
+    """The error says where the fault is, or which option is missing, without quoting values."""
+    with pytest.raises(ConfigError, match=message) as raised:
+        run(ENSEMBLE + more, *flags)
+
+    assert SECRET not in str(raised.value)
+
+
+@pytest.mark.integration
+async def test_the_files_start_a_cluster(tmp_path, monkeypatch):
+    """Each server's file knows only its own client port, yet clients learn all of them."""
+    command = [sys.executable, "-m", "coord", "serve", "--config"]
+    monkeypatch.setattr(ServedNode, "command", lambda node, _: [*command, f"{node.id}.toml"])
+    cluster = Cluster(tmp_path, 2)
+    lines = "".join(f"server.{n}={it.peer}:{free_port()}\n" for n, it in cluster.nodes.items())
+    for n, node in cluster.nodes.items():
+        own = f"clientPortAddress=127.0.0.1\nclientPort={node.address[1]}\n"
+        admin = f"admin.serverPort={free_port()}\n"
+        run(lines + own + admin, f"--id={n}", f"--dir={node.directory}", f"-o{n}.toml")
+    subprocess.run([*command, "1.toml", "--check"], check=True, capture_output=True)  # noqa: ASYNC221
+    try:
+        cluster.start()
+        wanted = [f";{node.client}" for node in cluster.nodes.values()]
+        await until(
+            lambda: all(it in four_letter_word(cluster[1].client, b"conf") for it in wanted)
+        )
+    finally:
+        cluster.close()
