@@ -1,6 +1,7 @@
 # With Python 3.11, 3.12 or 3.13. Each target creates .venv and installs what it needs.
 #
 #   make run              start a three-server cluster (PORT=2181 DIR=.coord)
+#   make demo             a web site behind HAProxy that survives failures (PORT=2181 WEB_PORT=8000)
 #   make check            formatting, lint, types, import contracts and unit tests
 #   make test             the main test suite; lists what it skipped and why
 #   make test-all         make test, then test-long, crash, damage, zk-differential and jepsen-ci
@@ -20,6 +21,7 @@
 #   make jepsen-campaign  every workload and fault on 3 and 5 servers; takes hours, resumable
 #   make http-api         test the HTTP API against its OpenAPI description (EXAMPLES=100)
 #   make zk-differential  compare random sequences with a real ZooKeeper (SEQUENCES=2000 SEED=)
+#   make fuzz             fuzz the decoders, five minutes each (FUZZ='sasl --seconds 30')
 #   make compose-test     fault tests on the docker-compose.yml cluster
 #
 # Builds and benchmarks:
@@ -39,7 +41,6 @@
 #   make system-deps      install the system packages that the tests need
 #   make bench-deps       install ZooKeeper, etcd and the load generators' dependencies
 #   make base-image       build coord-base:bookworm, if no base image can be pulled
-#   make demo-image       the same for the demo (HAPROXY_IMAGE=coord-haproxy:bookworm)
 #
 # PYTHON=python3.12 selects the interpreter, VENV=dir the environment's directory.
 
@@ -48,6 +49,7 @@ PYTHON ?= $(shell for p in python3 python3.13 python3.12 python3.11; do \
 	"$$p" -c '$(USABLE)' >/dev/null 2>&1 && { echo "$$p"; exit; }; done; echo python3)
 VENV ?= .venv
 PORT ?= 2181
+WEB_PORT ?= 8000
 DIR ?= .coord
 WORKERS ?= 2
 SEED ?=
@@ -73,7 +75,7 @@ INSTALL := $(BIN)/python -m pip install --quiet
 .PHONY: help docs run test test-long test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
-	image base-image demo-image compose-test
+	image base-image compose-test demo fuzz
 
 help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
@@ -92,6 +94,15 @@ $(VENV)/.has-server: $(MADE) pyproject.toml constraints.txt
 	@$(INSTALL) -e '.[server,cli]'
 	@touch $@
 
+$(VENV)/.has-agent: $(MADE) pyproject.toml constraints.txt
+	@echo "installing coord and its agent into $(VENV)"
+	@$(INSTALL) -e '.[server,agent]'
+	@touch $@
+
+$(VENV)/.has-fuzzer: $(VENV)/.has-test
+	@$(INSTALL) -e '.[fuzz]'
+	@touch $@
+
 $(VENV)/.has-compiler: $(MADE) pyproject.toml constraints.txt
 	@echo "installing coord and what compiles it into $(VENV)"
 	@$(INSTALL) -e '.[server,cli,compile]'
@@ -105,7 +116,7 @@ $(VENV)/.has-docs: $(MADE) pyproject.toml constraints.txt
 $(VENV)/.has-test: $(MADE) pyproject.toml constraints.txt
 	@echo "installing coord and its test tools into $(VENV)"
 	@$(INSTALL) -e '.[test]'
-	@touch $@ $(VENV)/.has-server $(VENV)/.has-compiler
+	@touch $@ $(VENV)/.has-server $(VENV)/.has-agent $(VENV)/.has-compiler
 
 # Node's ZooKeeper client goes beside the Python packages: nothing of it enters the tree.
 NODE_CLIENT := node-zookeeper-client@1.1.3
@@ -117,6 +128,9 @@ $(VENV)/.has-$(NODE_CLIENT): $(MADE)
 
 run: $(VENV)/.has-server
 	@exec $(BIN)/coord dev --port $(PORT) --dir $(DIR)
+
+demo: $(VENV)/.has-agent
+	@PATH="$(abspath $(BIN)):$$PATH" PORT=$(PORT) WEB_PORT=$(WEB_PORT) exec examples/ha-web/run.sh
 
 # One worker runs a whole file, so that its cluster or other module fixtures are set up once.
 PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadfile
@@ -209,6 +223,9 @@ jepsen-campaign: $(VENV)/.has-test
 	  --rate 300 --parallel $(WORKERS) \
 	  --ledger jepsen-runs/campaign.jsonl
 
+fuzz: $(VENV)/.has-fuzzer
+	@$(BIN)/python -m tests.fuzz $(FUZZ)
+
 zk-differential: $(VENV)/.has-test
 	@$(BIN)/python -m tests.differential --sequences $(SEQUENCES) $(if $(SEED),--seed $(SEED))
 
@@ -219,16 +236,14 @@ BASE ?= python:3.12-slim-bookworm
 IMAGE ?= coord:local
 image: $(MADE)
 	@deploy/wheels.sh $(BASE) $(BIN)/python
-	@docker build --quiet --build-arg BASE=$(BASE) --tag $(IMAGE) .
+	@docker build --quiet --target server --build-arg BASE=$(BASE) --build-arg WHEELS=build/wheels \
+	  --tag $(IMAGE) .
 
 base-image:
 	@deploy/base-image.sh
 
-demo-image:
-	@deploy/base-image.sh coord-haproxy:bookworm bookworm haproxy
-
 compose-test: $(VENV)/.has-test image
-	@$(BIN)/python -m tests.compose
+	@COORD_BASE=$(BASE) $(BIN)/python -m tests.compose
 
 bench-deps:
 	apt-get update -qq && apt-get install -qq -y --no-install-recommends gcc libc6-dev python3-dev \

@@ -28,7 +28,7 @@ NAMES: Final = [str(page.relative_to(ROOT)) for page in PAGES]
 _FENCE: Final = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _INDENTED: Final = re.compile(r"^    (.+)$", re.MULTILINE)
 _SPAN: Final = re.compile(r"`([^`\n]+)`")
-_COORD: Final = re.compile(r"^(?:\$ )?(?:\.venv/bin/|docker-compose exec node1 )?coord (?=[a-z])")
+_COORD: Final = re.compile(r"^(?:\$ )?(?:\.venv/bin/|docker compose exec node1 )?coord (?=[a-z])")
 _PRINTED: Final = "digest:alice:lY9baEGwXmwZENqmbVGJ3Vd1oH0="
 _ENDS: Final = frozenset({"|", "&", "&&", "||", ";", ">", "<", ">>", ")"})
 
@@ -51,7 +51,7 @@ def lines(page: Path) -> Iterator[str]:
 def commands(page: Path) -> Iterator[list[str]]:
     """The arguments of each ``coord`` that is shown as it would be typed."""
     spans = _SPAN.findall(_FENCE.sub("", page.read_text(encoding="utf-8")))
-    whole = [span for span in spans if re.match(r"(\.venv/bin|docker-compose exec node1 )", span)]
+    whole = [span for span in spans if re.match(r"(\.venv/bin|docker compose exec node1 )", span)]
     for line in (*lines(page), *whole):
         if _COORD.match(line):
             yield words(_COORD.sub("", line))

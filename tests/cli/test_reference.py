@@ -53,7 +53,8 @@ def test_environment_variables():
     """COORD_PARENT_FD is internal to ``coord dev``."""
     used = {
         name
-        for file in (REPOSITORY / "coord/cli").rglob("*.py")
+        for package in ("coord/cli", "coord/agent")
+        for file in (REPOSITORY / package).rglob("*.py")
         for name in re.findall(r'"(COORD_\w+)"', file.read_text(encoding="utf-8"))
     }
 
