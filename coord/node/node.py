@@ -109,6 +109,7 @@ class Node:
         self.registry = WatchRegistry()
         self.rounds = ReadRounds()
         self.slices = TimeSlices(scheduler, clock)
+        self.driver.applier.report = self.slices.report
         self.turns = Turns(self.slices)
         self.reads = ReadServer(self.reader, self.registry, clock)
         self.streams = Streams(self.registry, self.reader, store, self.turns)
@@ -122,16 +123,7 @@ class Node:
         self.features = FeatureKeeper(self.driver, store, self.id, settings.feature_level)
         self.housekeeping = Housekeeping(self.driver, store, log_writer)
         self._make_accounts(offload or _inline(scheduler), random_bytes)
-        self.admin = Admin(
-            self.driver,
-            store,
-            self.reader,
-            self.keeper,
-            self.housekeeping,
-            self._status_dict,
-            settings.super_digest,
-            self.account_admin,
-        )
+        self.admin = self._make_admin()
         self.gateway = self._make_gateway(scheduler, random_bytes)
         self.gateway.attachments = self._attachments(random_bytes)
         self.admin.gateway = self.gateway
@@ -168,6 +160,18 @@ class Node:
         )
         self.account_admin = AccountAdmin(
             store, forwarder, barrier, hashing, clock, random_bytes, settings.super_digest
+        )
+
+    def _make_admin(self) -> Admin:
+        return Admin(
+            self.driver,
+            self.store,
+            self.reader,
+            self.keeper,
+            self.housekeeping,
+            self._status_dict,
+            self.settings.super_digest,
+            self.account_admin,
         )
 
     def _make_gateway(self, scheduler: Scheduler, random_bytes: Callable[[int], bytes]) -> Gateway:
