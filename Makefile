@@ -32,6 +32,7 @@
 #   make bench            compare both builds with ZooKeeper and etcd and rewrite the performance
 #                         page; 40 minutes. BENCH='--quick' or other options only print results
 #   make image            the container image coord:local (BASE=python:3.12-slim-bookworm)
+#   make demo-image       the compose demo's image, with HAProxy
 #   make docs             the documentation site, in build/site
 #   make node-client      install the Node.js ZooKeeper client for the tests; needs npm
 #   make clean            remove everything that these targets created
@@ -75,7 +76,7 @@ INSTALL := $(BIN)/python -m pip install --quiet
 .PHONY: help docs run test test-long test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
-	image base-image compose-test demo fuzz
+	image base-image demo-image compose-test demo fuzz
 
 help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
@@ -241,6 +242,10 @@ image: $(MADE)
 
 base-image:
 	@deploy/base-image.sh
+
+demo-image: image
+	@docker build --quiet --target demo --build-arg BASE=$(BASE) --build-arg WHEELS=build/wheels \
+	  --tag coord-demo:local .
 
 compose-test: $(VENV)/.has-test image
 	@COORD_BASE=$(BASE) $(BIN)/python -m tests.compose
