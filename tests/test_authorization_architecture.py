@@ -19,6 +19,7 @@ RESERVED = {
         "forms.py",
         "acl.py",
         "acl_syntax.py",
+        "audit.py",
         "inheritance.py",
         "recipe_steps.py",
     },
