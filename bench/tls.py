@@ -2,7 +2,7 @@
 
 Rates: a plaintext and a TLS cluster of three servers take turns. The generator keeps 16 requests in
 flight on each of 16 ZooKeeper-protocol connections and only counts replies, so that the servers are
-the bottleneck. Storm: library clients of the leader all lose their connections at the same moment.
+the bottleneck. Storm: clients of the leader all drop their connections and resume their sessions.
 """
 
 from __future__ import annotations
@@ -29,18 +29,15 @@ from coord.cli.security.authority import CertificateDirectory
 from coord.model.errors import CoordError
 from coord.tls.authority import Holder
 from coord.tls.stream import dial
-from coord_client import Client, connect
-from coord_client.hosts import Host
-from coord_client.settings import SessionSettings
+from coord_client import connect
 from coord_client.tls import tls_context
-from coord_client.transport import Link, TcpDialer
 
 CONNECTIONS: Final = 16
 DEPTH: Final = 16
 VALUE: Final = b"x" * 100
-SESSION_MS: Final = 30_000
+SESSION_MS: Final = 60_000
 STORM_S_MAX: Final = 120.0
-OPENED_AT_ONCE: Final = 20
+OPENED_AT_ONCE: Final = 100
 _INT: Final = struct.Struct(">i")
 
 
@@ -147,38 +144,59 @@ async def rate(cluster: Plain, work: str, seconds: float) -> float:
     return result
 
 
-class Dialer(TcpDialer):
-    """Remembers its latest connection, so that it can be dropped."""
+class Returning(asyncio.Protocol):
+    """A ZooKeeper session that only connects. The library is not used, because it would pace the
+    handshakes of one process, and clients on separate hosts do not wait for each other."""
 
-    link: Link
+    def __init__(self, port: int, tls: ssl.SSLContext) -> None:
+        self.transport: asyncio.Transport
+        self._port, self._tls = port, tls
+        self._session = bytes(8) + _sized(bytes(16))
+        self._reply: asyncio.Future[bytes]
 
-    async def __call__(self, host: Host, link: Link) -> None:
-        """Connect."""
-        self.link = link
-        await super().__call__(host, link)
+    def data_received(self, data: bytes) -> None:
+        """The connect response."""
+        if not self._reply.done():
+            self._reply.set_result(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """No response will come."""
+        del exc
+        self.data_received(b"")
+
+    async def attach(self) -> bool:
+        """Open or resume the session, retrying until a server answers. False if it has expired."""
+        reply = b""
+        while not reply:
+            with contextlib.suppress(OSError):
+                self.transport = stream = await dial(HOST, self._port, self._tls, HOST)
+                self._reply = asyncio.get_running_loop().create_future()
+                stream.attach(self)
+                stream.write(_sized(struct.pack(">iqi", 0, 0, SESSION_MS) + self._session))
+                reply = await self._reply
+        self._session = reply[12:40]
+        return reply[8:12] != bytes(4)
 
 
 async def storms(cluster: Plain, count: int, runs: int) -> bool:
-    """Print the outcome of each storm; True if none caused an election or cost a session."""
-    leader = cluster.address((await cluster.statuses())[0]["leader"] - 1)
-    dialers = [Dialer(cluster.tls) for _ in range(count)]
-    clients = [Client(leader, SessionSettings(SESSION_MS), dial=each) for each in dialers]
-    seconds, elections = [], 0
-    try:
-        for at in range(0, count, OPENED_AT_ONCE):
-            await asyncio.gather(*(each.start() for each in clients[at : at + OPENED_AT_ONCE]))
-        sessions = [client.session_id for client in clients]
-        for _ in range(runs):
-            term = max(status["term"] for status in await cluster.statuses())
-            start_s = time.perf_counter()
-            for each in dialers:
-                each.link.abort("dropped by the benchmark")
-            await asyncio.gather(*(each.exists("/", timeout_s=STORM_S_MAX) for each in clients))
-            seconds.append(time.perf_counter() - start_s)
-            elections += max(status["term"] for status in await cluster.statuses()) - term
-        lost = sum(each.session_id != old for each, old in zip(clients, sessions, strict=True))
-    finally:
-        await asyncio.gather(*(each.close() for each in clients), return_exceptions=True)
+    """Print the outcome of the storms; True if none caused an election or cost a session."""
+    assert cluster.tls is not None
+    leader = (await cluster.statuses())[0]["leader"] - 1
+    clients = [Returning(cluster.port + leader, cluster.tls) for _ in range(count)]
+    for at in range(0, count, OPENED_AT_ONCE):
+        await asyncio.gather(*(each.attach() for each in clients[at : at + OPENED_AT_ONCE]))
+    seconds, elections, lost = [], 0, 0
+    for _ in range(runs):
+        term = max(status["term"] for status in await cluster.statuses())
+        start_s = time.perf_counter()
+        for each in clients:
+            each.transport.abort()
+        async with asyncio.timeout(STORM_S_MAX):
+            lost += (await asyncio.gather(*(each.attach() for each in clients))).count(False)
+        seconds.append(time.perf_counter() - start_s)
+        elections += max(status["term"] for status in await cluster.statuses()) - term
+    for each in clients:
+        each.transport.abort()
     print(
         f"{count} TLS clients reconnect in {_spread(seconds, '.1f')} s;"
         f" {elections} elections and {lost} lost sessions in {runs} runs"

@@ -154,7 +154,7 @@ def describe(node: StatusSource) -> NodeStatus:
         feature_level=machine.feature_level,
         sessions=len(machine.sessions),
         connections=len(node.gateway.connections),
-        watches=node.registry.counts().watches,
+        watches=node.registry.total(),
         writes_in_flight=node.gateway.admission.writes_in_flight,
         writes_allowed=node.store.writes_allowed(),
         applied_entries=node.driver.applied_entries,

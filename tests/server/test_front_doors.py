@@ -13,10 +13,13 @@ import pytest
 from coord.model import requests as rq
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
 from coord.node.gateway.connection import Connection
+from coord.node.time_slices import TimeSlices
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.listener import ClientListener
 from coord.server.newcomers import Newcomers
+from coord.tls.failures import TLS_NOT_ENABLED
+from tests.node.single import Hands
 from tests.protocol import jute
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
@@ -32,6 +35,8 @@ class House:
         self.connections: list[Connection] = []
         self.asked: list[Any] = []
         self.ended: list[str] = []
+        self.slices = TimeSlices(Hands(), Hands())
+        self.slices.left = 10**9
         self.listener = ClientListener(
             self,  # type: ignore[arg-type]  # a gateway, as far as a connection uses it
             connections_max=10,
@@ -175,3 +180,12 @@ async def test_a_reply_may_be_longer_than_what_may_lie_unread(house: House) -> N
 async def _until(holds: Callable[[], bool]) -> None:
     while not holds():
         await asyncio.sleep(0)
+
+
+async def test_tls_on_a_plaintext_port_is_named(house: House, caplog) -> None:
+    """A silent close would leave both ends without a cause."""
+    reader, writer = await house.says(b"\x16\x03\x01")
+
+    assert await reader.read() == TLS_NOT_ENABLED
+    assert "TLS is not enabled on this port" in caplog.text
+    writer.close()
