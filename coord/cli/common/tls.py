@@ -47,6 +47,11 @@ def pop_context(values: dict[str, Any]) -> ssl.SSLContext | None:
 
     Raises ConfigError.
     """
+    source = click.get_current_context().get_parameter_source
+    if source("tls_dir") is click.core.ParameterSource.COMMANDLINE:
+        # A flag outranks the environment, which may name the files of another identity.
+        variable = click.core.ParameterSource.ENVIRONMENT
+        values.update({f"tls_{name}": None for name in _PATHS if source(f"tls_{name}") is variable})
     directory, ca, cert, key = paths = [values.pop(f"tls_{name}") for name in _PATHS]
     wanted = values.pop("tls")
     if wanted is False or not (wanted or any(paths)):

@@ -29,6 +29,7 @@ from coord.server.http.context.services import SERVICES, Services
 from coord.server.http.monitoring import metrics
 from coord.server.http.monitoring.health import readiness
 from coord.server.http.ui import feed_stream, page
+from coord.tls.acceptor import FailureLog
 
 if TYPE_CHECKING:
     from coord.node.node import Node
@@ -51,6 +52,7 @@ STOP_WITHIN_S: Final = 0.5
 Accept = Callable[[], asyncio.BaseProtocol]
 
 log = logging.getLogger(__name__)
+_TLS_FAILURES: Final = FailureLog("http")
 
 
 def make_application(
@@ -203,6 +205,8 @@ class _Connection(web.RequestHandler):
         message: str | None = None,
     ) -> web.StreamResponse:
         """The answer to it, after which the connection is closed."""
+        if "HTTPS traffic" in (message or ""):  # aiohttp has recognised a TLS handshake.
+            _TLS_FAILURES.add_unexpected_tls(request.remote or "")
         super().handle_error(request, status, exc, message)
         # After the colon aiohttp quotes the offending line, which may hold a credential.
         answer = problem(

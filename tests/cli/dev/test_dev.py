@@ -375,3 +375,19 @@ def test_leadership_outlives_the_raft_leader(tmp_path: Path) -> None:
 
         assert holder.returncode == 7
         assert dev.run("get", "/state").stdout == "after"
+
+
+@pytest.mark.long
+def test_tls_needs_no_preparation(tmp_path: Path) -> None:
+    """The certificates are made, and a command without them is told what is missing."""
+    dev = Dev(tmp_path, dev_port(3), "--nodes", "1", "--tls")
+    try:
+        served = dev.run("status", "--tls-dir", str(tmp_path / "certs" / "client"))
+        refused = dev.run("status")
+    finally:
+        dev.stop()
+
+    assert served.returncode == exits.OK
+    assert "required" in served.stdout
+    assert refused.returncode == exits.UNAVAILABLE
+    assert "the server requires TLS" in refused.stdout

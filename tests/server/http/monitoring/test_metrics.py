@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from coord.app.tls import ServerTls
 from coord.model import requests as rq
 from coord.node.access import NodeAccess
+from coord.node.gateway.audit import Audit
+from coord.server.audit_file import AuditFile
 from coord.server.http.monitoring.metrics import METRICS, make_exposition
 from tests.node.single import Single, create
 from tests.server.http.conftest import House
+from tests.tls.pki import Pki, configured
 
 ROOT = Path(__file__).parents[4]
 DOCS = ROOT / "docs" / "reference" / "metrics.md"
@@ -38,7 +44,7 @@ def test_every_metric_is_told_and_documented() -> None:
         assert f"`{name}`" in page, name
 
 
-def test_what_is_documented_is_told() -> None:
+def test_what_is_documented_is_told(tmp_path: Path) -> None:
     """Also those that have no sample yet; writes of the log are timed where a thread does them."""
     rows = re.findall(r"^\| (`coord_.*?) \|", DOCS.read_text(encoding="utf-8"), re.MULTILINE)
     documented = {
@@ -46,7 +52,11 @@ def test_what_is_documented_is_told() -> None:
         for row in rows
         for name in re.findall(r"`(coord_\w+)`", row)
     }
-    text = make_exposition(NodeAccess(Single().node))().decode()
+    node, tls = Single().node, ServerTls(configured(Pki(tmp_path).server()))
+    node.settings = replace(node.settings, network_status=lambda: {"tls": tls.status()})
+    with closing(AuditFile(tmp_path / "audit.log", 1)) as sink:
+        node.gateway.audit = Audit(sink, reads=False)
+        text = make_exposition(NodeAccess(node))().decode()
     told = set(re.findall(r"^# HELP (coord_\w+) ", text, re.MULTILINE))
     assert documented == told | {"coord_log_write_seconds"}
 
