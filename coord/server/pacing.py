@@ -23,6 +23,8 @@ log = logging.getLogger(__name__)
 HEARTBEAT_BYTES_MAX: Final = 16
 """A read this short, such as a heartbeat of either protocol, never waits."""
 PIECE_BYTES_MIN: Final = 1 * KIB
+INLINE_BYTES_MAX: Final = 16 * KIB
+"""More input than this is a long job: one transaction can take 20 ms to decode."""
 HELD_WRITES_MAX: Final = 64
 HELD_WRITE_BYTES_MAX: Final = 16 * KIB
 READ_WORK: Final = 16
@@ -70,12 +72,18 @@ class PacedConnection(ClientConnection):
             self._input += data
         elif size <= PIECE_BYTES_MIN and (slices.left > 0 or size <= HEARTBEAT_BYTES_MAX):
             ClientConnection.data_received(self, data)
-            slices.charge(READ_WORK + (size + self._undecoded >> 2))
+            slices.charge(READ_WORK + (size + self._undecoded >> 3))
             self._undecoded = 0
+        elif size + self._undecoded > INLINE_BYTES_MAX:
+            self._hold(data)
+            slices.add(self._feed_rest, self._describe)
         elif rest := self._feed(data):
-            self._input = rest
-            super().pause_reading()
+            self._hold(rest)
             slices.defer(self._feed_rest, self._describe)
+
+    def _hold(self, data: bytes) -> None:
+        self._input = data
+        super().pause_reading()
 
     def _feed(self, data: bytes) -> bytes:
         slices, conn, at = self._slices, self._conn, 0

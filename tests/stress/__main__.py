@@ -55,6 +55,8 @@ async def _run(cluster, name, root, size):
             await CASES[name][0](world, root, size)
     except (AssertionError, CoordError, EOFError, OSError) as error:
         result.errors.append(f"{type(error).__name__}: {error}")
+        for node in cluster.nodes.values():
+            print(*node.log().splitlines()[-10:], sep="\n", file=sys.stderr)
     return result
 
 

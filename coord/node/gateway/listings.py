@@ -28,7 +28,7 @@ LISTED_BYTES_AT_ONCE: Final = 1 * MIB
 """... unless their records are larger than this."""
 LISTED_BETWEEN: Final = 200
 """A list this short is read on arrival and not kept."""
-NAME_WORK: Final = 2
+NAME_WORK: Final = 3
 CHUNK_NAMES: Final = 128
 LISTINGS_KEPT: Final = 8
 LISTING_BYTES_KEPT: Final = 32 * MIB

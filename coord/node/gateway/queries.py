@@ -5,6 +5,7 @@ Long requests run in time slices.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
@@ -75,7 +76,7 @@ class Questions:
         elif self._turns.slices.left <= 0:
             self._turns.postpone(conn, xid, request)
         else:
-            self._answer(conn, xid, request, self._multi_reading())
+            self._answer(conn, xid, request, partial(self._multi_read, listings={}))
 
     def _in_turns(self, conn: Connection, xid: int, request: Any, answer: _Answer) -> None:
         self._turns.add(conn, lambda: self._answer(conn, xid, request, answer), request)
@@ -103,29 +104,36 @@ class Questions:
     def _multi_reading(self) -> _Answer:
         """Reads child lists in slices. They stay current, so the last slice has one revision."""
         listings: dict[rq.Children, Listing] = {}
+        done = size = 0
 
         def read_on(conn: Connection, request: rq.MultiRead) -> tuple[Any, ...] | None:
+            nonlocal done, size
             if len(request.reads) > TXN_OPERATIONS_MAX:
                 raise TooLargeError(f"a multiRead can have at most {TXN_OPERATIONS_MAX} reads")
-            size, has_read = 0, False
-            for read in request.reads:
-                if type(read) is not rq.Children or read.limit:
-                    continue
-                try:
-                    stat = self._reads.check_readable(conn, read.path)
-                except (NoNodeError, NoAuthError):
-                    continue
-                listing = listings[read] = self._listings.current(self._reads.reader, read, stat)
-                while not listing.is_complete and size + listing.wire_bytes <= MULTI_READ_BYTES_MAX:
-                    if has_read and self._turns.slices.left <= 0:
-                        return None
-                    has_read = True
-                    self._turns.slices.charge(listing.read_on(self._reads.reader))
-                size += listing.wire_bytes
-                _check_size(size)
+            while done < len(request.reads):
+                read = request.reads[done]
+                listing = self._prepare(conn, read, listings) if type(read) is rq.Children else None
+                _check_size(size + (listing.wire_bytes if listing else 0))
+                if listing is None or listing.is_complete:
+                    done, size = done + 1, size + (listing.wire_bytes if listing else 0)
+                if listing is not None and self._turns.slices.left <= 0:
+                    return None
             return self._multi_read(conn, request, listings)
 
         return read_on
+
+    def _prepare(
+        self, conn: Connection, read: rq.Children, listings: dict[rq.Children, Listing]
+    ) -> Listing | None:
+        """Read a slice of a multiRead's child list. None if the read will fail."""
+        try:
+            stat = self._reads.check_readable(conn, read.path)
+        except (NoNodeError, NoAuthError):
+            return None
+        listing = listings[read] = self._listings.current(self._reads.reader, read, stat)
+        work = 0 if listing.is_complete else listing.read_on(self._reads.reader)
+        self._turns.slices.charge(work + 4 * READ_WORK)
+        return listing
 
     def _multi_read(
         self, conn: Connection, request: rq.MultiRead, listings: dict[rq.Children, Listing]
@@ -135,11 +143,7 @@ class Questions:
         self._turns.slices.charge(READ_WORK * len(request.reads))
         for read in request.reads:
             try:
-                if type(read) is rq.Children and not read.limit:
-                    stat = self._reads.check_readable(conn, read.path)
-                    body = self._listed(conn, read, listings[read], stat)
-                else:
-                    body = self._reads.read(conn, read)
+                body = self._prepared(conn, read, listings) or self._reads.read(conn, read)
             except StorageError:
                 raise
             except CoordError as error:
@@ -149,6 +153,16 @@ class Questions:
             _check_size(size)
             results.append((OK, *body))
         return tuple(results)
+
+    def _prepared(
+        self, conn: Connection, read: Any, listings: dict[rq.Children, Listing]
+    ) -> tuple[Any, ...] | None:
+        """None if no list was prepared, or if its znode has been replaced since."""
+        listing = listings.get(read) if type(read) is rq.Children else None
+        if listing is None or not listing.is_complete:
+            return None
+        stat = self._reads.check_readable(conn, read.path)
+        return self._listed(conn, read, listing, stat) if listing.is_of(stat) else None
 
     def _ephemerals(self, conn: Connection, request: rq.Ephemerals) -> tuple[Any, ...]:
         owned = self._reads.reader.owners(conn.session)

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
     from coord.watch.registry import WatchRegistry
 
-READ_WORK: Final = 6
+READ_WORK: Final = 8
+ACL_ENTRY_WORK: Final = 4
 PINNED_LIFETIME_MS: Final = 60_000
 """A paged listing that keeps asking for pages ends after this long."""
 
@@ -213,7 +214,7 @@ class ReadServer:
         found = reader.children(request.path, request.after, page_size(request))
         assert found is not None, "the znode was found at this revision"
         names, stat, more = found
-        self.slices.left -= NAME_WORK * len(names)
+        self.slices.left -= NAME_WORK * (len(names) + 10)
         return self.listed(conn, request, names, stat, more=more)
 
     def directory(self, conn: Connection, request: rq.Children) -> tuple[TreeReader, bytes]:
@@ -262,12 +263,12 @@ class ReadServer:
         del conn
         return (request.path,)
 
-    @staticmethod
-    def _check(conn: Connection, reader: TreeReader, path: str, wanted: int) -> None:
+    def _check(self, conn: Connection, reader: TreeReader, path: str, wanted: int) -> None:
         """Called right after ``reader`` found ``path``."""
         if reader.is_restricted:
             found = reader.acl(path)
             assert found is not None, "the znode was found in the same transaction"
+            self.slices.left -= ACL_ENTRY_WORK * len(found[0])
             authorization.require(path, found[0], wanted, conn.identities_here)
 
 

@@ -15,6 +15,7 @@ from coord.model.errors import NoAuthError, NoNodeError, TooLargeError
 from coord.model.limits import MIB
 from coord.model.paths import ROOT
 from coord.model.znode import Stat
+from coord.node.gateway.reads import ACL_ENTRY_WORK
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
@@ -31,6 +32,7 @@ LIST_ENTRIES_MAX: Final = 10_000
 LIST_BYTES_MAX: Final = 1 * MIB
 ENTRIES_AT_ONCE: Final = 400
 ENTRY_WORK: Final = 10
+SHARED_ACL_ENTRIES_MAX: Final = 4
 PINNED_MAX: Final = 4
 """Listings in progress. A request that finds no room advances the oldest instead."""
 KEPT_MAX: Final = 8
@@ -53,18 +55,19 @@ class Subtree:
         self._request = request
         self._who = who
         self._acls: list[tuple[Acl, ...]] = []
-        self._hides = False
+        self._is_private = False
+        """It leaves out znodes, or has ACLs that are too long to check for another client."""
+        self._work = 0
         self._steps = self._build()
 
     def step(self) -> int:
         """Do one slice and return its work. The first must follow the constructor at once."""
-        self.is_idle = False
+        self.is_idle, self._work = False, 0
         if next(self._steps, True):
             self._finish()
-            return ENTRY_WORK * (ENTRIES_AT_ONCE if self.is_pinned else len(self.entries))
-        if not self.is_pinned:
+        elif not self.is_pinned:
             self._reader, self.is_pinned = self._reader.pin(), True
-        return ENTRY_WORK * ENTRIES_AT_ONCE
+        return self._work
 
     def abandon(self) -> None:
         """Release the pinned tree. A request that still waits for this listing starts another."""
@@ -79,10 +82,10 @@ class Subtree:
 
     def suits(self, who: Who, since: int) -> bool:
         """Whether a listing made for ``who`` at or after ``since`` could have been this one."""
-        if self._hides and (who != self._who or self.revision < since):
-            return False
+        if who == self._who:
+            return not self._is_private or self.revision >= since
         pairs = zip(self.entries, self._acls, strict=True)
-        return all(allows(entry[0], acl, READ, who) for entry, acl in pairs)
+        return not self._is_private and all(allows(it[0], acl, READ, who) for it, acl in pairs)
 
     def update(self, changes: Sequence[Change]) -> None:
         """Note whether an applied batch has changed the subtree."""
@@ -105,16 +108,9 @@ class Subtree:
                 yield False
             page, more = self._reader.look(request.path, after, ENTRIES_AT_ONCE, self._enters)
             for path, stat in page:
-                found = self._reader.acl(path)
-                assert found is not None, "the znode was listed at this revision"
-                # Filter first: the size limit must not reveal the size of a protected value.
-                if allows(path, found[0], READ, self._who):
-                    self.entries.append((path, None, stat))
-                    self._acls.append(found[0])
-                    size += len(path) + 80
-                    size += Stat.unpack(stat).data_length if request.with_values else 0
-                else:
-                    self._hides = True
+                if self._work > ENTRY_WORK * ENTRIES_AT_ONCE:
+                    yield False
+                size += self._add(path, stat)
             room -= len(page)
             if room < 0 or size > LIST_BYTES_MAX:
                 self.is_too_large = True
@@ -123,10 +119,26 @@ class Subtree:
         if request.with_values:
             yield from self._read_values()
 
+    def _add(self, path: str, stat: bytes) -> int:
+        """Add a znode if it is readable, and return its size in the reply."""
+        found = self._reader.acl(path)
+        assert found is not None, "the znode was listed at this revision"
+        acl = found[0]
+        self._work += ENTRY_WORK + ACL_ENTRY_WORK * (len(acl) - 1)
+        # Filter first: the size limit must not reveal the size of a protected value.
+        is_readable = allows(path, acl, READ, self._who)
+        self._is_private |= not is_readable or len(acl) > SHARED_ACL_ENTRIES_MAX
+        if not is_readable:
+            return 0
+        self.entries.append((path, None, stat))
+        self._acls.append(() if self._is_private else acl)
+        return len(path) + 80 + (Stat.unpack(stat).data_length if self._request.with_values else 0)
+
     def _read_values(self) -> Iterator[bool]:
         for at, (path, _, stat) in enumerate(self.entries):
-            if self.is_pinned and not at % (2 * ENTRIES_AT_ONCE):
+            if self._work > ENTRY_WORK * ENTRIES_AT_ONCE:
                 yield False
+            self._work += ENTRY_WORK // 2
             found = self._reader.get(path)
             assert found is not None, "the znode was listed at this revision"
             self.entries[at] = (path, found[0], stat)
