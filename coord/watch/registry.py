@@ -189,16 +189,21 @@ class WatchRegistry:
 
     def drop_owner(self, owner: Owner) -> None:
         """Forget a connection and all its watches; an unknown one is no error."""
-        self.standing.drop_owner(owner)
-        owned = self._owned.pop(owner, None)
-        if owned is None:
-            return
-        for path in owned.data:
-            _discard(self._data, path, owner)
-        for path in owned.child:
-            _discard(self._child, path, owner)
-        for stream in owned.streams.values():
-            _discard(self._table_of(stream), stream.path, stream)
+        self.drop_some(owner, self._watches_max)
+
+    def drop_some(self, owner: Owner, limit: int) -> bool:
+        """Forget up to ``limit`` of a connection's watches of each kind; True if none is left."""
+        self.standing.drop_some(owner, limit)
+        owned = self._owned.get(owner)
+        if owned is not None:
+            for paths, table in ((owned.data, self._data), (owned.child, self._child)):
+                for _ in range(min(limit, len(paths))):
+                    _discard(table, paths.popitem()[0], owner)
+            for _ in range(min(limit, len(owned.streams))):
+                stream = owned.streams.popitem()[1]
+                _discard(self._table_of(stream), stream.path, stream)
+            self._forget_if_empty(owner, owned)
+        return not self.count_of(owner)
 
     def _forget_if_empty(self, owner: Owner, owned: _Owned) -> None:
         if not len(owned):

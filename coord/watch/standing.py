@@ -69,14 +69,15 @@ class StandingWatches:
             del self._owned[owner]
         return True
 
-    def drop_owner(self, owner: Owner) -> None:
-        """Forget a connection's watches."""
-        owned = self._owned.pop(owner, None)
+    def drop_some(self, owner: Owner, limit: int) -> None:
+        """Forget up to ``limit`` of a connection's watches of each kind."""
+        owned = self._owned.get(owner)
         if owned is not None:
-            for path in owned.plain:
-                self._discard(owner, path, False)
-            for path in owned.recursive:
-                self._discard(owner, path, True)
+            for paths, recursive in ((owned.plain, False), (owned.recursive, True)):
+                for _ in range(min(limit, len(paths))):
+                    self._discard(owner, paths.popitem()[0], recursive)
+            if not len(owned):
+                del self._owned[owner]
 
     def _discard(self, owner: Owner, path: str, recursive: bool) -> None:
         table = self._table(recursive)

@@ -17,6 +17,7 @@ import json
 import resource
 import sys
 import tempfile
+import traceback
 from pathlib import Path
 
 from coord_client.errors import CoordError
@@ -55,6 +56,7 @@ async def _run(cluster, name, root, size):
             await CASES[name][0](world, root, size)
     except (AssertionError, CoordError, EOFError, OSError) as error:
         result.errors.append(f"{type(error).__name__}: {error}")
+        traceback.print_exc()
         for node in cluster.nodes.values():
             print(*node.log().splitlines()[-10:], sep="\n", file=sys.stderr)
     return result

@@ -35,6 +35,8 @@ APPLY_ENTRIES_MAX: int = 4_096
 """Not Final: a compiled copy would hold the number, and simulated nodes are given smaller ones."""
 APPLY_BYTES_MAX: Final = 64 * KIB
 """Commands in one batch, unless the first is larger. A batch is published in one step."""
+APPLY_CHANGES_MAX: Final = 1_000
+"""A short command that ends a session can make 10,000 changes."""
 APPLY_RETRY_MS: Final = 200
 APPLY_FAILURES_TO_LEAVE: Final = 10
 """After 2 s of failed applies a leader hands over."""
@@ -164,7 +166,7 @@ class Applier:
                 return not machine.must_fold
         if self._applying is None:
             self._current = self._take_committed()
-            self._applying = machine.apply_steps(self._current)
+            self._applying = machine.apply_steps(self._current, APPLY_CHANGES_MAX)
         try:
             next(self._applying)
         except StopIteration as end:
@@ -210,10 +212,8 @@ class Applier:
         if room < 0 and len(taken) == 1:
             whole = taken[0]
             head = taken[0] = cut_to_bytes(whole, APPLY_BYTES_MAX)
-            if tail := whole.payloads[len(head.payloads) :]:
-                self._committed.insert(
-                    0, LogSlice(Index(head.last + 1), head.term, head.kind, tail)
-                )
+            if head.last < whole.last:
+                self._committed.insert(0, _after(whole, head.last))
         taken, rest = cut_batch(taken)
         self._committed[:0] = rest
         return taken
@@ -231,6 +231,9 @@ class Applier:
             self._scheduler.call_soon(unpause)
 
     def _applied(self, batch: AppliedBatch) -> None:
+        if batch.last < self._current[-1].last:
+            left = [_after(it, batch.last) for it in self._current if it.last > batch.last]
+            self._committed[:0] = left
         self._apply_failures = 0
         self.applied_entries += batch.last - batch.first + 1
         self.raft.applied(Index(batch.last))
@@ -244,3 +247,9 @@ class Applier:
             confirmed = max(confirmed, self._reads.popleft()[0])
         if confirmed:
             self._events.on_reads_confirmed(confirmed)
+
+
+def _after(piece: LogSlice, index: int) -> LogSlice:
+    """The entries of a slice that follow ``index``."""
+    first = max(piece.first, index + 1)
+    return LogSlice(Index(first), piece.term, piece.kind, piece.payloads[first - piece.first :])

@@ -105,6 +105,9 @@ class CatchUp:
         while True:
             missed = self._past.after(self._reader(), revision, request.path)
             self._slices.charge(STREAM_WORK + CHANGE_WORK * missed.work)
+            if missed.end == revision < self._reader().revision:
+                yield False  # The next revision is long, and not read to its end yet.
+                continue
             events = yield from self._readable(conn, request, missed)
             if events and request.mode == StreamMode.ONE_SHOT:
                 yield from self._send(conn, stream, events[:1], missed.unread)

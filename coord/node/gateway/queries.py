@@ -54,7 +54,7 @@ class Questions:
         rq.WhoAmI,
     )
 
-    def __init__(self, reads: ReadServer, turns: Turns, _super_digest: str = "") -> None:
+    def __init__(self, reads: ReadServer, turns: Turns) -> None:
         self.gateway: Responder
         self._reads = reads
         self._turns = turns

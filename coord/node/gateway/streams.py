@@ -45,6 +45,8 @@ PUBLISHED_BYTES_MAX: Final = 4 * MIB
 HEAVY_BYTES: Final = 8 * KIB
 """A connection with fewer bytes of events always gets them at once: replay would cost more."""
 SAMPLED_EVENTS: Final = 16
+DROPPED_ON_CLOSE: Final = 64
+DROPPED_AT_ONCE: Final = 2_000
 BOOKMARKS_AT_ONCE: Final = 500
 
 
@@ -281,8 +283,10 @@ class Streams:
         return self.registry.count_of(conn) > 0 or bool(conn.pause_reasons & int(Pause.REPLAY))
 
     def drop(self, conn: Connection) -> None:
-        """The connection is gone, its watches with it."""
-        self.registry.drop_owner(conn)
+        """The connection is gone, its watches with it. Until all are, their events go nowhere."""
+        if not self.registry.drop_some(conn, DROPPED_ON_CLOSE):
+            job = partial(self.registry.drop_some, conn, DROPPED_AT_ONCE)
+            self._turns.slices.add(job, lambda: {"request": "drop watches"})
 
 
 def _one_shot(conn: Connection, event: WatchEvent, shared: dict[int, bytes]) -> bytes:

@@ -6,6 +6,7 @@ After a failover, many clients resume at once and need mostly the same changes.
 from __future__ import annotations
 
 from bisect import bisect_right
+from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -13,6 +14,8 @@ from coord.model.limits import KIB, MIB
 from coord.model.paths import parent_of
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from coord.model.events import Change
     from coord.store.query.history import Unread
     from coord.store.query.reader import TreeReader
@@ -21,6 +24,8 @@ REPLAY_CHANGES: Final = 256
 """Changes of history read at a time: about 5 ms, ..."""
 REPLAY_BYTES: Final = 1 * MIB
 """... unless their values come to more: then a slice ends behind the revision that has it."""
+LONG_REVISION_CHANGES: Final = 512
+"""A slice is cut short past this, and a revision that is longer is read in steps."""
 PAST_BYTES_KEPT: Final = 32 * MIB
 """Of all slices together, but for the newest read."""
 _CHANGE_BYTES: Final = 1 * KIB
@@ -61,6 +66,8 @@ class Past:
     def __init__(self) -> None:
         self._kept: list[_Slice] = []
         self._size = 0
+        self._long: tuple[_Slice, Iterator[Change]] | None = None
+        """The long revision that is being read. Nothing else is read meanwhile."""
 
     def after(self, reader: TreeReader, revision: int, path: str) -> Missed:
         """What a stream on ``path`` has missed after ``revision``: a slice at most, and at most one
@@ -73,8 +80,8 @@ class Past:
             elif work:
                 break
             else:
-                piece = self._read(reader, revision, at)
-                work = len(piece.changes)
+                work = self._read(reader, revision, at) if self._long is None else self._read_long()
+                continue
             if path in piece.paths:
                 changes = piece.changes[bisect_right(piece.changes, revision, key=_revision) :]
                 return Missed(changes, piece.end, work + len(changes), piece.unread)
@@ -83,12 +90,13 @@ class Past:
 
     def forget(self) -> None:
         """Nobody resumes."""
+        self._long = None
         self._kept.clear()
         self._size = 0
 
-    def _read(self, reader: TreeReader, revision: int, at: int) -> _Slice:
-        """The slice after ``revision``, which becomes number ``at``: it ends where the next one
-        begins."""
+    def _read(self, reader: TreeReader, revision: int, at: int) -> int:
+        """Read the slice after ``revision``, which becomes number ``at``: it ends where the next
+        one begins. Returns the number of changes read, at least 1."""
         end = self._kept[at].after if at < len(self._kept) else reader.revision
         changes: list[Change] = []
         unread: Unread = {}
@@ -99,15 +107,35 @@ class Past:
             if size >= REPLAY_BYTES and change.revision > changes[-1].revision:
                 end = changes[-1].revision
                 break
+            if len(changes) == LONG_REVISION_CHANGES:
+                end = change.revision - 1
+                changes = [it for it in changes if it.revision <= end]
+                if not changes:
+                    unread = {}
+                    piece = _Slice(revision, end + 1, [], set(), 0, unread)
+                    self._long = piece, reader.changes_at(end + 1, unread)
+                    return LONG_REVISION_CHANGES
+                break
             changes.append(change)
             size += len(change.data or b"") + len(change.prev_data or b"")
         else:
             if len(changes) >= REPLAY_CHANGES:
                 end = changes[-1].revision
         size += _CHANGE_BYTES * (len(changes) + 1)
-        piece = _Slice(revision, end, changes, _concerned(changes), size, unread)
-        self._keep(piece, at)
-        return piece
+        self._keep(_Slice(revision, end, changes, _concerned(changes), size, unread), at)
+        return max(1, len(changes))
+
+    def _read_long(self) -> int:
+        assert self._long is not None
+        piece, rest = self._long
+        changes = list(islice(rest, LONG_REVISION_CHANGES))
+        piece.changes.extend(changes)
+        piece.paths.update(_concerned(changes))
+        if len(changes) < LONG_REVISION_CHANGES:
+            self._long = None
+            piece = piece._replace(size=_CHANGE_BYTES * len(piece.changes))
+            self._keep(piece, bisect_right(self._kept, piece.after, key=_after))
+        return LONG_REVISION_CHANGES
 
     def _keep(self, piece: _Slice, at: int) -> None:
         """The oldest go first: most streams are past them."""

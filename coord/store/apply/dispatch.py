@@ -9,9 +9,11 @@ import msgpack
 from coord.model import commands, requests
 from coord.model.errors import OK, NewerFormatError
 from coord.model.features import ACCOUNTS_LEVEL
+from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, Steps, obstacle
 from coord.store.apply.multi import apply_multi
+from coord.store.apply.quotas import measure_ahead
 from coord.store.apply.reaping import apply_reap
 from coord.store.apply.session_commands import (
     attach_session,
@@ -20,6 +22,7 @@ from coord.store.apply.session_commands import (
     expire_session,
     open_session,
 )
+from coord.store.apply.writes import apply_writes
 from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
 
 
@@ -32,6 +35,10 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
     match kind:
         case requests.MULTI:
             yield from _transaction(run, session, generation, seq, acked, arguments[0])
+        case requests.CREATE:
+            yield from measure_ahead(run.tree, arguments[0])
+            apply_writes(run, LogSlice(Index(index), Term(0), EntryKind.NORMAL, [payload]), 0, 1)
+            run.tree.measured = None
         case commands.OPEN_SESSION:
             open_session(run, *arguments)
         case commands.ATTACH_SESSION:

@@ -17,6 +17,7 @@ from coord.model.errors import (
 from coord.model.limits import TXN_BYTES_MAX, TXN_HISTORY_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.store.apply.batch import STEP_OPERATIONS, Outcome, Run
 from coord.store.apply.conditions import check, compare, guard, refuse
+from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
 from coord.store.apply.tree import Tree
 from coord.store.tables.records import Undo, roll_back
 
@@ -43,6 +44,8 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     failure: RequestError | None = None
     changed = kept = 0
     for operation in operations:
+        if operation[0] == requests.CREATE and operation[1].endswith(STATS_SUFFIX):
+            yield from measure_ahead(tree, operation[1])
         try:
             function = functions.get(operation[0]) or _unknown
             if tree.who is not None:
@@ -59,6 +62,8 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
         except RequestError as error:
             failure = error
             break
+        finally:
+            tree.measured = None
         if not len(results) % STEP_OPERATIONS:
             yield
     _watch(tree, None)

@@ -16,6 +16,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final, Protocol
 from zlib import crc32
 
@@ -35,6 +36,8 @@ from coord.store.tables.schema import (
 from coord.store.tables.write_behind import BehindWriter
 from coord.store.tables.znode_record import PATH_AT, Node, is_at
 
+COUNTED_AT_ONCE: Final = 2_000
+STATS_SUFFIX: Final = "/zookeeper_stats"
 _HOME: Final = QUOTA.encode()
 _SYSTEM: Final = b"/zookeeper"
 _LIMITS: Final = b"zookeeper_limits"
@@ -62,6 +65,7 @@ class QuotaTree(Protocol):
     nodes: Records
     limited: frozenset[bytes]
     over_quota: dict[str, str]
+    measured: tuple[bytes, int, int] | None
 
     def amend(self, key: bytes, record: bytes, data: bytes) -> None:
         """Replace a znode's data without a new version, history row or watch event."""
@@ -110,8 +114,23 @@ def node_came(tree: QuotaTree, raw: bytes) -> None:
     if root and name == _LIMITS:
         tree.limited |= {root}
     elif root and name == _STATS:
-        nodes, size = _measure(tree, root)
+        if tree.measured is None or tree.measured[0] != root:
+            for _ in _measure(tree, root):
+                pass
+        assert tree.measured is not None
+        _, nodes, size = tree.measured
+        tree.measured = None
         _write_stats(tree, root, {"count": nodes, "bytes": size})
+
+
+def measure_ahead(tree: QuotaTree, path: str) -> Iterator[None]:
+    """Count, in steps, the subtree that creating ``path`` would count. The caller creates the
+    znode next, and then resets ``measured``."""
+    tree.measured = (b"", 0, 0)
+    root, _ = _split(path.encode())
+    # Below /zookeeper, the create itself can change what is counted.
+    if has_counted(path) and not root.startswith(_SYSTEM):
+        yield from _measure(tree, root)
 
 
 def has_counted(path: str) -> bool:
@@ -188,30 +207,39 @@ def _write_stats(tree: QuotaTree, root: bytes, stats: Numbers) -> None:
     tree.amend(key, record, (text + ("=" if others else "") + "".join(others)).encode())
 
 
-def _measure(tree: QuotaTree, root: bytes) -> tuple[int, int]:
-    """(nodes, bytes of data) of a subtree as the batch sees it."""
+def _measure(tree: QuotaTree, root: bytes) -> Iterator[None]:
+    """Set ``measured`` to (root, znodes, bytes of data) of a subtree as the batch sees it."""
     record = tree.nodes.load(tree.keys.key(root))
     if record is None or not is_at(record, root):
-        return 0, 0
-    count, size, waiting = 1, Node.of(record).data_length, [root]
+        tree.measured = (root, 0, 0)
+        return
+    count, size, waiting, work = 1, Node.of(record).data_length, [(root, b"")], 0
     while waiting:
-        parent = waiting.pop()
-        for key, length, children in _stored_children(tree.txn, tree.tables, tree.keys, parent):
-            count += 1
+        parent, after = waiting.pop()
+        found = _stored_children(tree.txn, tree.tables, tree.keys, parent, after)
+        page = list(islice(found, COUNTED_AT_ONCE))
+        del found  # Its cursor must not outlive a pause.
+        if len(page) == COUNTED_AT_ONCE:
+            waiting.append((parent, page[-1][0][HASH_BYTES:]))
+        for key, length, children in page:
             size += length
             if children:
-                waiting.append(parent + b"/" + key[HASH_BYTES:])
-    return count, size
+                waiting.append((parent + b"/" + key[HASH_BYTES:], b""))
+        count += len(page)
+        work += len(page) + 10
+        if work >= COUNTED_AT_ONCE:
+            work = 0
+            yield
+    tree.measured = (root, count, size)
 
 
 def _stored_children(
-    txn: ReadTxn | WriteTxn, tables: Tables, keys: PathKeys, parent: bytes
+    txn: ReadTxn | WriteTxn, tables: Tables, keys: PathKeys, parent: bytes, after: bytes = b""
 ) -> Iterator[_Child]:
-    """A node's children. Raises CorruptionError. Counting a subtree holds up every member: this
-    is as short as it can be."""
+    """A node's children whose names sort after ``after``. Raises CorruptionError."""
     stem = parent + b"/"
     expected = len(stem) - HASH_BYTES
-    for key, record in txn.scan(tables.nodes, *children_range(keys.prefix(parent))):
+    for key, record in txn.scan(tables.nodes, *children_range(keys.prefix(parent), after)):
         crc, size, children, length = _counted(record)
         if crc32(record[CRC_BYTES:], crc32(key)) != crc:
             verify("nodes", key, record)

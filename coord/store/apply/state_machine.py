@@ -215,23 +215,28 @@ class StateMachine:
         assert batch is not None, "there is something to apply"
         return batch
 
-    def apply_steps(self, slices: list[LogSlice]) -> Generator[None, None, AppliedBatch]:
+    def apply_steps(
+        self, slices: list[LogSlice], changes_max: int = 0
+    ) -> Generator[None, None, AppliedBatch]:
         """``apply`` in steps of about 250 operations, so that others can be served in between.
 
         ``slices``: at most to the next sampled index (``cut_batch``). Nothing is visible before
-        the last step. Closing the generator early applies nothing.
+        the last step. Closing the generator early applies nothing. With ``changes_max``, the batch
+        ends early at a transaction or session end that brings it to that many changes.
         """
         assert not self._busy, "batches are applied one after the other"
         assert not self._is_sample_due, "the fold that samples the digest here has begun"
         self._busy = True
         try:
             with self._env.write() as txn:
-                run = self._run(txn)
+                run, term = self._run(txn), slices[0].term
                 for piece in slices:
                     assert piece.first == run.index + 1, "entries are applied in order"
-                    yield from self._piece(run, piece)
+                    term = piece.term
+                    if (yield from self._piece(run, piece, changes_max)):
+                        break
                 run.journal.write()
-                state = run.state(self._state, slices[-1].term)
+                state = run.state(self._state, term)
                 assert cut_batch(slices)[1] == [], "a sampled index ends its batch"
                 facts = dict(cast("BehindTable", self._tables.facts).fresh)
                 txn.commit()
@@ -332,13 +337,14 @@ class StateMachine:
         )
 
     @staticmethod
-    def _piece(run: Run, piece: LogSlice) -> Steps:
-        """Apply one slice."""
+    def _piece(run: Run, piece: LogSlice, changes_max: int) -> Generator[None, None, bool]:
+        """Apply one slice. True if the batch is full, which may leave a part of the slice."""
         if piece.kind is not EntryKind.NORMAL:
             yield from _apply_other(run, piece)
-            return
+            return False
+        is_full = False
         at, count, first = 0, len(piece.payloads), piece.first
-        while at < count:
+        while at < count and not is_full:
             if run.work >= STEP_OPERATIONS:
                 run.work = 0
                 yield
@@ -350,8 +356,10 @@ class StateMachine:
                 yield from apply_command(run, first + at, payload)
                 run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)
                 at += 1
+                is_full = 0 < changes_max <= len(run.tree.changes)
             if not run.index % JOURNAL_BLOCK_ENTRIES:
                 yield from end_block(run)
+        return is_full
 
     def _is_sampled(self, state: State) -> bool:
         """Whether the digest is sampled after this state's last entry."""

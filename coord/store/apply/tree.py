@@ -151,6 +151,7 @@ class Tree:
         "keys",
         "limited",
         "log_ms",
+        "measured",
         "nodes",
         "over_quota",
         "reap",
@@ -180,6 +181,8 @@ class Tree:
         self.tables = tables
         self.limited = limited
         self.over_quota: dict[str, str] = {}
+        self.measured: tuple[bytes, int, int] | None = None
+        """(root, znodes, bytes) of the subtree that the next create will ask for."""
         self.keys = keys
         self.sessions = sessions
         self.ephemerals_max = ephemerals_max

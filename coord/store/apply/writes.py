@@ -7,7 +7,7 @@ caller and errors are handled in separate functions.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final
 
 import msgpack
@@ -18,6 +18,8 @@ from coord.model.errors import OK, CorruptionError, RequestError
 from coord.raft.types import LogSlice
 from coord.store.apply.applied import Applied
 from coord.store.apply.batch import Outcome, Run, obstacle
+from coord.store.apply.quotas import STATS_SUFFIX
+from coord.store.apply.tree import Tree
 from coord.store.tables.journal_rows import ROW_HEAD, pack_extra
 from coord.store.tables.sessions import NOBODY, SessionRow
 
@@ -57,7 +59,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
             message = f"committed entry {first + at} does not decode: {error}"
             raise CorruptionError(message) from error
-        if kind not in operations:
+        if kind != SET and _takes_steps(tree, fields, operations):
             return at
         run.index = tree.index = index = first + at
         tree.index_packed = packed = index.to_bytes(8, "big")
@@ -99,6 +101,13 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
         keep(_join((head, address, extra, change)))
         answer(_new(Applied, (index, kind, session, current, seq, code, body)))
     return stop
+
+
+def _takes_steps(tree: Tree, fields: list[Any], operations: Container[int]) -> bool:
+    """Whether a command is no simple write, or a create that must first count a subtree."""
+    if fields[0] == requests.CREATE:
+        return bool(fields[6].endswith(STATS_SUFFIX)) and tree.measured is None
+    return fields[0] not in operations
 
 
 def _apply_unusual(run: Run, fields: list[Any], operation: Callable[..., tuple[Any, ...]]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
@@ -21,14 +22,15 @@ from coord.store.tables.schema import CRC_BYTES, U64, Tables, missing, unseal, v
 from coord.store.tables.znode_record import (
     BLOB,
     FLAGS_AT,
+    PATH_AT,
     STAT_AT,
     STAT_END,
     Node,
     acl_of,
-    packed_acl_of,
 )
 
 _ACL: Final = int(ChangeKind.ACL)
+_LENGTHS: Final = struct.Struct(">HH")
 SKIPPED_MAX: Final = 500
 """Changes of a path passed over to find where its history is to begin: some 50 ms."""
 
@@ -119,21 +121,37 @@ def changes_after(
             return
         for change in journal.changes(row):
             given += 1
-            new, old = (None, None) if change.kind == _ACL else (change.new, change.old)
-            keys = (b"", b"") if unread is None else (_blob_key(new), _blob_key(old))
-            made = Change(
-                change.kind,
-                change.path,
-                row.revision,
-                _stat_of(change.new),
-                None if keys[0] else journal.data_of(new),
-                _stat_of(change.old),
-                None if keys[1] else journal.data_of(old),
-                packed_acl_of(change.new or change.old or b""),
-            )
-            if unread is not None and any(keys):
-                unread[id(made)] = keys
-            yield made
+            yield _change(journal, row.revision, change, unread)
+
+
+def changes_at(journal: JournalReader, revision: int, unread: Unread) -> Iterator[Change]:
+    """The changes of one revision. The row is read at once, so the iterator survives later
+    commits. Raises CompactedError."""
+    _require_kept(journal, revision - 1)
+    row = journal.row_at(revision)
+    changes = [] if row is None else journal.changes(row)
+    return (_change(journal, revision, change, unread) for change in changes)
+
+
+def _change(journal: JournalReader, revision: int, row: ChangeRow, unread: Unread | None) -> Change:
+    new, old = (None, None) if row.kind == _ACL else (row.new, row.old)
+    keys = (b"", b"") if unread is None else (_blob_key(new), _blob_key(old))
+    path, acl = _path_and_acl(row)
+    data = None if keys[0] else journal.data_of(new)
+    prev_data = None if keys[1] else journal.data_of(old)
+    made = Change(
+        row.kind, path, revision, _stat_of(row.new), data, _stat_of(row.old), prev_data, acl
+    )
+    if unread is not None and any(keys):
+        unread[id(made)] = keys
+    return made
+
+
+def _path_and_acl(row: ChangeRow) -> tuple[str, bytes]:
+    record = row.new or row.old or b""
+    acl_length, path_length = _LENGTHS.unpack_from(record, FLAGS_AT + 1)
+    end = PATH_AT + path_length
+    return record[PATH_AT:end].decode(), record[end : end + acl_length]
 
 
 def _blob_key(record: bytes | None) -> bytes:
@@ -219,7 +237,7 @@ def acls_left(journal: JournalReader, revision: int) -> dict[str, bytes]:
     last they had. Empty if history does not go back as far."""
     row = journal.row_at(revision)
     changes = journal.changes(row) if row is not None else []
-    return {change.path: packed_acl_of(change.new or change.old or b"") for change in changes}
+    return dict(map(_path_and_acl, changes))
 
 
 def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> int:

@@ -23,6 +23,7 @@ from coord.store.query.history import (
     Unread,
     acls_left,
     changes_after,
+    changes_at,
     head_of,
     history_of,
     node_before,
@@ -270,6 +271,10 @@ class TreeReader:
         Raises CompactedError at the first step if ``revision`` is below ``floor``.
         """
         return changes_after(self._journal(), revision, limit, unread)
+
+    def changes_at(self, revision: int, unread: Unread) -> Iterator[Change]:
+        """The changes of one revision, in an iterator that survives a refresh."""
+        return changes_at(self._journal(), revision, unread)
 
     def blob(self, key: bytes) -> bytes:
         """A value that ``changes_after`` left out, of a revision above ``floor``."""

@@ -12,9 +12,13 @@ from coord.model.limits import MIB
 from coord.node.gateway.admission import WINDOW_BYTES
 from coord.node.gateway.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
 from coord.node.gateway.reads import READ_WORK
+from coord.node.gateway.streams import DROPPED_AT_ONCE
 from coord.node.gateway.subtrees import ENTRIES_AT_ONCE
+from coord.node.gateway.watch_replay import LONG_REVISION_CHANGES
 from coord.node.time_slices import INLINE_WORK, SLOW_SLICE_MS, TURN_WORK, TimeSlices
 from coord.protocol.native.client import StreamPush
+from coord.store.apply import quotas
+from coord.store.query import history
 from coord.store.query.reader import TreeReader
 from coord.store.tables import write_behind
 from coord.store.tables.records import Records
@@ -348,3 +352,62 @@ def test_a_batch_of_transactions_is_applied_in_parts(monkeypatch):
 
     assert peer.link.writes - writes == 5
     assert [peer.reply(xid).code for xid in xids] == [0] * 9
+
+
+def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
+    """One short command can delete thousands of znodes at one revision."""
+    single = Single()
+    owners, watcher = [single.client() for _ in range(2)], single.client()
+    paths = [f"/{number}-{n:04}" for number in range(2) for n in range(1_500)]
+    for at in range(0, 3_000, 500):
+        write(owners[at // 1_500], *(create(it)._replace(mode=1) for it in paths[at : at + 500]))
+    seen, batches, read = single.node.reader.revision, [], []
+    publish, change = single.node.streams.publish, history._change
+    single.node.streams.publish = lambda *it: (batches.append(len(it[0].changes)), publish(*it))
+    monkeypatch.setattr(history, "_change", lambda *it: (read.append(1), change(*it))[1])
+    for owner in owners:
+        owner.send(rq.Close())
+    single.run()
+    watcher.send(rq.Watch("/", 2, False, (single.store.machine.history_id, seen)))
+
+    assert max(growth(single, lambda: len(read))) <= LONG_REVISION_CHANGES + 1
+    assert batches == [1_500, 1_500]
+    assert [it.path for it in changes(watcher)] == paths
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_quota_counts_its_subtree_in_steps(in_transaction, monkeypatch):
+    """Every server counts, so doing it in one step stalled them all."""
+    monkeypatch.setattr(quotas, "COUNTED_AT_ONCE", 50)
+    single = Single()
+    peer = single.client()
+    fill(peer, 200, b"abc")
+    peer.call(create("/zookeeper/quota/d"))
+    counted, scan = [], quotas._stored_children
+
+    def slow(*arguments):
+        for child in scan(*arguments):
+            counted.append(child)
+            single.hands.now_ms += 1
+            yield child
+
+    monkeypatch.setattr(quotas, "_stored_children", slow)
+    stats = create("/zookeeper/quota/d/zookeeper_stats")
+    peer.send(rq.Multi((put("/d", b"x"), stats)) if in_transaction else stats)
+
+    assert max(growth(single, lambda: len(counted))) == 50
+    assert peer.call(get(stats.path)).body[0] == b"count=201,bytes=%d" % (600 + in_transaction)
+
+
+def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
+    """A change that fires some of them meanwhile harms nobody."""
+    single = Single()
+    peer, writer = zk.zoo(single), single.client()
+    peer.ok(zk.set_watches(0, exist=[f"/{n}" for n in range(7_000)], persistent=["/0"]))
+    single.node.gateway.close(peer.conn)
+    writer.send(create("/0"))
+
+    steps = growth(single, lambda: -single.node.registry.total())
+
+    assert max(steps) <= DROPPED_AT_ONCE + 1
+    assert single.node.registry.counts() == (0, 0, 0)
