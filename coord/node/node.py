@@ -119,6 +119,7 @@ class Node:
         self.liveness = Liveness(
             self.driver, store, clock, self.id, self.rounds, self.spaces, settings.grace_ms
         )
+        self.driver.applier.on_quorum = self.liveness.expiry.on_round_confirmed
         self.keeper = MembershipKeeper(self.driver, self.id)
         self.features = FeatureKeeper(self.driver, store, self.id, settings.feature_level)
         self.housekeeping = Housekeeping(self.driver, store, log_writer)
@@ -340,10 +341,9 @@ class Node:
         self.disk_guard.on_apply_stalled()
 
     def on_reads_confirmed(self, read_id: int) -> None:
-        """Serve the reads of that round, acknowledge the contacts that waited for it."""
+        """Serve the reads of that round."""
         self.gateway.on_reads_confirmed(read_id)
         self._barrier.check()
-        self.liveness.expiry.on_round_confirmed()
 
     def on_reads_dropped(self) -> None:
         """Ask again for everything that waits."""

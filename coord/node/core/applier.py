@@ -84,6 +84,8 @@ class Applier:
         self.applied_entries = 0
         self.report: Callable[[int, Describe], None] = lambda _took_ms, _describe: None
         """Told how long a run took that used up its budget."""
+        self.on_quorum: Callable[[int], None] = lambda _read_id: None
+        """Told of a read round as soon as a majority has confirmed it."""
 
     @property
     def is_stuck(self) -> bool:
@@ -102,6 +104,7 @@ class Applier:
     def add_reads(self, states: list[ReadState]) -> None:
         """Confirm each read round as soon as its index has been applied."""
         self._reads.extend((state.read_id, state.index) for state in states)
+        self.on_quorum(max(state.read_id for state in states))
         self._confirm_reads()
 
     def drop_reads(self) -> None:

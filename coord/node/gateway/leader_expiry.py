@@ -74,9 +74,9 @@ class LeaderExpiry:
             self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))
             self._driver.wake()
 
-    def on_round_confirmed(self) -> None:
-        """This node led when the rounds up to ``rounds.confirmed`` began."""
-        confirmed = self._rounds.confirmed
+    def on_round_confirmed(self, confirmed: int = 0) -> None:
+        """This node led when the rounds up to ``confirmed`` began. Heartbeats read nothing, so they
+        do not wait until the round's index is applied."""
         done = [entry for entry in self._unconfirmed if entry.round <= confirmed]
         self._unconfirmed = [entry for entry in self._unconfirmed if entry.round > confirmed]
         for _, peer, batch, refused in done:

@@ -411,3 +411,17 @@ def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
 
     assert max(steps) <= DROPPED_AT_ONCE + 1
     assert single.node.registry.counts() == (0, 0, 0)
+
+
+def test_heartbeats_do_not_wait_for_apply():
+    """A backlog of large commands used to look like a lost quorum, and clients were closed."""
+    single = Single()
+    writer, idle = single.client(), single.client()
+    single.node.driver.applier.run = lambda: None
+    (written,) = writer.send(create("/a"))
+    single.run()
+    (ping,) = idle.send(rq.Ping())
+    single.pass_ms(500)
+
+    assert writer.reply(written) is None
+    assert idle.reply(ping).code == 0
