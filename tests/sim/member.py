@@ -307,10 +307,10 @@ class Member:
         self.digest = LiveDigest(machine)
         apply_steps = machine.apply_steps
 
-        def watched(slices: list[LogSlice]) -> Generator[None, None, AppliedBatch]:
+        def watched(slices: list[LogSlice], *limits: int) -> Generator[None, None, AppliedBatch]:
             self._point("before-apply")
             self._cluster.invariants.applying(self, slices, self._cluster.kernel.now_us)
-            batch = yield from apply_steps(self.given(slices))
+            batch = yield from apply_steps(self.given(slices), *limits)
             self._point("after-apply")
             return batch
 

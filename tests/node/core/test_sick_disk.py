@@ -19,7 +19,7 @@ LEAVE_MS = APPLY_FAILURES_TO_LEAVE * APPLY_RETRY_MS
 def fails_with(error: Exception) -> Callable[[Any], Generator[None, None, Any]]:
     """An apply that never succeeds."""
 
-    def apply_steps(_slices: Any) -> Generator[None, None, Any]:
+    def apply_steps(*_arguments: Any) -> Generator[None, None, Any]:
         yield
         raise error
 
