@@ -116,7 +116,7 @@ def restore(
     Raises ForeignDataError if there is anything in ``directory``, CorruptionError if the source is
     damaged, ConfigError if no safe revision is known, DirectoryInUseError, StorageError.
     """
-    _require_empty(directory)
+    require_empty(directory, "restore")
     with DirectoryLock(directory), _read(source) as (base, log):
         scratch = directory / f"{TREE_PREFIX}0"
         _lay_out(scratch, base)
@@ -127,10 +127,9 @@ def restore(
             peers = _peers(source, members)
             known = log.identity.node_id if log else members.members[0].id
             member = _founder(members, NodeId(node_id or known), random_bytes)
-            cluster_id = random_bytes(_CLUSTER_ID_BYTES)
-            history_id = 2 + int.from_bytes(random_bytes(_HISTORY_ID_BYTES), "big")
-            _begin_anew(scratch, cluster_id, history_id, start)
-            meta = _end_sessions(directory, scratch, Membership((member,)), wall_ms)
+            cluster_id = begin_anew(scratch, random_bytes, start)
+            ending = commands.end_all_sessions()
+            meta = first_snapshot(directory, scratch, Membership((member,)), wall_ms, ending)
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
         if session_wait_ms is None:
@@ -141,7 +140,7 @@ def restore(
                 found.cluster_id.hex(), peers, voters, session_wait_ms
             )
             former_cluster.write(directory, former)
-        _make_log(directory, member, cluster_id, meta)
+        make_log(directory, member, cluster_id, meta)
     wait_ms = 0 if isolated else session_wait_ms
     return Restored(member, cluster_id, found.term, found.index, meta.index, wait_ms)
 
@@ -149,7 +148,8 @@ def restore(
 # --- the new directory ------------------------------------------------------------------------
 
 
-def _require_empty(directory: Path) -> None:
+def require_empty(directory: Path, verb: str) -> None:
+    """Create the directory if it is missing. Raises ForeignDataError, StorageError."""
     try:
         directory.mkdir(parents=True, exist_ok=True)
         sync_directory(directory.parent)
@@ -158,12 +158,13 @@ def _require_empty(directory: Path) -> None:
         raise StorageError(f"{directory}: {error.strerror}") from error
     if found:
         raise ForeignDataError(
-            f"{directory}: contains {found[0]}; you can restore into an empty directory only. "
+            f"{directory}: contains {found[0]}; you can {verb} into an empty directory only. "
             "Choose another directory or move its contents"
         )
 
 
-def _make_log(directory: Path, member: Member, cluster_id: bytes, meta: SnapshotMeta) -> None:
+def make_log(directory: Path, member: Member, cluster_id: bytes, meta: SnapshotMeta) -> None:
+    """Create the log that continues from the snapshot. This makes the directory usable."""
     records = [
         (record.key, record.encode(value))
         for record, value in (
@@ -259,7 +260,8 @@ def _lay_out(scratch: Path, base: SnapshotFile | None) -> None:
 
 
 @contextmanager
-def _machine(scratch: Path) -> Iterator[tuple[WriteBehind, StateMachine]]:
+def open_machine(scratch: Path) -> Iterator[tuple[WriteBehind, StateMachine]]:
+    """A state machine on the tree in ``scratch``, which keeps no history."""
     env = WriteBehind(open_environment(scratch, sync=False))
     try:
         yield env, StateMachine(env, _LIMITS)
@@ -270,7 +272,7 @@ def _machine(scratch: Path) -> Iterator[tuple[WriteBehind, StateMachine]]:
 def _replay(scratch: Path, log: RaftLog | None) -> _Source:
     """Apply all that the log holds: of its last entries nobody knows any more which of them were
     acknowledged. Then go on with empty ones until sessions are folded and history is dropped."""
-    with _machine(scratch) as (_, machine):
+    with open_machine(scratch) as (_, machine):
         while log is not None and machine.applied_index < log.last_index():
             first = Index(machine.applied_index + 1)
             machine.apply(log.slices(first, log.last_index(), _REPLAY_BYTES))
@@ -302,8 +304,12 @@ def _last_write_ms(scratch: Path) -> int:
         env.close()
 
 
-def _begin_anew(scratch: Path, cluster_id: bytes, history_id: int, index: int) -> None:
-    """Give the tree the new cluster's identity and move it to revision ``index``."""
+def begin_anew(
+    scratch: Path, random_bytes: Callable[[int], bytes], index: int, log_ms: int = 0
+) -> bytes:
+    """Move the tree to revision ``index`` of a new cluster, and return that cluster's id."""
+    cluster_id = random_bytes(_CLUSTER_ID_BYTES)
+    history_id = 2 + int.from_bytes(random_bytes(_HISTORY_ID_BYTES), "big")
     env = open_environment(scratch, sync=False)
     tables = open_tables(env)
     packed: bytes = msgpack.packb((cluster_id, history_id))
@@ -317,27 +323,33 @@ def _begin_anew(scratch: Path, cluster_id: bytes, history_id: int, index: int) -
             digest, size = digest_of(env, txn)
             assert index >= state.applied, "revisions only grow"
             state = state._replace(
-                applied=index, digest=digest, size=size, first_block=block_of(index + 1)
+                applied=index,
+                term=max(state.term, 1),
+                log_ms=max(state.log_ms, log_ms),
+                digest=digest,
+                size=size,
+                first_block=block_of(index + 1),
             )
             txn.put(STATE, state.encode(), db=tables.meta)
             txn.commit()
     finally:
         env.close()
+    return cluster_id
 
 
-def _end_sessions(
-    directory: Path, scratch: Path, members: Membership, wall_ms: int
+def first_snapshot(
+    directory: Path, scratch: Path, members: Membership, wall_ms: int, command: bytes
 ) -> SnapshotMeta:
-    """Apply the new cluster's first entries, and keep the state as its snapshot."""
+    """Apply the new cluster's membership and one command, and keep the state as its snapshot."""
     shelf = DirectoryShelf(directory, verify_in_child)
-    with _machine(scratch) as (env, machine):
+    with open_machine(scratch) as (env, machine):
         index, term = Index(machine.applied_index + 1), Term(machine.applied_term)
         stamp = commands.STAMP.pack(wall_ms, machine.log_ms)
-        ending = commands.stamped(stamp, commands.end_all_sessions())
+        entry = commands.stamped(stamp, command)
         machine.apply(
             [
                 LogSlice(index, term, EntryKind.CONFIG, [members.encode()]),
-                LogSlice(Index(index + 1), term, EntryKind.NORMAL, [ending]),
+                LogSlice(Index(index + 1), term, EntryKind.NORMAL, [entry]),
             ]
         )
         engine = env.folded()

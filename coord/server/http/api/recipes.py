@@ -38,6 +38,7 @@ from coord.server.http.common.schemas import (
     MILLISECONDS,
     PATH,
     REVISION,
+    SESSION_ID,
     TEXT,
     VALUE,
     array,
@@ -253,9 +254,9 @@ async def leave_service(call: Call) -> web.StreamResponse:
 
 # --- endpoints ----------------------------------------------------------------------------------
 
-_ENTRY: Final = {"name": TEXT, "session": REVISION, "since_ms": MILLISECONDS, **VALUE}
+_ENTRY: Final = {"name": TEXT, "session": SESSION_ID, "since_ms": MILLISECONDS, **VALUE}
 _HOLDER: Final = obj({
-    "session": REVISION,
+    "session": SESSION_ID,
     "address": TEXT,
     "client": TEXT,
     "guard": PATH,

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, NoNodeError
-from coord.model.limits import RESULTS_AFTER_END_MS, SESSION_TIMEOUT_MS
+from coord.model.limits import RESULTS_AFTER_END_MS, SESSION_ID_MAX, SESSION_TIMEOUT_MS
 from coord.server.http.common.params import SESSION, handle_of, member
 from coord.server.http.common.schemas import (
     COUNT,
@@ -20,6 +20,7 @@ from coord.server.http.common.schemas import (
     MILLISECONDS,
     PATH,
     REVISION,
+    SESSION_ID,
     TEXT,
     array,
     number,
@@ -40,12 +41,12 @@ TIMEOUT_MS_MAX: Final = 2**31 - 1
 _WINDOWS_MS: Final = (1_000, 10_000, 60_000, RESULTS_AFTER_END_MS)
 """How far back to look for sessions that ended, until enough are found."""
 _ENDED_READ_MAX: Final = 20_000
-_ID_DIGITS_MAX: Final = 16
+_ID_DIGITS_MAX: Final = 20
 
 
 async def listed(call: Call) -> web.StreamResponse:
     """A page of the open sessions, by id."""
-    after = call.query.number("after", 0)
+    after = call.query.number("after", 0, 0, SESSION_ID_MAX)
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
     table = call.node.sessions
     ids = nsmallest(limit + 1, (session for session in table if session > after))
@@ -113,7 +114,10 @@ def _session_of(call: Call) -> int:
     text = call.request.match_info["session"]
     if len(text) > _ID_DIGITS_MAX:
         raise BadArgumentsError(f"a session id must have at most {_ID_DIGITS_MAX} digits")
-    return int(text, 16) if text.startswith("0x") else int(text)
+    session = int(text, 16) if text.startswith("0x") else int(text)
+    if session > SESSION_ID_MAX:
+        raise BadArgumentsError("a session id must have at most 64 bits")
+    return session
 
 
 def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
@@ -226,7 +230,7 @@ def _own_session(call: Call) -> int:
 
 
 _OPEN: Final = {
-    "session": REVISION,
+    "session": SESSION_ID,
     "address": TEXT,
     "client": TEXT,
     "timeout_ms": INTEGER,
@@ -251,9 +255,9 @@ ENDPOINTS: Final = (
             "sessions": array(obj({**_OPEN, "ephemerals": COUNT, "here": FLAG})),
             "total": COUNT,
             "more": FLAG,
-            "next": or_null(REVISION),
+            "next": or_null(SESSION_ID),
         }),
-        query={"after": REVISION, "limit": number(1, LISTED_MAX)},
+        query={"after": SESSION_ID, "limit": number(1, LISTED_MAX)},
     ),
     Endpoint(
         "GET",
@@ -263,7 +267,7 @@ ENDPOINTS: Final = (
         obj({
             "sessions": array(
                 obj({
-                    "session": REVISION,
+                    "session": SESSION_ID,
                     "ended_revision": REVISION,
                     "ended_ms": MILLISECONDS,
                     "reason": TEXT,
@@ -303,7 +307,7 @@ ENDPOINTS: Final = (
         "/v1/sessions",
         begin,
         "Open a session; send the returned handle in Coord-Session",
-        obj({"session": REVISION, "handle": TEXT, "timeout_ms": INTEGER}),
+        obj({"session": SESSION_ID, "handle": TEXT, "timeout_ms": INTEGER}),
         body=obj({}, {"timeout_ms": number(1, TIMEOUT_MS_MAX), "client": TEXT}),
         statuses=(201,),
     ),
@@ -312,7 +316,7 @@ ENDPOINTS: Final = (
         "/v1/sessions/{session}/keep-alive",
         keep_alive,
         "Send a session heartbeat",
-        obj({"session": REVISION, "timeout_ms": INTEGER, "last_sequence": COUNT}),
+        obj({"session": SESSION_ID, "timeout_ms": INTEGER, "last_sequence": COUNT}),
         body=obj({}),
         in_session=True,
     ),
@@ -321,7 +325,7 @@ ENDPOINTS: Final = (
         "/v1/sessions/{session}",
         end,
         "Close a session, deleting its ephemeral znodes and releasing its locks",
-        obj({"session": REVISION, "state": one_of("ended"), "revision": REVISION}),
+        obj({"session": SESSION_ID, "state": one_of("ended"), "revision": REVISION}),
         in_session=True,
     ),
 )  # fmt: skip

@@ -1,0 +1,1 @@
+"""``coord import`` and ``coord export``: moving data from and to ZooKeeper."""

@@ -1,0 +1,238 @@
+"""``coord import``: create a cluster from ZooKeeper's files, a running ensemble or an export."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from coord.cli.common import context, exits, output
+from coord.cli.migrate import shared
+from coord.cli.migrate.following import follow
+from coord.cli.server.serve import config_of
+from coord.config import Config
+from coord.migrate import replay
+from coord.migrate.compare import differences
+from coord.migrate.install import Installed, install
+from coord.migrate.reporting import shown
+from coord.migrate.scan import Scope, scan_until_consistent
+from coord.migrate.staging import Staging, staged
+from coord.migrate.wire import Ensemble, connected
+from coord.model.errors import ConfigError
+from coord.store.datadir.load import loading
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_EXIT_CODES: Final = """\
+\b
+Exit codes:
+  0   imported, or no differences
+  1   some znodes cannot be read or stored, or differ
+  69  a server is unreachable
+  74  the target directory is not empty, the source is damaged, or the disk failed
+  75  the source or the target directory is in use
+  78  invalid configuration"""
+
+_TARGET_OPTIONS: Final = (
+    click.option("--config", "file", type=click.Path(path_type=Path), envvar="COORD_CONFIG",
+                 help="Configuration file of the server that gets the data. [COORD_CONFIG]"),
+    click.option("--id", "node_id", metavar="N", help="ID of that server."),
+    click.option("--dir", "directory", metavar="DIR", help="Its data directory; must be empty."),
+    click.option("--initial", metavar="ID=PEER/CLIENT,…", help="The new cluster's members."),
+    click.option("--set", "settings", multiple=True, metavar="KEY=VALUE",
+                 help="Set any other setting, as for `coord serve`. Repeatable."),
+    shared.exclude_option,
+    click.option("--dry-run", is_flag=True,
+                 help="Import into a temporary directory, to find problems and measure the time."),
+)  # fmt: skip
+_json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+def _target_options(command: F) -> F:
+    for option in reversed(_TARGET_OPTIONS):
+        command = option(command)
+    return command
+
+
+@click.group("import")
+def import_group() -> None:
+    """Copy ZooKeeper's data to coord.
+
+    An import fills the empty data directory of one server. Start that server with the same
+    configuration, and the others with empty directories: they get the data and become voters.
+    """
+
+
+@import_group.command("zookeeper-files", epilog=_EXIT_CODES)
+@click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.option(
+    "--log-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="ZooKeeper's dataLogDir, if zoo.cfg sets one.",
+)
+@_target_options
+@_json_option
+def files_command(data_dir: Path, log_dir: Path | None, **values: Any) -> None:
+    """Import a stopped ZooKeeper's files, with its sessions.
+
+    DATA_DIR is the dataDir of ZooKeeper 3.5 to 3.9. Stop the followers, then the leader, and import
+    the leader's files. Clients keep their sessions and locks if coord starts at the same addresses
+    within their session timeout.
+    """
+    progress = shared.Progress()
+
+    def read(staging: Staging) -> None:
+        replay.read_directory(data_dir, log_dir, staging, progress, may_change=values["dry_run"])
+
+    _import(read, progress, values, values["excluded"], as_json=values["as_json"])
+
+
+@import_group.command("file", epilog=_EXIT_CODES)
+@click.argument("source", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@_target_options
+@_json_option
+def file_command(source: Path, **values: Any) -> None:
+    """Import a file that `coord export` wrote, or one ZooKeeper snapshot."""
+    progress = shared.Progress()
+
+    def read(staging: Staging) -> None:
+        replay.read_file(source, staging, progress)
+
+    _import(read, progress, values, values["excluded"], as_json=values["as_json"])
+
+
+@import_group.command("zookeeper", epilog=_EXIT_CODES)
+@click.argument("source", metavar="HOSTS")
+@click.option("--follow", is_flag=True, help="Keep copying changes until Enter or SIGUSR1.")
+@click.option("--verify", is_flag=True, help="Write nothing; compare with the cluster at --hosts.")
+@click.option(
+    "--online",
+    is_flag=True,
+    help="Write to the running cluster at --hosts instead. Versions and times are not kept.",
+)
+@shared.zookeeper_options
+@_target_options
+@context.data_options
+def zookeeper_command(target: context.Target, source: str, **values: Any) -> None:
+    """Import the persistent znodes of a running ZooKeeper.
+
+    HOSTS is its connect string, such as zk1:2181,zk2:2181. Add a path to import only that subtree.
+    Sessions and ephemeral znodes are not copied, and container and TTL znodes become persistent;
+    `coord import zookeeper-files` keeps them all.
+    """
+    if values["verify"] and (values["follow"] or values["dry_run"]):
+        raise click.UsageError("--verify cannot be combined with --follow or --dry-run")
+    if values["online"] and values["dry_run"]:
+        raise click.UsageError("--online cannot be combined with --dry-run")
+    hosts = shared.connect_string(source)
+    zookeeper = shared.zookeeper_ensemble(
+        hosts, values["zk_auth_file"], values["zk_tls_dir"], target.timeout_s
+    )
+    scope = Scope(hosts.chroot.encode() or b"/", values["excluded"])
+    progress = shared.Progress()
+
+    def read(staging: Staging) -> None:
+        if values["follow"]:
+            scanned = follow(zookeeper, scope, staging, progress)
+            shared.check_scan(scanned, scope, staging, progress)
+        else:
+            shared.read_cluster(zookeeper, scope, staging, progress)
+
+    if values["verify"]:
+        _verify(zookeeper, target, scope, progress, with_metadata=not values["online"])
+    elif values["online"]:
+        shared.copy(read, shared.coord_ensemble(target), scope, progress, as_json=target.as_json)
+    else:
+        _import(read, progress, values, (), as_json=target.as_json)
+
+
+def _config(values: dict[str, Any]) -> Config:
+    flags: dict[str, Any] = defaultdict(lambda: None, values)
+    # No port is opened here; `coord serve` checks that its peers are authenticated.
+    flags["insecure_peers"] = True if values["file"] is None else None
+    config = config_of(flags)
+    if all(member.id != config.node.id for member in config.cluster.initial):
+        raise ConfigError(f"server {config.node.id} is not listed in cluster.initial (--initial)")
+    return config
+
+
+def _import(
+    read: Callable[[Staging], None],
+    progress: shared.Progress,
+    values: dict[str, Any],
+    excluded: Sequence[bytes],
+    *,
+    as_json: bool,
+) -> None:
+    click.get_current_context().find_root().meta["coord.json"] = as_json
+    config, began_s = _config(values), time.monotonic()
+    with ExitStack() as stack:
+        stack.enter_context(shared.terminating())
+        directory = config.node.dir
+        if values["dry_run"]:
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-")))
+        loader = stack.enter_context(loading(directory, time.time_ns() // 1_000_000))
+        staging = stack.enter_context(staged(directory))
+        read(staging)
+        made = install(staging, loader, config, time.time_ns() // 1_000_000, progress, excluded)
+    progress.clear()
+    seconds = time.monotonic() - began_s
+    if as_json:
+        place = None if values["dry_run"] else os.fspath(directory)
+        output.json_line({"directory": place, **asdict(made), "seconds": round(seconds, 3)})
+    else:
+        _describe(made, config, seconds, is_dry_run=values["dry_run"])
+
+
+def _describe(made: Installed, config: Config, seconds: float, *, is_dry_run: bool) -> None:
+    title = "dry run: can import" if is_dry_run else f"{config.node.dir}: imported"
+    took = output.elapsed(seconds * 1_000)
+    click.echo(output.styled(f"{title} {made.znodes:,} znodes in {took}", output.GOOD))
+    if made.session_timeout_ms_min is not None:
+        output.echo(
+            f"  sessions: {made.sessions:,}; ephemeral znodes: {made.ephemerals:,}; shortest"
+            f" session timeout: {output.elapsed(made.session_timeout_ms_min)}"
+        )
+    output.echo(
+        f"  the source ends at zxid {made.source_zxid:#x}; coord continues after {made.revision:#x}"
+    )
+    if not is_dry_run:
+        others = [member.id for member in config.cluster.initial if member.id != config.node.id]
+        rest = f", and {output.listed(others)} with empty directories" if others else ""
+        output.echo(f"  → start server {config.node.id}{rest}")
+
+
+def _verify(
+    zookeeper: Ensemble,
+    target: context.Target,
+    scope: Scope,
+    progress: shared.Progress,
+    *,
+    with_metadata: bool,
+) -> None:
+    count = 0
+    with shared.terminating(), staged() as source, staged() as copy:
+        shared.read_cluster(zookeeper, scope, source, progress)
+        with connected(shared.coord_ensemble(target)) as connection:
+            scan_until_consistent(connection, scope, copy, progress)
+        progress.clear()
+        for path, text in differences(source, copy, scope.roots, with_metadata=with_metadata):
+            count += 1
+            if target.as_json:
+                output.json_line({"path": shown(path), "difference": text})
+            else:
+                output.echo(f"{shown(path)}: {text}")
+        if target.as_json:
+            output.json_line({"znodes": len(source), "differences": count})
+        else:
+            output.echo(f"znodes compared: {len(source):,}; differences: {count:,}")
+    if count:
+        raise click.exceptions.Exit(exits.REFUSED)

@@ -1,0 +1,178 @@
+"""Options, progress output and steps that the migration commands share."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from coord.cli.common import credentials, output
+from coord.cli.common.arguments import PATH
+from coord.cli.common.context import Target
+from coord.migrate.push import push, require_empty
+from coord.migrate.scan import Scanned, Scope, scan_until_consistent
+from coord.migrate.staging import SYSTEM_PATHS, Staging, staged
+from coord.migrate.wire import Ensemble, connected
+from coord.model.errors import BadArgumentsError, ConfigError, MisuseError, NoNodeError
+from coord.model.text import printable
+from coord_client.hosts import ConnectString, parse_connect_string
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+AUTH_VARIABLE: Final = "COORD_ZK_AUTH"
+
+
+class Progress:
+    """A ``Reporter`` on standard error: one changing line on a terminal, otherwise a log."""
+
+    def __init__(self) -> None:
+        self._is_terminal = sys.stderr.isatty()
+        self._interval_s = 0.2 if self._is_terminal else 2.0
+        self._due_s = time.monotonic() + self._interval_s
+        self._is_showing = False
+        click.get_current_context().call_on_close(self.clear)
+
+    def progress(self, stage: str, count: int) -> None:
+        """Show the count, unless one was shown a moment ago."""
+        if time.monotonic() >= self._due_s:
+            self._due_s = time.monotonic() + self._interval_s
+            self.clear()
+            click.echo(printable(f"{count:,} {stage}"), err=True, nl=not self._is_terminal)
+            self._is_showing = self._is_terminal
+
+    def note(self, text: str) -> None:
+        """Print a line that stays."""
+        self.clear()
+        output.note(text)
+
+    def clear(self) -> None:
+        """Remove the progress line."""
+        if self._is_showing:
+            click.echo("\r\x1b[K", err=True, nl=False)
+            self._is_showing = False
+
+
+def _excluded(_: click.Context, __: click.Parameter, paths: Sequence[str]) -> list[bytes]:
+    for path in paths:
+        if path.encode() in SYSTEM_PATHS:
+            raise click.BadParameter(f"{path} cannot be excluded")
+    return [path.encode() for path in paths]
+
+
+exclude_option: Final = click.option(
+    "--exclude",
+    "excluded",
+    type=PATH,
+    multiple=True,
+    callback=_excluded,
+    help="Leave out this znode and its descendants. Repeatable.",
+)
+
+
+def zookeeper_options(command: F) -> F:
+    """Add the options that ``zookeeper_ensemble`` needs."""
+    for option in (
+        click.option(
+            "--zk-tls-dir",
+            type=click.Path(path_type=Path),
+            metavar="DIR",
+            help="Connect to ZooKeeper with TLS, using ca.crt, tls.crt and tls.key from DIR.",
+        ),
+        click.option(
+            "--zk-auth-file",
+            type=click.Path(exists=True, dir_okay=False, path_type=Path),
+            help="File with ZooKeeper credentials, one digest:USER:PASSWORD per line."
+            f" {AUTH_VARIABLE} can hold the same lines.",
+        ),
+    ):
+        command = option(command)
+    return command
+
+
+def connect_string(text: str) -> ConnectString:
+    """Parse HOSTS, or raise a usage error."""
+    try:
+        return parse_connect_string(text)
+    except (MisuseError, BadArgumentsError) as error:
+        raise click.UsageError(str(error)) from error
+
+
+def zookeeper_ensemble(
+    hosts: ConnectString, auth_file: Path | None, tls_dir: Path | None, timeout_s: float
+) -> Ensemble:
+    """The ZooKeeper side. It never gets coord's credentials. Raises ConfigError."""
+    from coord_client.tls import tls_context
+
+    try:
+        variables = {credentials.VARIABLE: os.environ.get(AUTH_VARIABLE, "")}
+        auth = credentials.credentials_of(auth_file, None, variables)
+    except ConfigError as error:
+        raise ConfigError(str(error).replace(credentials.VARIABLE, AUTH_VARIABLE)) from error
+    return Ensemble(hosts.hosts, auth, tls_context(tls_dir) if tls_dir else None, timeout_s)
+
+
+def coord_ensemble(target: Target) -> Ensemble:
+    """The coord side."""
+    hosts = connect_string(target.hosts)
+    if hosts.chroot:
+        raise click.UsageError("--hosts cannot have a chroot here: znodes keep their full paths")
+    return Ensemble(hosts.hosts, target.auth, target.tls, target.timeout_s)
+
+
+@contextmanager
+def terminating() -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C, so that partial results and temporary files are removed."""
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+def read_cluster(source: Ensemble, scope: Scope, staging: Staging, progress: Progress) -> None:
+    """Copy a running cluster to ``staging``, and say what the copy lacks."""
+    with connected(source) as connection:
+        scanned = scan_until_consistent(connection, scope, staging, progress)
+    check_scan(scanned, scope, staging, progress)
+
+
+def check_scan(scanned: Scanned, scope: Scope, staging: Staging, progress: Progress) -> None:
+    """Say what a scan did not copy. Raises NoNodeError if the subtree does not exist."""
+    if staging.get(scope.root) is None:
+        raise NoNodeError(f"the source has no persistent znode {scope.root.decode()}")
+    if scanned.ephemerals:
+        progress.note(f"ephemeral znodes skipped: {scanned.ephemerals:,}")
+    if not scanned.is_consistent:
+        progress.note(
+            "warning: znodes kept changing, so they were not all read at the same zxid."
+            " Stop the applications for a consistent copy"
+        )
+
+
+def copy(
+    read: Callable[[Staging], None],
+    target: Ensemble,
+    scope: Scope,
+    progress: Progress,
+    *,
+    as_json: bool,
+) -> None:
+    """Create what ``read`` stages on running servers."""
+    with connected(target) as connection:
+        require_empty(connection, scope.root)  # Fail before the source is read, too.
+    with terminating(), staged() as staging:
+        read(staging)
+        with connected(target) as connection:
+            count = push(connection, scope, staging, progress)
+    progress.clear()
+    if as_json:
+        output.json_line({"hosts": str(target), "znodes": count})
+    else:
+        output.echo(f"{target}: wrote {count:,} znodes")

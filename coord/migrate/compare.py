@@ -1,0 +1,50 @@
+"""Lists the differences between a source and its copy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from coord.migrate.staging import SYSTEM_PATHS, Staging, Znode, decoded_acl, is_within
+from coord.model.paths import QUOTA
+
+_METADATA: Final = ("version", "aversion", "ctime_ms", "mtime_ms", "czxid", "mzxid")
+_QUOTAS: Final = [QUOTA.encode()]
+
+
+def differences(
+    source: Staging, copy: Staging, roots: Sequence[bytes], *, with_metadata: bool
+) -> Iterator[tuple[bytes, str]]:
+    """The path and a description of each znode within ``roots`` that differs."""
+    for znode in source.by_path():
+        if not is_within(znode.path, roots):
+            continue
+        other = copy.get(znode.path)
+        if other is None:
+            yield znode.path, "missing from coord"
+        elif names := _differing(znode, other, with_metadata=with_metadata):
+            yield znode.path, f"different {', '.join(names)}"
+    for znode in copy.by_path():
+        is_surplus = znode.path not in SYSTEM_PATHS and source.get(znode.path) is None
+        if is_surplus and is_within(znode.path, roots):
+            yield znode.path, "only in coord"
+
+
+def _differing(znode: Znode, other: Znode, *, with_metadata: bool) -> list[str]:
+    names = []
+    # A quota's usage includes ephemeral znodes, which may not have been copied.
+    is_usage = znode.path.endswith(b"/zookeeper_stats") and is_within(znode.path, _QUOTAS)
+    if znode.data != other.data and not is_usage:
+        names.append("data")
+    if set(decoded_acl(znode.acl)) != set(decoded_acl(other.acl)):
+        names.append("ACL")
+    if znode.created > other.created and (with_metadata or not is_system(znode.path)):
+        names.append("sequence counter")
+    if with_metadata:
+        names += [name for name in _METADATA if getattr(znode, name) != getattr(other, name)]
+    return names
+
+
+def is_system(path: bytes) -> bool:
+    """Whether ``path`` is /zookeeper or one of its descendants."""
+    return is_within(path, [b"/zookeeper"])

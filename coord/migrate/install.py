@@ -1,0 +1,163 @@
+"""Turns the staging table into the data directory of a new cluster's first server."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from coord.config import Config
+from coord.migrate.reporting import Reporter, counted, shown
+from coord.migrate.staging import CONFIG_PATH, Staging, Znode, decoded_acl, parent_of
+from coord.migrate.transactions import CONTAINER_OWNER, TTL_OWNER
+from coord.model.errors import CorruptionError, LimitError, RequestError
+from coord.model.limits import TTL_MS_MAX
+from coord.model.znode import Stat
+from coord.raft.types import Incarnation, Member, NodeId
+from coord.store.datadir.load import Loader
+from coord.store.datadir.restore_revision import START_REVISION_MAX, start_revision
+
+_CLIENT: Final = "imported from ZooKeeper"
+_ZXID_MARGIN: Final = 2**24
+"""For transactions after the copy. The clock normally gives a far greater first revision."""
+_PASSWORD_SEED: Final = 0xB3415C00
+_MULTIPLIER: Final = 0x5DEECE66D
+
+
+@dataclass(frozen=True, slots=True)
+class Installed:
+    """What an import wrote."""
+
+    znodes: int
+    ephemerals: int
+    sessions: int
+    session_timeout_ms_min: int | None
+    source_zxid: int
+    revision: int
+
+
+def session_password(session: int) -> bytes:
+    """ZooKeeper stores no passwords: it takes 16 bytes from java.util.Random, seeded by the id."""
+    state, password = session ^ _PASSWORD_SEED ^ _MULTIPLIER, b""
+    for _ in range(4):
+        state = (state * _MULTIPLIER + 11) % 2**48
+        password += (state >> 16).to_bytes(4, "little")
+    return password
+
+
+def install(
+    staging: Staging,
+    loader: Loader,
+    config: Config,
+    wall_ms: int,
+    reporter: Reporter,
+    excluded: Sequence[bytes] = (),
+) -> Installed:
+    """Write and finish the directory.
+
+    Raises LimitError after reporting everything that coord cannot store, CorruptionError,
+    StorageError.
+    """
+    floor = staging.zxid + _ZXID_MARGIN
+    if floor > START_REVISION_MAX:
+        raise LimitError(f"zxid {staging.zxid:#x} is above coord's range of revisions")
+    for root in excluded:
+        reporter.note(f"excluding {shown(root)}: {staging.delete_subtree(root):,} znodes")
+    _drop_ownerless(staging, reporter)
+    staging.add_system_znodes()
+    refused = _add_sessions(staging, loader, config, reporter)
+    counts = _add_znodes(staging, loader, reporter)
+    if counts["children"] != counts["znodes"] - 1:
+        for path in staging.orphans():
+            reporter.note(f"{shown(path)}: its parent {shown(parent_of(path))} is missing")
+        raise CorruptionError("the source is not a consistent tree; nothing was imported")
+    if refused := refused + counts["refused"]:
+        raise LimitError(
+            f"cannot store {refused:,} of the source's znodes and sessions; nothing was imported."
+            " Change them in ZooKeeper, or leave znodes out with --exclude"
+        )
+    if loader.size > config.storage.quota_bytes:
+        raise LimitError(f"the data takes {loader.size:,} bytes: raise storage.quota_bytes")
+    members = {
+        each.id: Member(
+            NodeId(each.id), Incarnation(0), peer=each.peer, client=each.client, http=each.http
+        )
+        for each in config.cluster.initial
+    }
+    own = members.pop(config.node.id)
+    start = start_revision(staging.zxid, 0, wall_ms, floor)
+    reporter.progress("znodes to verify", counts["znodes"])
+    revision = loader.finish(own, list(members.values()), start, os.urandom)
+    shortest_ms = min(staging.sessions.values(), default=None)
+    return Installed(
+        counts["znodes"],
+        counts["ephemerals"],
+        len(staging.sessions),
+        shortest_ms,
+        staging.zxid,
+        revision,
+    )
+
+
+def ttl_of(owner: int) -> int:
+    """The TTL that a stored owner encodes, or 0. Version 3.5.3 added it to the container mark."""
+    return next(
+        (owner - mark for mark in (TTL_OWNER, CONTAINER_OWNER) if 0 < owner - mark <= TTL_MS_MAX), 0
+    )
+
+
+def _drop_ownerless(staging: Staging, reporter: Reporter) -> None:
+    """An ephemeral znode without a session would never be deleted."""
+    for owner in staging.owners():
+        if owner not in staging.sessions and owner != CONTAINER_OWNER and not ttl_of(owner):
+            for path in staging.owned_by(owner):
+                reporter.note(f"{shown(path)}: left out: its session {owner % 2**64:#x} has ended")
+                staging.delete(path)
+
+
+def _add_sessions(staging: Staging, loader: Loader, config: Config, reporter: Reporter) -> int:
+    """Returns the number of refused sessions."""
+    refused = 0
+    for session, timeout_ms in staging.sessions.items():
+        if timeout_ms > config.sessions.timeout_ms_max:
+            refused += 1
+            reporter.note(
+                f"session {session % 2**64:#x}: its timeout of {timeout_ms} ms is above"
+                f" sessions.timeout_ms_max, {config.sessions.timeout_ms_max}"
+            )
+        loader.add_session(session % 2**64, timeout_ms, session_password(session), _CLIENT)
+    return refused
+
+
+def _add_znodes(staging: Staging, loader: Loader, reporter: Reporter) -> Counter[str]:
+    znodes = children = ephemerals = refused = 0
+    for znode, count in counted(staging.by_key(), "znodes stored", reporter):
+        znodes += 1
+        children += count
+        is_ephemeral = znode.owner in staging.sessions
+        ephemerals += is_ephemeral
+        try:
+            _add(loader, znode, count, is_ephemeral=is_ephemeral)
+        except (RequestError, UnicodeDecodeError) as error:
+            refused += 1
+            reporter.note(f"{shown(znode.path)}: {error}")
+    return Counter(znodes=znodes, children=children, ephemerals=ephemerals, refused=refused)
+
+
+def _add(loader: Loader, znode: Znode, children: int, *, is_ephemeral: bool) -> None:
+    path, data, acl, czxid, mzxid, ctime, mtime, version, created, aversion, owner, pzxid = znode
+    if path == CONFIG_PATH:
+        data = b""  # It lists ZooKeeper's servers; coord publishes its own.
+    cversion = (2 * created - children + 2**31) % 2**32 - 2**31
+    session = owner % 2**64 if is_ephemeral else 0
+    size = len(data or b"")
+    stat = Stat(
+        czxid, mzxid, ctime, mtime, version, cversion, aversion, session, size, children, pzxid
+    )
+    is_container = owner == CONTAINER_OWNER
+    ttl_ms = ttl_of(owner) if owner < 0 and not is_ephemeral else 0
+    loader.add(
+        path.decode(), data, decoded_acl(acl), stat, is_container=is_container, ttl_ms=ttl_ms
+    )

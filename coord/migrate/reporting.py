@@ -1,0 +1,31 @@
+"""How a migration reports progress and problems to its caller."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Reporter(Protocol):
+    """Receives what the user should see while a migration runs."""
+
+    def progress(self, stage: str, count: int) -> None:
+        """``count`` items of ``stage`` are done. Called often."""
+
+    def note(self, text: str) -> None:
+        """A warning, or a znode or file that cannot be used."""
+
+
+def counted(items: Iterable[T], stage: str, reporter: Reporter) -> Iterator[T]:
+    """Yield the items and report their number."""
+    for count, item in enumerate(items, 1):
+        yield item
+        if not count % 1_000:
+            reporter.progress(stage, count)
+
+
+def shown(path: bytes) -> str:
+    """A path as text, even if it is not valid UTF-8."""
+    return path.decode(errors="backslashreplace")

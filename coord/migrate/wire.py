@@ -1,0 +1,154 @@
+"""A blocking ZooKeeper protocol client that pipelines requests, for ZooKeeper and for coord."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from coord.migrate.snapshots import FIELD_BYTES_MAX
+from coord.model import requests as rq
+from coord.model.errors import AuthFailedError, ConnectionLostError, ProtocolError
+from coord.model.limits import KIB
+from coord.protocol.zookeeper.jute import INT, Body, packed_buffer, packed_string
+from coord_client.hosts import Host
+
+_AUTH: Final = 100
+_AUTH_XID: Final = -4
+_CLOSE: Final = -11
+_SESSION_TIMEOUT_MS: Final = 30_000
+_CONNECT: Final = struct.pack(">iqiq", 0, 0, _SESSION_TIMEOUT_MS, 0) + packed_buffer(bytes(16))
+_REQUEST: Final = struct.Struct(">ii")
+_WINDOW_BYTES: Final = 32 * KIB
+"""Sent before replies are read. More could fill both sockets' buffers and block both sides."""
+_WINDOW_REQUESTS: Final = 250
+"""A quarter of ZooKeeper's default globalOutstandingLimit, which its other clients share."""
+
+Request = tuple[int, bytes]
+"""An operation and its encoded arguments."""
+
+
+class Reply(NamedTuple):
+    """ZooKeeper's error code, or 0 and the result."""
+
+    code: int
+    body: Body
+
+
+@dataclass(frozen=True, slots=True)
+class Ensemble:
+    """How to reach a ZooKeeper ensemble or a coord cluster."""
+
+    hosts: Sequence[Host]
+    auth: Sequence[tuple[str, str]] = field(default=(), repr=False)
+    tls: ssl.SSLContext | None = None
+    timeout_s: float = 10.0
+
+    def __str__(self) -> str:
+        return ",".join(map(str, self.hosts))
+
+
+@contextmanager
+def connected(ensemble: Ensemble) -> Iterator[Connection]:
+    """A session on the first server that grants one. Raises ConnectionLostError."""
+    failures = []
+    for host in ensemble.hosts:
+        try:
+            connection = Connection(host, ensemble)
+            break
+        except (OSError, ConnectionLostError, ProtocolError) as error:
+            failures.append(f"{host}: {error}")
+    else:
+        raise ConnectionLostError(f"cannot connect to {'; '.join(failures)}", definite=True)
+    with closing(connection):
+        yield connection
+
+
+class Connection:
+    """One session, which ends with its connection."""
+
+    def __init__(self, host: Host, ensemble: Ensemble) -> None:
+        self.zxid = 0
+        """The server's newest zxid, as of the last reply."""
+        self._host = host
+        self._xid = 0
+        self._has_session = False
+        self._socket = socket.create_connection(host, ensemble.timeout_s)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if ensemble.tls is not None:
+            self._socket = ensemble.tls.wrap_socket(self._socket, server_hostname=host.name)
+        self._input = self._socket.makefile("rb")
+        try:
+            self._socket.sendall(packed_buffer(_CONNECT))
+            self._frame()
+            self._has_session = True
+            for scheme, secret in ensemble.auth:
+                arguments = INT.pack(0) + packed_string(scheme) + packed_string(secret)
+                self._socket.sendall(packed_buffer(_REQUEST.pack(_AUTH_XID, _AUTH) + arguments))
+                if self._reply(_AUTH_XID).code:
+                    raise AuthFailedError(f"{host} rejected the {scheme} credential")
+        except BaseException:
+            self.close()
+            raise
+
+    def call(self, requests: Sequence[Request]) -> Iterator[Reply]:
+        """Send the requests and yield their replies, all of which must be consumed.
+
+        Raises ConnectionLostError, ProtocolError.
+        """
+        frames: list[bytes] = []
+        size = 0
+        try:
+            for count, (operation, arguments) in enumerate(requests, 1):
+                frames.append(_REQUEST.pack(self._xid + len(frames) + 1, operation) + arguments)
+                size += len(frames[-1])
+                if (
+                    size >= _WINDOW_BYTES
+                    or len(frames) == _WINDOW_REQUESTS
+                    or count == len(requests)
+                ):
+                    self._socket.sendall(b"".join(map(packed_buffer, frames)))
+                    replies = [self._reply(self._xid + at + 1) for at in range(len(frames))]
+                    self._xid, frames, size = (self._xid + len(frames)) % 2**30, [], 0
+                    yield from replies
+        except OSError as error:
+            self._has_session = False
+            raise ConnectionLostError(f"lost the connection to {self._host}: {error}") from error
+
+    def sync(self) -> int:
+        """Let the server catch up with its leader, and return its zxid."""
+        # ZooKeeper answers an "exists" with its newest zxid, whatever the result is.
+        list(self.call([(rq.SYNC, packed_string("/")), (rq.EXISTS, packed_string("/") + b"\0")]))
+        return self.zxid
+
+    def close(self) -> None:
+        """End the session."""
+        if self._has_session:
+            with suppress(ConnectionLostError, ProtocolError):
+                list(self.call([(_CLOSE, b"")]))
+        self._input.close()
+        self._socket.close()
+
+    def _reply(self, xid: int) -> Reply:
+        body = self._frame()
+        answered, zxid, code = body.integer(), body.long(), body.integer()
+        if answered != xid:
+            raise ProtocolError(f"{self._host} answered request {answered} instead of {xid}")
+        self.zxid = max(self.zxid, zxid)
+        return Reply(code, body)
+
+    def _frame(self) -> Body:
+        (size,) = INT.unpack(self._read(INT.size))
+        if not 0 <= size <= FIELD_BYTES_MAX:
+            raise ProtocolError("the server does not speak ZooKeeper's protocol")
+        return Body(self._read(size), 0, size)
+
+    def _read(self, size: int) -> bytes:
+        data = self._input.read(size)
+        if len(data) < size:
+            raise ConnectionResetError("the server closed the connection")
+        return data

@@ -1,0 +1,230 @@
+"""Creates a data directory from znodes and sessions that another service recorded.
+
+Records are written directly, because no command can set a version, a time or a zxid. The directory
+is then completed like a restored one: a first snapshot, and the log last.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from functools import lru_cache
+from hashlib import sha256
+from pathlib import Path
+from typing import Final, cast
+
+from coord.model import acl as acls
+from coord.model import commands
+from coord.model.accounts import Accounts
+from coord.model.errors import BadArgumentsError, InvalidAclError, StorageError, TooLargeError
+from coord.model.features import FEATURE_LEVEL
+from coord.model.limits import DATA_BYTES_MAX, INLINE_DATA_BYTES_MAX, MIB
+from coord.model.paths import QUOTA, check_path
+from coord.model.znode import Stat
+from coord.raft.types import Incarnation, Member, MemberRole, Membership
+from coord.store.apply import quotas
+from coord.store.apply.tree import Tree
+from coord.store.datadir import former_cluster, restore
+from coord.store.datadir.files import SNAPSHOTS, TREE_PREFIX
+from coord.store.datadir.lock import LOCK_FILE, DirectoryLock
+from coord.store.datadir.open import INCARNATION_BYTES
+from coord.store.engine.kv import Table
+from coord.store.engine.lmdb_kv import LmdbWriteTxn, create_environment, open_environment
+from coord.store.tables import znode_record as records
+from coord.store.tables.schema import CRC_BYTES, U64, PathKeys, blob_key, open_tables, seal
+from coord.store.tables.sessions import (
+    SessionBatch,
+    SessionDetails,
+    SessionFacts,
+    SessionRow,
+    SessionTable,
+    session_key,
+)
+
+_COMMIT_BYTES: Final = 16 * MIB
+"""LMDB keeps an open transaction's pages in memory."""
+_QUOTAS: Final = QUOTA.encode() + b"/"
+_INTERNAL_SCHEMES: Final = frozenset((acls.SUPER[0], acls.PROOF, acls.ROLE, acls.SCOPE))
+_NOT_CREATED: Final = frozenset((LOCK_FILE, "lost+found"))
+
+
+@contextmanager
+def loading(directory: Path, wall_ms: int) -> Iterator[Loader]:
+    """Lock an empty directory and fill it. It is left empty unless ``Loader.finish`` succeeds.
+
+    Raises ForeignDataError, DirectoryInUseError, StorageError.
+    """
+    restore.require_empty(directory, "import")
+    with DirectoryLock(directory):
+        restore.require_empty(directory, "import")
+        loader = None
+        try:
+            # If this process is killed, a server refuses the directory: snapshots, but no log.
+            (directory / SNAPSHOTS).mkdir()
+            with closing(loader := Loader(directory, wall_ms)):
+                yield loader
+        except OSError as error:
+            raise StorageError(f"{error.filename or directory}: {error.strerror}") from error
+        finally:
+            if loader is None or not loader.is_finished:
+                _clear(directory)
+
+
+def _clear(directory: Path) -> None:
+    for path in sorted(directory.iterdir(), key=lambda path: path.name == SNAPSHOTS):
+        if path.name in _NOT_CREATED:
+            continue
+        if path.is_dir():
+            shutil.rmtree(path, ignore_errors=True)
+        else:
+            path.unlink()
+
+
+class Loader:
+    """Writes one tree. The caller supplies every znode, including the root and the reserved ones,
+    with correct child counts. Adding them in the order of their keys fills pages completely."""
+
+    def __init__(self, directory: Path, wall_ms: int) -> None:
+        self.size = 0
+        """Bytes of the keys and records so far."""
+        self.is_finished = False
+        self._directory = directory
+        self._wall_ms = wall_ms
+        self._scratch = directory / f"{TREE_PREFIX}0"
+        self._keys = PathKeys()
+        self._blobs = self._committed = 0
+        self._quota_paths: list[bytes] = []
+        create_environment(self._scratch)
+        with restore.open_machine(self._scratch):
+            pass  # It creates the tables and the state record.
+        self._env = open_environment(self._scratch, sync=False)
+        self._tables = open_tables(self._env)
+        self._txn = cast("LmdbWriteTxn", self._env.write())
+        self._is_open = True
+        for key in list(self._txn.scan_keys(self._tables.nodes, b"")):
+            self._txn.discard(key, db=self._tables.nodes)
+
+    def add_session(self, session: int, timeout_ms: int, secret: bytes, client: str) -> None:
+        """Add an open session. Its timeout starts when the cluster first has a leader."""
+        details = SessionDetails(sha256(secret).digest(), client, self._wall_ms, b"", ())
+        row = SessionRow(SessionFacts.of(session, timeout_ms, "", details), 1, 0, 0, (), 0, 0)
+        self._put(self._tables.sessions, session_key(session), row.encode()[CRC_BYTES:])
+
+    def add(
+        self,
+        path: str,
+        data: bytes | None,
+        acl: tuple[acls.Acl, ...],
+        stat: Stat,
+        *,
+        is_container: bool = False,
+        ttl_ms: int = 0,
+    ) -> None:
+        """Add a znode. Raises RequestError if the tree cannot hold it unchanged."""
+        check_path(path)
+        if data is None:
+            raise BadArgumentsError("its data is null, which coord cannot store")
+        if len(data) > DATA_BYTES_MAX:
+            raise TooLargeError(f"it has {len(data)} bytes; at most {DATA_BYTES_MAX} are allowed")
+        raw, packed_acl, tables = path.encode(), _packed_acl(acl), self._tables
+        key = self._keys.key(raw)
+        flags = records.CONTAINER if is_container else records.TTL if ttl_ms else 0
+        if len(data) > INLINE_DATA_BYTES_MAX:
+            flags |= records.BLOB
+            self._blobs += 1
+            blob = blob_key(*divmod(self._blobs, 2**16))  # far below the first revision
+            self._put(tables.blobs, blob, data)
+            data = blob
+        if ttl_ms:
+            # Log time starts at the wall clock, so the time that has passed counts.
+            touched_ms = min(max(stat.mtime_ms, 0), self._wall_ms)
+            data = records.TTL_FIELDS.pack(ttl_ms, touched_ms) + data
+        head = records.NODE.pack(0, *stat, stat.mzxid, flags, len(packed_acl), len(raw))
+        record = head + raw + packed_acl + data
+        self._put(tables.nodes, key, record[CRC_BYTES:])
+        if stat.ephemeral_owner:
+            self._put(tables.ephemerals, session_key(stat.ephemeral_owner) + key, raw)
+        elif ttl_ms and not stat.num_children:
+            self._put(tables.reap, U64.pack(ttl_ms + touched_ms) + key, raw)
+        elif is_container and stat.cversion and not stat.num_children:
+            self._put(tables.reap, U64.pack(0) + key, raw)
+        if raw.startswith(_QUOTAS):
+            self._quota_paths.append(raw)
+
+    def finish(
+        self,
+        own: Member,
+        others: Sequence[Member],
+        revision: int,
+        random_bytes: Callable[[int], bytes],
+    ) -> int:
+        """Complete the directory as that of ``own``, and return its revision.
+
+        ``own`` is the only voter. ``others`` are listed as joining members: each gets the data and
+        a vote when it starts with an empty directory. Incarnations are chosen here.
+        """
+        self._txn.commit()
+        self._close_environment()
+        self._count_quotas()
+        members = [own, *(replace(other, role=MemberRole.JOINING) for other in others)]
+        for at, member in enumerate(members):
+            number = 1 + int.from_bytes(random_bytes(INCARNATION_BYTES), "big")
+            members[at] = replace(member, incarnation=Incarnation(number))
+        meta_members = Membership(tuple(sorted(members, key=lambda member: member.id)))
+        cluster_id = restore.begin_anew(self._scratch, random_bytes, revision, self._wall_ms)
+        level = commands.raise_feature_level(FEATURE_LEVEL)
+        meta = restore.first_snapshot(
+            self._directory, self._scratch, meta_members, self._wall_ms, level
+        )
+        self.close()
+        if others:
+            # The first start then refuses to serve if the data was imported on a peer as well.
+            peers = {other.id: other.peer for other in others}
+            former_cluster.write(self._directory, former_cluster.FormerCluster("", peers, (), 0))
+        restore.make_log(self._directory, members[0], cluster_id, meta)
+        self.is_finished = True
+        return meta.index
+
+    def close(self) -> None:
+        """Remove the working copy of the tree."""
+        self._close_environment()
+        shutil.rmtree(self._scratch, ignore_errors=True)
+
+    def _close_environment(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._txn.abort()
+            self._env.close()
+
+    def _put(self, table: Table, key: bytes, body: bytes) -> None:
+        record = seal(key, body)
+        try:
+            if not self._txn.put(key, record, db=table, append=True):
+                self._txn.put(key, record, db=table)
+        except self._env.failures as error:
+            raise StorageError(f"{self._scratch}: {error}") from error
+        self.size += len(key) + len(record)
+        if self.size - self._committed > _COMMIT_BYTES:
+            self._txn.commit()
+            self._txn, self._committed = cast("LmdbWriteTxn", self._env.write()), self.size
+
+    def _count_quotas(self) -> None:
+        """ZooKeeper does not log changes of a quota's usage; it counts again at every start."""
+        with restore.open_machine(self._scratch) as (env, machine):
+            with env.write() as txn:
+                sessions = SessionBatch(SessionTable())
+                tree = Tree(txn, open_tables(env), self._keys, sessions, 0, frozenset(), Accounts())
+                for raw in self._quota_paths:
+                    quotas.node_came(tree, raw)
+                txn.commit()
+            machine.fold()
+
+
+@lru_cache(maxsize=1_024)
+def _packed_acl(acl: tuple[acls.Acl, ...]) -> bytes:
+    for entry in acl:
+        if entry.scheme in _INTERNAL_SCHEMES:
+            raise InvalidAclError(f"its ACL uses the scheme {entry.scheme}, which coord reserves")
+    return records.pack_acl(acl)

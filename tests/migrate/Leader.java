@@ -1,0 +1,39 @@
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import org.apache.curator.framework.CuratorFramework;
+import org.apache.curator.framework.CuratorFrameworkFactory;
+import org.apache.curator.framework.recipes.leader.LeaderLatch;
+import org.apache.curator.retry.RetryForever;
+
+/** A leader and a standby. For each input line, prints the leader's name, session and znode. */
+public class Leader {
+    static CuratorFramework connect(String hosts) {
+        CuratorFramework client =
+                CuratorFrameworkFactory.newClient(hosts, 60_000, 60_000, new RetryForever(100));
+        client.start();
+        return client;
+    }
+
+    public static void main(String[] arguments) throws Exception {
+        CuratorFramework client = connect(arguments[0]);
+        LeaderLatch first = new LeaderLatch(client, "/election", "first");
+        first.start();
+        first.await();
+        LeaderLatch second = new LeaderLatch(connect(arguments[0]), "/election", "second");
+        second.start();
+        while (second.getOurPath() == null) Thread.sleep(10);
+        BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
+        for (String line; (line = input.readLine()) != null; ) {
+            if (line.equals("resign")) {
+                first.close();
+                second.await();
+            } else {
+                client.setData().forPath("/election", new byte[] {1});
+                first.await();
+            }
+            long session = client.getZookeeperClient().getZooKeeper().getSessionId();
+            System.out.println(second.getLeader().getId() + " " + session + " " + first.getOurPath());
+        }
+        System.exit(0);
+    }
+}

@@ -1,0 +1,169 @@
+"""``coord import`` and ``coord export`` on generated files and real coord servers."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+import urllib.request
+
+import pytest
+
+from coord.migrate.install import session_password
+from coord.migrate.transactions import CONTAINER_OWNER, TTL_OWNER
+from coord.model.limits import DATA_BYTES_MAX, NAME_BYTES_MAX
+from tests.integration.processes import HOST, free_port, initial_members
+from tests.migrate.conftest import Target, coord, dump, kazoo
+from tests.migrate.files import SESSION, create, log, node, snapshot
+
+
+def source(tmp_path, *nodes, sessions=()):
+    """A dataDir with these znodes in its snapshot, and /last in its log."""
+    directory = tmp_path / "zookeeper" / "version-2"
+    snapshot(directory, 9, *nodes, sessions=sessions)
+    log(directory, 10, create("/last"))
+    return directory.parent
+
+
+def test_everything_that_cannot_be_stored_is_named(tmp_path, target):
+    """Nothing is dropped or altered: the import fails until the znodes are excluded."""
+    long_name = "/bad/" + "n" * (NAME_BYTES_MAX + 1)
+    nodes = node(long_name), node("/bad/null", None), node("/bad/big", bytes(DATA_BYTES_MAX + 1))
+    directory = source(tmp_path, node("/bad"), *nodes, node("/bad/no-acl", acl=5))
+
+    refused = coord("import", "zookeeper-files", directory, *target.flags, code=1)
+
+    for path in (long_name, "/bad/null", "/bad/big", "/bad/no-acl"):
+        assert f"{path}: " in refused.stderr
+    assert target.is_empty
+    done = coord(
+        "import", "zookeeper-files", directory, *target.flags, "--exclude", "/bad", "--json"
+    )
+    assert json.loads(done.stdout)["znodes"] == 5
+
+
+def test_a_session_timeout_above_the_limit_is_named(tmp_path, target):
+    """The client would otherwise get a shorter timeout than it relies on."""
+    directory = source(tmp_path, sessions=[(SESSION, 30_000)])
+    flags = [*target.flags, "--set", "sessions.timeout_ms_max=20000"]
+
+    assert (
+        f"session {SESSION:#x}"
+        in coord("import", "zookeeper-files", directory, *flags, code=1).stderr
+    )
+
+
+def test_damage_leaves_the_target_empty(tmp_path, target):
+    """A znode without a parent and a foreign file are refused, and the import can be repeated."""
+    directory = source(tmp_path, node("/gone/child"))
+    refused = coord("import", "zookeeper-files", directory, *target.flags, code=74)
+    assert "/gone/child: its parent /gone is missing" in refused.stderr
+    assert (
+        "not a ZooKeeper snapshot"
+        in coord("import", "file", __file__, *target.flags, code=74).stderr
+    )
+    assert target.is_empty
+
+
+def test_a_target_with_data_is_left_alone(tmp_path, target):
+    """An import refuses it, and a dry run does not touch it."""
+    directory = source(tmp_path)
+    target.directory.mkdir()
+    (target.directory / "precious").write_text("data")
+
+    assert (
+        "precious" in coord("import", "zookeeper-files", directory, *target.flags, code=74).stderr
+    )
+    assert (
+        "can import 5"
+        in coord("import", "zookeeper-files", directory, *target.flags, "--dry-run").stdout
+    )
+    assert [path.name for path in target.directory.iterdir()] == ["precious"]
+
+
+def wait_gone(client, path):
+    """Wait until the znode has been deleted."""
+    gone = threading.Event()
+    if client.exists(path, watch=lambda _: gone.set()):
+        assert gone.wait(30), path
+
+
+@pytest.mark.integration
+@pytest.mark.needs("kazoo")
+def test_sessions_containers_and_ttls_go_on(tmp_path, target):
+    """Imported sessions resume or expire, also with a negative id; special znodes are reaped."""
+    negative, silent, now_ms = SESSION - 2**63, SESSION + 1, time.time_ns() // 1_000_000
+    directory = source(
+        tmp_path,
+        node("/held", owner=negative),
+        node("/silent", owner=silent),
+        node("/ownerless", owner=SESSION + 2),
+        node("/used", owner=CONTAINER_OWNER, created=1),
+        node("/used/child"),
+        node("/emptied", owner=CONTAINER_OWNER, created=1),
+        node("/unused", owner=CONTAINER_OWNER),
+        node("/overdue", owner=TTL_OWNER + 3_600_000, time_ms=now_ms - 3_600_001),
+        node("/fresh", owner=TTL_OWNER + 3_600_000, time_ms=now_ms),
+        sessions=[(negative, 60_000), (silent, 1_000)],
+    )
+    assert (
+        "/ownerless: left out"
+        in coord("import", "zookeeper-files", directory, *target.flags).stderr
+    )
+    http = f"{HOST}:{free_port()}"
+    target.start(
+        initial_members([target]),
+        "--set",
+        "tree.reap_interval_ms=100",
+        "--set",
+        f"node.http={http}",
+    )
+    target.wait_ready()
+
+    with kazoo(target.client, client_id=(negative, session_password(negative))) as client:
+        assert client.client_id[0] == client.exists("/held").ephemeralOwner == negative
+        client.create("/more", ephemeral=True)
+        with urllib.request.urlopen(f"http://{http}/v1/sessions/{negative % 2**64}") as reply:
+            assert sorted(json.load(reply)["ephemerals"]) == ["/held", "/more"]
+        client.delete("/used/child")
+        for path in ("/silent", "/emptied", "/overdue", "/used"):
+            wait_gone(client, path)
+    assert (
+        "\n  imported "
+        in coord("why-session", hex(silent), "--hosts", target.client, environment={}).stdout
+    )
+    with kazoo(target.client) as client:
+        assert sorted(client.get_children("/")) == ["fresh", "last", "unused", "zookeeper"]
+
+
+@pytest.mark.integration
+@pytest.mark.needs("kazoo")
+def test_an_export_can_be_imported(tmp_path, target):
+    """A subtree returns with all its metadata and its quota, but without its neighbours."""
+    from kazoo.security import make_digest_acl
+
+    file, second = tmp_path / "app.snapshot", Target(1, tmp_path / "second")
+    target.serve()
+    with kazoo(target.client) as client:
+        client.create("/other")
+        client.create("/apps/one/big", bytes(range(256)) * 20, makepath=True)
+        client.create("/apps/one/née", b"x", acl=[make_digest_acl("eve", "pass", all=True)])
+        client.set("/apps/one", b"changed")
+        client.create("/zookeeper/quota/apps/one/zookeeper_limits", b"count=9", makepath=True)
+        client.create("/zookeeper/quota/apps/one/zookeeper_stats")
+        before = dump(client, "/apps") | dump(client, "/zookeeper/quota")
+    denied = coord("export", "--file", file, "--hosts", target.client, code=1, environment={})
+    assert "/apps/one/née: permission denied" in denied.stderr
+    assert not file.exists()
+
+    coord("export", "/apps/one", "--file", file, "--hosts", target.client)
+    coord("import", "file", file, *second.flags)
+
+    assert file.stat().st_mode & 0o777 == 0o600
+    try:
+        second.serve()
+        with kazoo(second.client) as client:
+            assert dump(client, "/apps") | dump(client, "/zookeeper/quota") == before
+            assert client.exists("/other") is None
+    finally:
+        second.kill()

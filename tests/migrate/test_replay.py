@@ -1,0 +1,171 @@
+"""Recovery of ZooKeeper's state from fuzzy, torn and damaged files."""
+
+from __future__ import annotations
+
+import struct
+
+import pytest
+
+from coord.migrate.replay import read_directory
+from coord.migrate.staging import staged
+from coord.model.acl import READ_ONLY
+from coord.model.errors import CorruptionError, DirectoryInUseError, StorageError
+from coord.protocol.zookeeper.jute import INT, packed_acl
+from tests.migrate.files import (
+    EPOCH,
+    SESSION,
+    buffer,
+    create,
+    delete,
+    log,
+    multi,
+    node,
+    set_data,
+    snapshot,
+)
+
+
+class Notes(list):
+    note = list.append
+
+    def progress(self, stage, count):
+        pass
+
+
+def read(directory, notes=None):
+    """The znodes by path, and the last zxid."""
+    with staged() as staging:
+        read_directory(directory, None, staging, Notes() if notes is None else notes)
+        return {znode.path.decode(): znode for znode in staging.by_path()}, staging.zxid
+
+
+HISTORY = (
+    create("/a", b"first"),
+    create("/a/x"),
+    multi(delete("/a/x"), delete("/a")),
+    multi(create("/a", b"second", created=2), create("/a/y"), create("/a/z", created=2)),
+    set_data("/a", b"third", 1),
+    delete("/a/y"),
+)
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        [],
+        [node("", created=1, pzxid=1), node("/a", b"first", zxid=1), node("/a/x", zxid=2)],
+        [node(""), node("/a", b"second", zxid=4, created=1), node("/a/y", zxid=4)],
+        [
+            node("", created=2, pzxid=4),
+            node("/a", b"third", zxid=4, mzxid=5, version=1, created=2, pzxid=6),
+            node("/a/z", zxid=4),
+        ],
+    ],
+    ids=["before", "early", "inside a multi", "after"],
+)
+def test_a_fuzzy_snapshot_leads_to_the_same_tree(tmp_path, saved):
+    """The result does not depend on how much of the log the snapshot already contains."""
+    snapshot(tmp_path, 0, *saved)
+    log(tmp_path, 1, *HISTORY)
+
+    tree, zxid = read(tmp_path)
+
+    assert (list(tree), zxid) == (["/", "/a", "/a/z"], 6)
+    assert (tree["/"].created, tree["/"].pzxid) == (2, 4)
+    assert tree["/a"].data == b"third"
+    assert tree["/a"][3:] == (4, 5, 1_004, 1_005, 1, 2, 0, 0, 6)
+
+
+def test_an_acl_missing_from_the_snapshot_comes_from_the_log(tmp_path):
+    """The ACL table is saved before the znodes, so it can lack an ACL that they use."""
+    snapshot(tmp_path, 0, node("/a", zxid=1, acl=7))
+    log(tmp_path, 1, create("/a", acl=packed_acl(READ_ONLY)))
+
+    assert read(tmp_path)[0]["/a"].acl == packed_acl(READ_ONLY)
+
+
+def test_a_failed_multi_changes_nothing(tmp_path):
+    """ZooKeeper logs the operations that preceded the error as if they had succeeded."""
+    snapshot(tmp_path, 0)
+    log(tmp_path, 1, multi(create("/a"), (-1, INT.pack(-101))))
+
+    assert list(read(tmp_path)[0]) == ["/"]
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [b"", struct.pack(">iq", 2, 99), INT.pack(1) + buffer(b"/e")],
+    ids=["3.5", "digest", "list"],
+)
+def test_closing_a_session_deletes_its_ephemerals(tmp_path, rest):
+    """Every layout of the closeSession transaction is understood."""
+    snapshot(tmp_path, 1, node("/e", zxid=1, owner=SESSION), sessions=[(SESSION, 4_000)])
+    log(tmp_path, 2, (-11, rest))
+
+    tree, _ = read(tmp_path)
+
+    assert (list(tree), tree["/"].pzxid) == (["/"], 2)
+
+
+@pytest.mark.parametrize("padding", [0, 4_096])
+@pytest.mark.parametrize("lost", [1, 20, 85])
+def test_a_torn_last_record_is_reported_and_skipped(tmp_path, lost, padding):
+    """A crash during the last write loses only that unacknowledged transaction."""
+    snapshot(tmp_path, 0)
+    path = log(tmp_path, 1, create("/a"), create("/b", b"12345"))
+    path.write_bytes(path.read_bytes()[:-lost] + bytes(padding))
+
+    tree, zxid = read(tmp_path, notes := Notes())
+
+    assert (list(tree), zxid) == (["/", "/a"], 1)
+    assert "incomplete last record" in notes[0]
+
+
+def test_no_damaged_byte_of_a_log_goes_unnoticed(tmp_path):
+    """A damaged length must not be taken for a torn tail, which would drop the records after it."""
+    snapshot(tmp_path, 0)
+    end = log(tmp_path, 1, create("/a")).stat().st_size
+    path = log(tmp_path, 1, create("/a"), create("/b"))
+    intact = path.read_bytes()
+    for at in [*range(8), *range(16, end)]:
+        path.write_bytes(intact[:at] + bytes([intact[at] ^ 0x10]) + intact[at + 1 :])
+        with pytest.raises(CorruptionError, match=path.name):
+            read(tmp_path)
+
+
+def test_a_damaged_snapshot_is_replaced_by_an_older_one(tmp_path):
+    """The log leads from the older snapshot to the same state, across a change of epoch."""
+    snapshot(tmp_path, 0)
+    log(tmp_path, EPOCH + 1, create("/a", b"value"))
+    log(tmp_path, 2 * EPOCH + 1, create("/b"))
+    newer = snapshot(tmp_path, EPOCH + 1, node("/a", b"value", zxid=EPOCH + 1))
+    newer.write_bytes(newer.read_bytes().replace(b"value", b"VALUE"))
+
+    tree, zxid = read(tmp_path, notes := Notes())
+
+    assert (tree["/a"].data, zxid) == (b"value", 2 * EPOCH + 1)
+    assert newer.name in notes[0]
+
+
+def test_missing_transactions_are_refused(tmp_path):
+    """A missing log directory, a log that ends early and a gap are each named."""
+    snapshot(tmp_path, 1, node("/a", zxid=3))
+    with pytest.raises(StorageError, match="--log-dir"):
+        read(tmp_path)
+    log(tmp_path, 1, create("/b"), create("/c"))
+    with pytest.raises(CorruptionError, match="ends at zxid 0x2, but a snapshot has reached 0x3"):
+        read(tmp_path)
+    log(tmp_path, 5, create("/d"))
+    with pytest.raises(CorruptionError, match="between zxids 0x2 and 0x5"):
+        read(tmp_path)
+
+
+def test_a_growing_log_is_refused(tmp_path):
+    """Importing from a server that still runs would lose its later writes."""
+    snapshot(tmp_path, 0)
+    log(tmp_path, 1, *[set_data("/", b"", 1)] * 1_000)
+    notes = Notes()
+    notes.progress = lambda *_: log(tmp_path, 1_001, create("/late"))
+
+    with pytest.raises(DirectoryInUseError, match="still writing"):
+        read(tmp_path, notes)

@@ -1,0 +1,272 @@
+"""Migration from and to a real ZooKeeper. COORD_ZK_CLASSPATH selects another version's jars."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import signal
+import struct
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from coord.migrate.wire import Ensemble, connected
+from coord.protocol.zookeeper.jute import OPEN_ON_WIRE, packed_buffer
+from coord_client.hosts import parse_connect_string
+from tests.integration.processes import HOST, Cluster, four_letter_word, free_port, is_serving
+from tests.migrate.conftest import CREDENTIALS, SUPER_DIGEST, coord, dump, kazoo
+from tests.zookeeper_clients.ensembles import ZooKeeperEnsemble
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.integration,
+    pytest.mark.timeout(180),
+    pytest.mark.needs("java", "zookeeper.jar", "kazoo"),
+]
+
+JAVA = ["java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
+DEBIAN_JARS = "/usr/share/java/zookeeper.jar:/usr/share/java/snappy-java.jar"
+
+
+class ZooKeeper:
+    """A standalone server with a separate dataLogDir, which takes snapshots often."""
+
+    def __init__(self, home):
+        self.home, self.data, self.logs = home, home / "data", home / "logs"
+        self.hosts = f"{HOST}:{free_port()}"
+        self.process = None
+
+    def start(self, compression=""):
+        self.home.mkdir(exist_ok=True)
+        (self.home / "zoo.cfg").write_text(
+            f"dataDir={self.data}\ndataLogDir={self.logs}\nclientPortAddress={HOST}\n"
+            f"clientPort={self.hosts.partition(':')[2]}\ntickTime=2000\nadmin.enableServer=false\n"
+            "extendedTypesEnabled=true\nforceSync=no\nsnapCount=300\npreAllocSize=256\n"
+            f"snapshot.compression.method={compression}\n"
+            f"DigestAuthenticationProvider.superDigest={SUPER_DIGEST}\n"
+        )
+        jars = os.environ.get("COORD_ZK_CLASSPATH", DEBIAN_JARS)
+        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        with (self.home / "log").open("ab") as log:
+            command = [*JAVA, "-cp", jars, main, self.home / "zoo.cfg"]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.home)
+        while not is_serving(self.hosts):
+            assert self.process.poll() is None, (self.home / "log").read_text()
+            threading.Event().wait(0.05)
+
+    def kill(self):
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+
+@pytest.fixture
+def zookeeper(tmp_path):
+    """A server that has not been started."""
+    made = ZooKeeper(tmp_path / "zookeeper")
+    yield made
+    made.kill()
+
+
+def churn(client, rounds, seed):
+    """Pipelined writes, so that snapshots are taken while the tree changes. Many of them fail."""
+    from kazoo.security import make_digest_acl
+
+    rng, pending = random.Random(seed), []
+    for number in range(rounds):
+        parent = f"/app/d{rng.randrange(8)}"
+        path, value = f"{parent}/n{rng.randrange(12)}", rng.randbytes(rng.choice([0, 9, 1_500]))
+        transaction = client.transaction()
+        transaction.create(f"{parent}/m-", value, sequence=True)
+        transaction.delete(path)
+        pending += [
+            client.create_async(parent),
+            client.create_async(path, value, ephemeral=not number % 7),
+            client.set_async(parent, value),
+            client.set_acls_async(path, [make_digest_acl(f"u{number}", "pass", all=True)]),
+            transaction.commit_async() if number % 2 else client.delete_async(parent),
+        ]
+    for each in pending:
+        each.wait()
+
+
+def fill(client, hosts):
+    """A tree with every kind of znode, and a quota."""
+    client.create("/app/static", b"text " * 9_000, makepath=True)
+    limits = b"count=-1,bytes=-1=;countHardLimit=2"
+    client.create("/zookeeper/quota/limited/zookeeper_limits", limits, makepath=True)
+    client.create("/zookeeper/quota/limited/zookeeper_stats", b"count=0,bytes=0")
+    client.create("/limited")
+    with kazoo(hosts) as other:
+        churn(other, 100, seed=1)
+    churn(client, 200, seed=2)
+    client.create("/limited/one", b"123")
+    rest = packed_buffer(b"") + OPEN_ON_WIRE
+    container = (19, packed_buffer(b"/container") + rest + struct.pack(">i", 4))
+    ttl = (21, packed_buffer(b"/ttl") + rest + struct.pack(">iq", 5, 3_600_000))
+    with connected(Ensemble(parse_connect_string(hosts).hosts)) as connection:
+        assert [reply.code for reply in connection.call([container, ttl])] == [0, 0]
+    client.create("/container/child")
+
+
+def contents(directory):
+    """The bytes of every file below ``directory``."""
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("compression", ["", "gz", "snappy"])
+def test_files_give_the_tree_that_zookeeper_served(zookeeper, target, compression):
+    """Every field of every znode is kept, and a connected client carries on in its session."""
+    from kazoo.exceptions import QuotaExceededError
+
+    zookeeper.start(compression)
+    target.client = zookeeper.hosts
+    with kazoo(zookeeper.hosts, connection_retry={"max_tries": -1, "max_delay": 0.2}) as client:
+        fill(client, zookeeper.hosts)
+        before, session, last_zxid = dump(client), client.client_id, client.last_zxid
+        reconnected = threading.Event()
+        client.add_listener(lambda state: reconnected.set() if state == "CONNECTED" else None)
+        zookeeper.kill()
+        files = contents(zookeeper.home)
+        assert len(list(zookeeper.data.glob(f"*/snapshot.*{compression}"))) > 1
+
+        done = coord(
+            "import",
+            "zookeeper-files",
+            zookeeper.data,
+            "--log-dir",
+            zookeeper.logs,
+            *target.flags,
+            "--json",
+        )
+        target.serve()
+
+        assert json.loads(done.stdout)["source_zxid"] == last_zxid
+        assert contents(zookeeper.home) == files
+        assert reconnected.wait(30)
+        assert client.client_id == session
+        assert dump(client) == before
+        assert client.set("/app", b"later").mzxid > last_zxid
+        with pytest.raises(QuotaExceededError):
+            client.create("/limited/two")
+        gone = threading.Event()
+        client.exists("/container", watch=lambda _: gone.set())
+        client.delete("/container/child")
+        assert gone.wait(30)
+
+
+def test_follow_verify_and_the_way_back(zookeeper, target, tmp_path):
+    """Changes until the cutover arrive, differences are named, and ZooKeeper reads an export."""
+    zookeeper.start()
+    verify = ["import", "zookeeper", zookeeper.hosts, "--verify", "--hosts", target.client]
+    with kazoo(zookeeper.hosts) as client:
+        fill(client, zookeeper.hosts)
+        denied = coord(
+            "import", "zookeeper", zookeeper.hosts, *target.flags, code=1, environment={}
+        )
+        assert ": permission denied" in denied.stderr
+        command = [
+            sys.executable,
+            "-m",
+            "coord",
+            "import",
+            "zookeeper",
+            zookeeper.hosts,
+            "--follow",
+            *target.flags,
+        ]
+        environment = os.environ | CREDENTIALS
+        with ExitStack() as stack:
+            process = subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            assert any("To cut over" in line for line in process.stderr)
+            churn(client, 50, seed=3)
+            client.delete("/app/static")
+            process.send_signal(signal.SIGUSR1)
+            assert process.wait(60) == 0
+        target.serve()
+        assert "differences: 0" in coord(*verify).stdout
+        name = client.create("/app/d0/next-", sequence=True)
+        client.set("/app", b"later")
+    with kazoo(target.client) as client:
+        assert coord(*verify, code=1).stdout.splitlines()[:-1] == [
+            "/app: different data, version, mtime_ms, mzxid",
+            "/app/d0: different sequence counter",
+            f"{name}: missing from coord",
+        ]
+        assert client.create("/app/d0/next-", sequence=True) == name
+        refused = coord(
+            "export", "/app", "--zookeeper", zookeeper.hosts, "--hosts", target.client, code=1
+        )
+        assert "holds data" in refused.stderr
+        before, last_zxid = dump(client), client.last_zxid
+
+    zookeeper.kill()
+    zookeeper.data, zookeeper.logs = tmp_path / "new-data", tmp_path / "new-logs"
+    coord("export", "--zookeeper-dir", zookeeper.data, "--hosts", target.client)
+    zookeeper.start()
+    with kazoo(zookeeper.hosts) as client:
+        assert dump(client) == before
+        assert client.set("/app", b"back").mzxid > last_zxid
+        client.delete("/app", recursive=True)
+    coord("export", "/app", "--zookeeper", zookeeper.hosts, "--hosts", target.client)
+    with kazoo(target.client) as client:
+        client.delete("/app", recursive=True)
+    online = ["import", "zookeeper", f"{zookeeper.hosts}/app", "--online", "--hosts", target.client]
+    coord(*online)
+    assert "differences: 0" in coord(*online, "--verify").stdout
+    with kazoo(target.client) as client:
+        for path, (data, acl, stat) in dump(client, "/app").items():
+            assert (data, acl, stat.cversion) == (*before[path][:2], before[path][2].cversion)
+
+
+@pytest.mark.needs("javac", "curator-recipes.jar")
+def test_a_curator_leader_stays_leader(tmp_path):
+    """Three coord servers replace three ZooKeeper servers; session and election znode survive."""
+    ensemble, cluster = ZooKeeperEnsemble(tmp_path), Cluster(tmp_path)
+    for number, address in ensemble.addresses.items():
+        cluster[number].client = address
+    jars = ":".join(f"/usr/share/java/{name}.jar" for name in ("zookeeper", "curator-recipes"))
+    command = [*JAVA, "-cp", jars, Path(__file__).with_name("Leader.java"), cluster.hosts]
+    with ExitStack() as stack:
+        stack.callback(cluster.close)
+        for number in cluster.nodes:
+            stack.callback(ensemble.kill, number)
+        ensemble.start(*cluster.nodes)
+        java = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        stack.enter_context(java)
+        stack.callback(java.kill)
+
+        def ask(line="who"):
+            print(line, file=java.stdin, flush=True)
+            return java.stdout.readline().split()
+
+        before = ask()
+        leads = {
+            n: "leader" in four_letter_word(it.client, b"srvr") for n, it in cluster.nodes.items()
+        }
+        for number in sorted(leads, key=leads.get):
+            ensemble.kill(number)
+        leader = cluster[max(leads, key=leads.get)]
+        flags = ["--id", leader.id, "--dir", leader.directory, "--initial", cluster.initial]
+        coord("import", "zookeeper-files", tmp_path / str(leader.id) / "data", *flags)
+        cluster.start()
+
+        assert before[0] == "first"
+        assert ask() == before
+        while (
+            coord(
+                "member", "list", "--json", "--hosts", leader.client, environment={}
+            ).stdout.count('"voter"')
+            < 3
+        ):
+            threading.Event().wait(0.1)
+        leader.kill()
+        assert ask() == before
+        assert ask("resign")[0] == "second"
