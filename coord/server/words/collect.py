@@ -21,6 +21,7 @@ from coord.server.words.facts import (
     Deadline,
     DirectoryFacts,
     Latency,
+    LeaderFacts,
     MonitorFacts,
     QuorumFacts,
     ServerFacts,
@@ -109,6 +110,18 @@ class Collector:
     def _is_observer(self) -> bool:
         members = self._node.members
         return any(it.id == self._node.id and it.role is not MemberRole.VOTER for it in members)
+
+    def leader(self) -> LeaderFacts:
+        """For the AdminServer's ``leader``."""
+        leader = self._node.condition().leader
+        if not self._has_quorum():
+            return LeaderFacts(-1, "", is_this_server=False)
+        peer = next((it.peer for it in self._node.members if it.id == leader), "")
+        return LeaderFacts(leader, peer.rpartition(":")[0].strip("[]"), leader == self._node.id)
+
+    def uptime_ms(self) -> int:
+        """For the AdminServer's ``server_stats``."""
+        return self._node.statistics().uptime_ms
 
     def server(self) -> ServerFacts:
         """For ``srvr`` and ``stat``."""

@@ -33,6 +33,14 @@ class ServerFacts:
     nodes: int
 
 
+class LeaderFacts(NamedTuple):
+    """The leader's id and peer host: -1 and "" in read-only mode, as in ZooKeeper."""
+
+    id: int
+    host: str
+    is_this_server: bool
+
+
 @dataclass(frozen=True, slots=True)
 class QuorumFacts:
     """What only a leader knows of the others. ``learners``: all that follow, voting or not."""

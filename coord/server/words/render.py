@@ -73,11 +73,15 @@ def _latency(latency: Latency) -> str:
     return f"{latency.min}/{round(latency.avg, 4)}/{latency.max}"
 
 
+def interest_ops(facts: ConnectionFacts) -> int:
+    """The socket events that the server waits for, as Java's SelectionKey bits."""
+    return _READ * facts.is_read + _WRITE * facts.is_congested
+
+
 def connection(facts: ConnectionFacts, *, brief: bool) -> str:
     """One client, as ``stat`` (brief) and ``cons`` list it."""
-    interest = _READ * facts.is_read + _WRITE * facts.is_congested
     text = (
-        f" /{facts.address}[{interest:x}]"
+        f" /{facts.address}[{interest_ops(facts):x}]"
         f"(queued={facts.queued},recved={facts.received},sent={facts.sent}"
     )
     if not brief and facts.session:
@@ -94,10 +98,15 @@ def connection(facts: ConnectionFacts, *, brief: bool) -> str:
 
 def mntr(facts: MonitorFacts) -> str:
     """Names and values, one row each, for monitoring."""
+    return "".join(f"zk_{name}\t{value}\n" for name, value in monitor_rows(facts))
+
+
+def monitor_rows(facts: MonitorFacts) -> list[tuple[str, object]]:
+    """The names and values of ``mntr``, without the prefix."""
     rows = [*_server_rows(facts), *_machine_rows(facts)]
     if facts.quorum is not None:
         rows += _quorum_rows(facts.quorum)
-    return "".join(f"zk_{name}\t{value}\n" for name, value in rows)
+    return rows
 
 
 def _server_rows(facts: MonitorFacts) -> Iterator[tuple[str, object]]:

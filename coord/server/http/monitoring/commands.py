@@ -1,0 +1,32 @@
+"""The routes of ZooKeeper's AdminServer, under /commands."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from aiohttp import web
+
+from coord.server.words.admin_server import COMMANDS, Command, answer, formatted
+
+if TYPE_CHECKING:
+    from coord.server.words.collect import Collector
+
+
+def add_commands(app: web.Application, collector: Collector) -> None:
+    """Each name gets its own route, so that the health probes among them can be public."""
+    for name, command in COMMANDS.items():
+        app.router.add_get(f"/commands/{name}", partial(_run, command, collector))
+    app.router.add_get("/commands/{name}", _unknown)
+
+
+async def _run(command: Command, collector: Collector, _: web.Request) -> web.Response:
+    """200 without a quorum too, as in ZooKeeper: a liveness probe must survive an election."""
+    return web.Response(text=answer(command, collector), content_type="application/json")
+
+
+async def _unknown(request: web.Request) -> web.Response:
+    """ZooKeeper says 200, but then a script would take this reply to `snapshot` for a backup."""
+    name = request.match_info["name"]
+    text = formatted({"command": name, "error": f"Unknown command: {name}"})
+    return web.Response(status=404, text=text, content_type="application/json")

@@ -1,0 +1,91 @@
+"""ZooKeeper's AdminServer commands: the facts of the four-letter words under its JSON keys."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.server.words import render
+from coord.server.words.desk import NOT_SERVING
+
+if TYPE_CHECKING:
+    from coord.server.words.collect import Collector
+
+_NOT_MEASURED: Final = {"last_buffer_size": -1, "min_buffer_size": -1, "max_buffer_size": -1}
+
+
+class Command(NamedTuple):
+    """``name`` is the one that replies carry, whichever name was requested."""
+
+    name: str
+    run: Callable[[Collector], Mapping[str, Any]]
+
+
+def answer(command: Command, collector: Collector) -> str:
+    """The body of the reply."""
+    if not collector.is_serving():
+        return formatted({"command": command.name, "error": NOT_SERVING.strip()})
+    return formatted({**command.run(collector), "command": command.name, "error": None})
+
+
+def formatted(fields: Mapping[str, Any]) -> str:
+    """JSON with ZooKeeper's spacing, because scripts search it for text like `"error" : null`."""
+    return json.dumps(fields, indent=2, separators=(",", " : ")) + "\n"
+
+
+def _server_stats(collector: Collector) -> dict[str, Any]:
+    facts, sizes = collector.server(), collector.directories()
+    return {
+        "version": facts.version,
+        "read_only": facts.mode == render.READ_ONLY,
+        "server_stats": {
+            "packets_sent": facts.sent,
+            "packets_received": facts.received,
+            "client_response_stats": _NOT_MEASURED,
+            "server_state": facts.mode,
+            "outstanding_requests": facts.outstanding,
+            "min_latency": facts.latency.min,
+            "avg_latency": round(facts.latency.avg, 4),
+            "max_latency": facts.latency.max,
+            "data_dir_size": sizes.data_bytes,
+            "log_dir_size": sizes.log_bytes,
+            "last_processed_zxid": facts.zxid,
+            "num_alive_client_connections": facts.connections,
+            "uptime": collector.uptime_ms(),
+        },
+        "client_response": _NOT_MEASURED,
+        **({"proposal_stats": _NOT_MEASURED} if facts.mode == render.LEADER else {}),
+        "node_count": facts.nodes,
+    }
+
+
+def _stats(collector: Collector) -> dict[str, Any]:
+    connections = [
+        {
+            "remote_socket_address": facts.address,
+            "interest_ops": render.interest_ops(facts),
+            "outstanding_requests": facts.queued,
+            "packets_received": facts.received,
+            "packets_sent": facts.sent,
+        }
+        for facts in collector.clients().connections
+    ]
+    # ZooKeeper lists the clients of its second port separately. coord has one port.
+    return {**_server_stats(collector), "connections": connections, "secure_connections": []}
+
+
+def _leader(collector: Collector) -> dict[str, Any]:
+    facts = collector.leader()
+    return {"is_leader": facts.is_this_server, "leader_id": facts.id, "leader_ip": facts.host}
+
+
+_SHORT: Final = {
+    "isro": Command("is_read_only", lambda it: {"read_only": it.mode() == render.READ_ONLY}),
+    "lead": Command("leader", _leader),
+    "mntr": Command("monitor", lambda it: dict(render.monitor_rows(it.monitor()))),
+    "ruok": Command("ruok", lambda _: {}),
+    "srvr": Command("server_stats", _server_stats),
+    "stat": Command("stats", _stats),
+}
+COMMANDS: Final = {**_SHORT, **{command.name: command for command in _SHORT.values()}}
