@@ -228,7 +228,7 @@ class Application:
         await _listening(starting, config.node.client, "client")
         facts = {"version": coord.__version__, "compiled": is_compiled()}
         log.info("serving", extra={"client": config.node.client, **facts})
-        http_server = await http_listener.start(config, node, http, self._tls)
+        http_server = await http_listener.start(config, node, listener, http, self._tls)
         self._watch_readiness(loop, node)
         self._feed_watchdog(loop)
         scrubber = self._make_scrubber(node, store)

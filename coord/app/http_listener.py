@@ -6,7 +6,7 @@ import importlib
 import logging
 from typing import TYPE_CHECKING
 
-from coord.app import binding
+from coord.app import binding, words
 
 if TYPE_CHECKING:
     import socket
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from coord.config import Config
     from coord.node.node import Node
     from coord.server.http.app import HttpDoor
+    from coord.server.listener import ClientListener
 
 log = logging.getLogger(__name__)
 
@@ -25,7 +26,11 @@ def load() -> None:
 
 
 async def start(
-    config: Config, node: Node, sock: socket.socket | None, tls: ServerTls | None = None
+    config: Config,
+    node: Node,
+    clients: ClientListener,
+    sock: socket.socket | None,
+    tls: ServerTls | None = None,
 ) -> HttpDoor | None:
     """Serve HTTP on the bound socket; None without one. Raises ConfigError."""
     if sock is None:
@@ -36,7 +41,8 @@ async def start(
     acceptor = tls.acceptors.get("http") if tls else None
     names = tls.http_names if tls and acceptor else config.node.http_names
     guards = [require_tls(acceptor.failures)] if acceptor and config.tls.http == "required" else []
-    listener = HttpDoor(node, names, config.node.http_trusted, first=guards)
+    collector = words.make_collector(config, node, clients)
+    listener = HttpDoor(node, names, config.node.http_trusted, guards, collector)
     try:
         await (listener.start(sock, acceptor.wrap) if acceptor else listener.start(sock))
     except OSError as error:

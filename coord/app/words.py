@@ -23,8 +23,12 @@ ZOOKEEPER_VERSION: Final = "3.9.3"
 
 def make_desk(config: Config, node: Node, listener: ClientListener) -> WordDesk:
     """Who answers the words that the configuration allows."""
-    collector = Collector(node, listener, version_line(), config.node.dir, settings_of(config))
-    return WordDesk(collector, config.zookeeper.words)
+    return WordDesk(make_collector(config, node, listener), config.zookeeper.words)
+
+
+def make_collector(config: Config, node: Node, listener: ClientListener) -> Collector:
+    """The source of the facts for the words and the AdminServer commands."""
+    return Collector(node, listener, version_line(), config.node.dir, settings_of(config))
 
 
 def version_line() -> str:

@@ -27,18 +27,21 @@ from coord.server.http.common.guards import HEADERS, Handler, make_guard, put_he
 from coord.server.http.context.calls import BODY_BYTES_MAX
 from coord.server.http.context.services import SERVICES, Services
 from coord.server.http.monitoring import metrics
-from coord.server.http.monitoring.health import readiness
+from coord.server.http.monitoring.commands import add_commands
+from coord.server.http.monitoring.health import PROBES, readiness
 from coord.server.http.ui import feed_stream, page
+from coord.server.words.admin_server import COMMANDS
 from coord.tls.acceptor import FailureLog
 
 if TYPE_CHECKING:
     from coord.node.node import Node
+    from coord.server.words.collect import Collector
 
 CONNECTIONS_MAX: Final = 256
 SPARE_CONNECTIONS: Final = 32
 """Beyond these, for SUPERVISION alone: a node full of pages and watches is not dead."""
-SUPERVISION: Final = frozenset({"/livez", "/readyz", "/metrics"})
-PUBLIC: Final = frozenset({"/livez", "/readyz", "/v1/login", "/", "/page/{name}"})
+SUPERVISION: Final = PROBES | {"/metrics", *(f"/commands/{name}" for name in COMMANDS)}
+PUBLIC: Final = frozenset({*PROBES, "/v1/login", "/", "/page/{name}"})
 """The routes that stay open if a login is required: health probes, and what signing in needs."""
 LINE_BYTES_MAX: Final = 64 * KIB
 """A path of the greatest length, every byte of it percent-encoded, and the query."""
@@ -244,15 +247,15 @@ class HttpDoor:
         names: Collection[str] = (),
         trusted: Collection[str] = (),
         first: Sequence[Middleware] = (),
+        collector: Collector | None = None,
     ) -> None:
         """``names``: what the node may be called. ``trusted``: networks from which passwords are
-        taken without TLS."""
+        taken without TLS. ``collector``: the source of the replies under /commands."""
         self.services = Services(NodeAccess(node), trusted)
-        self._runner = web.AppRunner(
-            make_application(self.services, names, first),
-            handle_signals=False,
-            shutdown_timeout=STOP_WITHIN_S,
-        )
+        app = make_application(self.services, names, first)
+        if collector is not None:
+            add_commands(app, collector)
+        self._runner = web.AppRunner(app, handle_signals=False, shutdown_timeout=STOP_WITHIN_S)
         self._logger = _parser_log()
         self._server: asyncio.Server | None = None
 

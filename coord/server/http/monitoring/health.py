@@ -11,6 +11,10 @@ if TYPE_CHECKING:
 
 BEHIND_MAX: Final = 10_000
 """Committed entries that a node may still have to apply and count as caught up: some 0.1 s."""
+PROBES: Final = frozenset(
+    {"/livez", "/readyz", "/commands/ruok", "/commands/isro", "/commands/is_read_only"}
+)
+"""Routes for health probes, which have neither a password nor a certificate."""
 
 
 class Check(NamedTuple):

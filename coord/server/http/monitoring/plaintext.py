@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from coord.server.http.common.errors import problem
+from coord.server.http.monitoring.health import PROBES
 from coord.tls.acceptor import FailureLog
 from coord.tls.failures import HandshakeError
-
-PROBES: Final = frozenset({"/livez", "/readyz"})
 
 
 def require_tls(failures: FailureLog) -> Middleware:
