@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 _DENIED: Final = frozenset({401, 403, 421, 429})
 _READS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
-_HEARTBEATS: Final = re.compile(r"/livez|/readyz|/v1/sessions/\w+/keep-alive")
+_HEARTBEATS: Final = re.compile(r"/livez|/readyz|/commands/ruok|/v1/sessions/\w+/keep-alive")
 _BACKUP: Final = "/v1/backup"
 _CALLER: Final[Any] = getattr(web, "RequestKey", web.AppKey)("caller", tuple)
 """Older versions of aiohttp have no RequestKey."""
