@@ -188,7 +188,7 @@ def decode_message(payload: bytes) -> Incoming:
 
 
 def _message(fields: Any) -> Incoming:
-    if type(fields) is not list or not all(type(field) is int for field in fields[:3]):
+    if type(fields) is not list or not set(map(type, fields[:3])) <= {int}:
         raise ProtocolError("the server sent a frame that is not [xid, code, revision, …]")
     # Messages grow at their end: what follows the fields known here is left alone.
     kind, second, revision, *body = fields

@@ -136,7 +136,7 @@ def _acl(value: Any) -> tuple[Acl, ...]:
         raise InvalidAclError("an ACL must be a non-empty list of [perms, scheme, id]")
     if len(value) > ACL_ENTRIES_MAX:
         raise InvalidAclError(f"an ACL can have at most {ACL_ENTRIES_MAX} entries")
-    return tuple(_acl_entry(entry) for entry in value)
+    return tuple(map(_acl_entry, value))
 
 
 def _acl_entry(entry: Any) -> Acl:
@@ -236,8 +236,8 @@ def _multi(arguments: Arguments) -> requests.Multi:
         raise BadArgumentsError("operations must be a list")
     if len(operations) > TXN_OPERATIONS_MAX:
         raise TooLargeError(f"a transaction can have at most {TXN_OPERATIONS_MAX} operations")
-    decoded = tuple(_operation(operation) for operation in operations)
-    size = sum(operation_bytes(operation) for operation in decoded)
+    decoded = tuple(map(_operation, operations))
+    size = sum(map(operation_bytes, decoded))
     if size > TXN_BYTES_MAX:
         raise TooLargeError(f"a transaction of {size} bytes exceeds the limit of {TXN_BYTES_MAX}")
     return requests.Multi(decoded)

@@ -55,7 +55,11 @@ class Body:
 
     def integer(self) -> int:
         """An int: 32 bits."""
-        value: int = _int_at(self._data, self._take(4))[0]
+        at = self._at  # _take, inlined: most fields are an int or start with one.
+        if at + 4 > self._end:
+            raise ProtocolError("the record is truncated")
+        self._at = at + 4
+        value: int = _int_at(self._data, at)[0]
         return value
 
     def long(self) -> int:
@@ -129,8 +133,9 @@ def packed_strings(texts: Iterable[str] | bytes) -> bytes:
     """A vector of ustrings. ``bytes`` is a vector that is already encoded."""
     if isinstance(texts, bytes):
         return texts
-    items = [packed_buffer(text.encode()) for text in texts]
-    return INT.pack(len(items)) + b"".join(items)
+    pack = INT.pack
+    items = [pack(len(raw)) + raw for raw in map(str.encode, texts)]
+    return pack(len(items)) + b"".join(items)
 
 
 def packed_pairs(pairs: Iterable[tuple[str, str]]) -> bytes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from functools import partial
 from typing import Any, Final
 
 from coord.model import requests
@@ -23,6 +22,17 @@ from coord.store.tables.records import Undo, roll_back
 
 NOT_TRIED: Final = -2
 """ZooKeeper's RuntimeInconsistency: the result of operations behind the one that failed."""
+_FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
+    requests.CREATE: Tree.create,
+    requests.DELETE: Tree.delete,
+    requests.SET: Tree.set,
+    requests.SET_ACL: Tree.set_acl,
+    requests.CHECK: check,
+    requests.COMPARE: compare,
+    requests.GUARD: guard,
+    requests.REFUSE: lambda _tree, code, reason: refuse(code, reason),
+}
+_SIZED: Final = (bytes, str)
 
 
 def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, Outcome]:
@@ -35,7 +45,6 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     if too_large is not None:
         return TooLargeError.code, too_large, (too_large,)
     tree = run.tree
-    functions = _functions(tree)
     undo: Undo = []
     changes, limited, buried = len(tree.changes), tree.limited, tree.buried
     tree.counted = []
@@ -47,10 +56,10 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
         if operation[0] == requests.CREATE and operation[1].endswith(STATS_SUFFIX):
             yield from measure_ahead(tree, operation[1])
         try:
-            function = functions.get(operation[0]) or _unknown
+            function = _FUNCTIONS.get(operation[0]) or _unknown
             if tree.who is not None:
                 tree.require_role(operation[0], operation[1:])
-            result = function(*operation[1:])
+            result = function(tree, *operation[1:])
             kept += sum(map(len, tree.row[changed:]))
             changed = len(tree.row)
             if kept > TXN_HISTORY_BYTES_MAX:
@@ -69,7 +78,7 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
     if failure is None:
-        return OK, bytes(operation[0] for operation in operations), tuple(results)
+        return OK, bytes([operation[0] for operation in operations]), tuple(results)
     roll_back(undo)
     for session, change in counted:
         run.sessions.count_ephemerals(session, -change)
@@ -82,19 +91,6 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     return TransactionError.code, [message, codes], (message, codes)
 
 
-def _functions(tree: Tree) -> dict[int, Callable[..., tuple[Any, ...]]]:
-    return {
-        requests.CREATE: tree.create,
-        requests.DELETE: tree.delete,
-        requests.SET: tree.set,
-        requests.SET_ACL: tree.set_acl,
-        requests.CHECK: partial(check, tree),
-        requests.COMPARE: partial(compare, tree),
-        requests.GUARD: partial(guard, tree),
-        requests.REFUSE: refuse,
-    }
-
-
 def _unknown(*_arguments: object) -> tuple[Any, ...]:
     raise BadArgumentsError("a transaction cannot hold an operation of this kind")
 
@@ -102,7 +98,7 @@ def _unknown(*_arguments: object) -> tuple[Any, ...]:
 def _excess(operations: list[list[Any]]) -> str | None:
     if len(operations) > TXN_OPERATIONS_MAX:
         return f"{len(operations)} operations; at most {TXN_OPERATIONS_MAX} are allowed"
-    size = sum(len(part) for one in operations for part in one if isinstance(part, bytes | str))
+    size = sum([len(part) for one in operations for part in one if type(part) in _SIZED])
     if size > TXN_BYTES_MAX:
         return f"{size} bytes of paths and data; at most {TXN_BYTES_MAX} are allowed"
     return None

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Generator
-from dataclasses import replace
 from itertools import islice
 from typing import Any, Final, cast
 
@@ -25,6 +24,7 @@ from coord.model.limits import (
     JOURNAL_BLOCK_ENTRIES,
 )
 from coord.raft.types import EntryKind, Index, LogSlice
+from coord.raft.unstable import sub_run
 from coord.store.apply.applied import AppliedBatch, ApplyLimits
 from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps
 from coord.store.apply.dispatch import apply_command
@@ -257,6 +257,12 @@ class StateMachine:
         """A fold is under way; entries may be applied meanwhile."""
         return self._env.is_folding
 
+    def has_fold_work(self) -> bool:
+        """``is_folding or must_fold``, in fewer calls: the driver asks on every flush."""
+        if self._env.is_folding or self._env.is_fold_due():
+            return True
+        return self._state.applied == self._sampled and self._is_sample_due
+
     @property
     def folds(self) -> int:
         """Folds so far."""
@@ -471,16 +477,14 @@ def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
     """Slices up to the next index that may be sampled, and the rest: digests are taken between
     batches."""
     stop = -(-slices[0].first // DIGEST_SAMPLE_ENTRIES) * DIGEST_SAMPLE_ENTRIES
-    at = next((at for at, piece in enumerate(slices) if piece.last > stop), None)
-    if at is None:
+    if slices[-1].last <= stop:
         return slices, []
+    at = next(at for at, piece in enumerate(slices) if piece.last > stop)
     piece = slices[at]
-    count = stop - piece.first + 1
     now, rest = slices[:at], slices[at:]
-    if count > 0:
-        payloads = piece.payloads
-        now.append(replace(piece, payloads=payloads[:count]))
-        rest[0] = replace(piece, first=Index(stop + 1), payloads=payloads[count:])
+    if piece.first <= stop:
+        now.append(sub_run(piece, piece.first, Index(stop)))
+        rest[0] = sub_run(piece, Index(stop + 1), piece.last)
     return now, rest
 
 

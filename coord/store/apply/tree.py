@@ -403,6 +403,8 @@ class Tree:
 
         The command names what the caller has proven; its address is that of its session.
         """
+        if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
+            return  # The open ACL is stored with length 0.
         who = self._caller()
         row = self.sessions.get(self.session)
         if row is not None:

@@ -244,7 +244,7 @@ class SessionBatch:
         """A session got (+1) or lost (−1) an ephemeral node."""
         row = self.get(session)
         assert row is not None, "an ephemeral's session is open"
-        self.put(row._replace(ephemerals=row.ephemerals + change))
+        self.live[session] = SessionRow(*row[:5], row.ephemerals + change, row.touched)
 
     def open_ids(self) -> list[int]:
         """Ids of the sessions open at this point, ascending."""

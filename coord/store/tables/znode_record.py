@@ -79,7 +79,7 @@ class Node(NamedTuple):
     @classmethod
     def of(cls, record: bytes) -> Node:
         """Take a record apart."""
-        return cls._make(NODE.unpack_from(record))
+        return tuple.__new__(cls, NODE.unpack_from(record))
 
     @property
     def acl_at(self) -> int:
@@ -99,7 +99,7 @@ class Node(NamedTuple):
 
 def is_at(record: bytes, path: bytes) -> bool:
     """Whether a record is that of the node at ``path`` and not of one whose key collides."""
-    length = int.from_bytes(record[PATH_AT - 2 : PATH_AT], "big")
+    length = record[PATH_AT - 2] << 8 | record[PATH_AT - 1]
     return length == len(path) and record.startswith(path, PATH_AT)
 
 
