@@ -28,7 +28,7 @@ INLINE_BYTES_MAX: Final = 16 * KIB
 HELD_WRITES_MAX: Final = 64
 HELD_WRITE_BYTES_MAX: Final = 16 * KIB
 READ_WORK: Final = 16
-WRITE_WORK: Final = 12
+WRITE_WORK: Final = 20
 UNSENT_BYTES_MAX: Final = 256 * MIB
 """Output that the congested connections of one server may hold together."""
 

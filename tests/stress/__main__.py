@@ -15,6 +15,7 @@ import contextlib
 import dataclasses
 import json
 import resource
+import signal
 import sys
 import tempfile
 import traceback
@@ -83,6 +84,7 @@ def main():
         parser.error(f"unknown case {unknown[0]}; choose from {', '.join(CASES)}")
     if not 0 < options.scale <= 1:
         parser.error("--scale must be above 0 and at most 1")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the servers first.
     _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     if not options.json:

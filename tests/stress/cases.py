@@ -142,9 +142,8 @@ async def acl(world, root, size):
 @case(1_000, 300_000)
 async def children(world, root, size):
     """Ten clients list a changing directory of SIZE children, over both protocols."""
+    await _fill(*await world.sessions(1), root, size)
     sessions, client = await world.sessions(9), await world.client()
-    await _fill(sessions[0], root, size)
-    await gather(*(it.call(zk.exists(root)) for it in sessions))
     async with _changing(world, root), world.measured():
         listings = (it.call(zk.children(root, watch=True)) for it in sessions)
         names, *bodies = await gather(client.children(root, timeout_s=300), *listings)

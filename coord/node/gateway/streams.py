@@ -42,6 +42,8 @@ CROWD: Final = 64
 """Connections that hear of one batch: writing to so many takes about a millisecond."""
 PUBLISHED_BYTES_MAX: Final = 4 * MIB
 """Events published at once for one batch. Streams with much more to hear read it from history."""
+PUBLISHED_EVENTS_MAX: Final = 2_500
+"""The same in events, for one connection."""
 HEAVY_BYTES: Final = 8 * KIB
 """A connection with fewer bytes of events always gets them at once: replay would cost more."""
 SAMPLED_EVENTS: Final = 16
@@ -176,6 +178,8 @@ class Streams:
 
     def _bytes_of(self, conn: Connection, heard: _Heard) -> int:
         """About the size of a connection's events. Of many, only a sample is looked at."""
+        if len(heard) > PUBLISHED_EVENTS_MAX:
+            return PUBLISHED_BYTES_MAX + 1
         sample = heard[:: 1 + len(heard) // SAMPLED_EVENTS]
         size = sum(event_bytes(it, with_values=self._has_values(conn, at)) for at, it in sample)
         return size * len(heard) // len(sample)

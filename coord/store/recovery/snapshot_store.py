@@ -116,6 +116,8 @@ class SnapshotStore:
         """
         if self._busy:
             return False
+        if self._shortage():
+            self._make_room()
         shortage = self._shortage()
         if shortage:
             on_done(StorageError(f"not enough space to take a snapshot: {shortage}"))
@@ -156,6 +158,16 @@ class SnapshotStore:
 
     def _shortage(self) -> str:
         return self._space.shortage(self._keeper.env.used_bytes())
+
+    def _make_room(self) -> None:
+        """Delete the older snapshots if a new one then fits: without it the log only grows."""
+        in_use = self._sent | self._sent_before
+        spare = [meta for meta in self._kept[1:] if meta.checksum not in in_use]
+        needed = self._keeper.env.used_bytes() - sum(meta.length for meta in spare)
+        if spare and not self._space.shortage(max(0, needed)):
+            for meta in spare:
+                self._shelf.drop(meta)
+            self._note_kept()
 
     def _put_off(self) -> None:
         """Try again when the log has grown once more, not at every look; but for want of room, as
