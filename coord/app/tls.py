@@ -76,7 +76,7 @@ def load_credentials(config: Config) -> Credentials:
         contents,
         contexts,
         certificates.subject_of(own),
-        certificates.alternative_names(own).get_values_for_type(x509.DNSName),
+        certificates.host_names(own),
         min(each.not_valid_after_utc for each in chain),
         _ca_expiry(chain, trusted),
     )

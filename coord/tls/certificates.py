@@ -52,17 +52,23 @@ def load_certificates(path: Path) -> list[x509.Certificate]:
     return found
 
 
-def alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+def alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
     """The certificate's subject alternative names; empty if it has none."""
     try:
-        return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return [*certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value]
     except x509.ExtensionNotFound:
-        return x509.SubjectAlternativeName([])
+        return []
+
+
+def host_names(certificate: x509.Certificate) -> list[str]:
+    """The DNS names among the subject alternative names."""
+    return [it.value for it in alternative_names(certificate) if isinstance(it, x509.DNSName)]
 
 
 def server_ids(certificate: x509.Certificate) -> frozenset[int]:
     """The servers that the certificate may act as; none for a client's."""
-    uris = alternative_names(certificate).get_values_for_type(x509.UniformResourceIdentifier)
+    names = alternative_names(certificate)
+    uris = [it.value for it in names if isinstance(it, x509.UniformResourceIdentifier)]
     return frozenset(int(found[1]) for found in map(_SERVER_URI.fullmatch, uris) if found)
 
 
