@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, CREATE, DELETE, PERSONAL, READ, WRITE, Acl, Identity
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, PERSONAL, READ, WRITE, Acl, Identity
 from coord.model.authorization import TreeView, acl_allows, role_allows
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.limits import ACL_ID_BYTES_MAX
@@ -77,6 +77,8 @@ def recipe_path_acl(parent_path: str, parent: tuple[Acl, ...]) -> tuple[Acl, ...
 def _inherited(
     path: str, parent: tuple[Acl, ...], rule: Acl, identities: tuple[Identity, ...]
 ) -> tuple[Acl, ...]:
+    if parent == OPEN:
+        return OPEN
     widened = {entry for entry in parent if entry.perms & CREATE}
     if rule.id == CALLER:
         needed = [bit for bit in (READ, WRITE, DELETE) if rule.perms & bit]

@@ -60,7 +60,7 @@ def _broken_rule(path: str) -> str | None:
     encoded = path.encode()
     if len(encoded) > PATH_BYTES_MAX:
         return f"it is longer than {PATH_BYTES_MAX} bytes"
-    if any(len(part) > NAME_BYTES_MAX for part in encoded.split(b"/")):
+    if len(encoded) > NAME_BYTES_MAX and max(map(len, encoded.split(b"/"))) > NAME_BYTES_MAX:
         return f"a segment is longer than {NAME_BYTES_MAX} bytes"
     return None
 

@@ -33,6 +33,7 @@ class RaftLog:
         "cursor",
         "first",
         "handed",
+        "last",
         "last_term",
         "marker_term",
         "stable",
@@ -50,6 +51,8 @@ class RaftLog:
         self.last_term: Term = storage.term(last) or Term(0)
         """Invariant: the term of ``last``."""
         self.tail = Tail(Index(last + 1))
+        self.last: Index = last
+        """Index of the newest entry. Invariant: ``tail.last``."""
         self.stable: Index = last
         """Durable up to here, and no write under way will undo it. Invariant: ≤ handed."""
         self.handed: Index = last
@@ -63,13 +66,10 @@ class RaftLog:
         """Applied by the state machine."""
         require(start <= last, "applied-within-durable", f"applied {start}, durable {last}")
 
-    @property
-    def last(self) -> Index:
-        """Index of the newest entry."""
-        return self.tail.last
-
     def term(self, index: Index) -> Term | None:
         """Term of an entry or of the marker before the first; None if not in the log."""
+        if index == self.last:
+            return self.last_term
         if index >= self.tail.first:
             return self.tail.run_at(index).term if index <= self.tail.last else None
         if index < self.first:
@@ -78,7 +78,7 @@ class RaftLog:
 
     def append(self, run: LogSlice) -> int:
         """Add entries at the end; gives their size in memory."""
-        self.last_term = run.term
+        self.last, self.last_term = run.last, run.term
         return self.tail.append(run)
 
     def truncate(self, index: Index) -> None:
@@ -92,14 +92,14 @@ class RaftLog:
         self.handed = min(self.handed, before)
         term = self.term(before)
         assert term is not None, "the entry before a conflict has no term"
-        self.last_term = term
+        self.last, self.last_term = before, term
 
     def restore(self, index: Index, term: Term) -> None:
         """Start over after an installed snapshot: nothing but its marker is left."""
         self.tail.restart(Index(index + 1))
         self.first = Index(index + 1)
         self.marker_term = self.last_term = term
-        self.stable = self.handed = self.commit = self.cursor = self.applied = index
+        self.last = self.stable = self.handed = self.commit = self.cursor = self.applied = index
 
     def compact(self, first: Index) -> None:
         """The driver cut the durable log: entries before ``first`` are gone."""
@@ -188,7 +188,7 @@ class RaftLog:
         backlog stays in the log and does not gather in the driver's memory."""
         cursor = self.cursor
         if cursor >= self.commit:
-            return False  # nearly always: asked several times for each batch
+            return False
         return cursor < self.applicable and cursor - self.applied < HANDED_OUT_MAX
 
     def take_committed(self, max_bytes: int) -> list[LogSlice]:

@@ -167,7 +167,9 @@ class RaftNode:
         ):
             return True
         log = raft.log
-        if log.handed < log.tail.last or (log.may_hand_out and raft.installing is None):
+        if log.handed < log.last:
+            return True
+        if log.cursor < log.commit and log.may_hand_out and raft.installing is None:
             return True
         handed, reads = raft.handed_state, raft.reads
         return (
@@ -177,7 +179,7 @@ class RaftNode:
             or raft.chunk is not None
             or raft.refused_snapshot is not None
             or bool(reads.states or reads.dropped)
-            or (reads.has_waiting and read_index.can_progress(raft))
+            or (bool(reads.local or reads.remote) and read_index.can_progress(raft))
         )
 
     def ready(self) -> Ready:
@@ -187,7 +189,7 @@ class RaftNode:
         if raft.is_leader and raft.must_replicate:
             replication.flush(raft)
         reads = raft.reads
-        if reads.has_waiting:
+        if reads.local or reads.remote:
             read_index.flush(raft)
         chunk = None if raft.chunk is None else snapshots.take_chunk(raft)
         if raft.pending_ack is not None:
@@ -280,6 +282,16 @@ class RaftNode:
     def role(self) -> Role:
         """Follower, pre-candidate, candidate or leader."""
         return self._raft.role
+
+    @property
+    def is_leader(self) -> bool:
+        """This node leads its term, as far as it knows."""
+        return self._raft.is_leader
+
+    @property
+    def leadership(self) -> tuple[Term, NodeId]:
+        """The term and its leader."""
+        return self._raft.term, self._raft.leader
 
     @property
     def term(self) -> Term:

@@ -67,7 +67,7 @@ class Ready:
     @property
     def must_wait(self) -> bool:
         """It takes its turn behind earlier Readys, and ``persisted(seq)`` must follow."""
-        return self.needs_sync or bool(self.messages_after)
+        return bool(self.messages_after) or self.needs_sync
 
 
 @dataclass(slots=True)

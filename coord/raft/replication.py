@@ -37,7 +37,8 @@ def flush(raft: Raft) -> None:
     """Once per Ready: to every follower what its window allows, or news of the commit index."""
     raft.must_replicate = False
     for progress in raft.progress.values():
-        replicate(raft, progress)
+        if progress.next <= raft.log.last:
+            replicate(raft, progress)
         announce_commit(raft, progress)
 
 

@@ -112,6 +112,8 @@ class Raft:
         self.membership_changed = False
 
         self.role = Role.FOLLOWER
+        self.is_leader = False
+        """Invariant: ``role is Role.LEADER``. A field, because nearly every step reads it."""
         self.leader: NodeId = NO_NODE
         """Leader of ``term`` as far as known. Invariant: at most one per term."""
         self.votes: dict[NodeId, bool] = {}
@@ -180,11 +182,6 @@ class Raft:
         """Follower only: the leader of the term has said that its disk has the log up to here."""
 
     # Questions -----------------------------------------------------------------------------
-
-    @property
-    def is_leader(self) -> bool:
-        """This node leads its term, as far as it knows."""
-        return self.role is Role.LEADER
 
     @property
     def is_voter(self) -> bool:
@@ -350,7 +347,7 @@ class Raft:
             self.term = term
             self.vote = NO_NODE
             self.leader_heard = self.summons_void_until = self.now
-        self.role = Role.FOLLOWER
+        self.role, self.is_leader = Role.FOLLOWER, False
         self.leader = leader
         self.note(f"follows {leader}")
 
@@ -378,7 +375,7 @@ class Raft:
         """A majority voted for us. The entry that opens the term is the caller's to append."""
         assert self.role is Role.CANDIDATE
         self._leave_role()
-        self.role = Role.LEADER
+        self.role, self.is_leader = Role.LEADER, True
         self.leader = self.id
         self.term_start = Index(self.log.last + 1)
         self.stuck_elapsed = 0

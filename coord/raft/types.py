@@ -40,17 +40,15 @@ class LogSlice:
     term: Term
     kind: EntryKind
     payloads: list[bytes]
+    last: Index = field(init=False, repr=False, compare=False)
+    """Index of the last entry."""
 
     def __init__(self, first: Index, term: Term, kind: EntryKind, payloads: list[bytes]) -> None:
         self.first = first
         self.term = term
         self.kind = kind
         self.payloads = payloads
-
-    @property
-    def last(self) -> Index:
-        """Index of the last entry."""
-        return Index(self.first + len(self.payloads) - 1)
+        self.last = Index(first + len(payloads) - 1)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,12 +21,11 @@ def size_of(payloads: list[bytes]) -> int:
 
 def sub_run(run: LogSlice, first: Index, last: Index) -> LogSlice:
     """Entries first..last of a run that covers them; the run itself if that is all of it."""
-    start = first - run.first
-    stop = last - run.first + 1
-    assert 0 <= start < stop <= len(run.payloads), "outside the run"
-    if start == 0 and stop == len(run.payloads):
+    if first == run.first and last == run.last:
         return run
-    return LogSlice(first, run.term, run.kind, run.payloads[start:stop])
+    assert run.first <= first <= last <= run.last, "outside the run"
+    payloads = run.payloads[first - run.first : last - run.first + 1]
+    return LogSlice(first, run.term, run.kind, payloads)
 
 
 def payload_bytes(run: LogSlice) -> int:
@@ -126,11 +125,15 @@ class Tail:
 
     def run_at(self, index: Index) -> LogSlice:
         """The run that holds ``index``."""
-        return self._runs[self._position(index)]
+        newest = self._runs[-1]
+        return newest if index >= newest.first else self._runs[self._position(index)]
 
     def read(self, first: Index, last: Index) -> list[LogSlice]:
         """The runs covering first..last, the outer ones cut to fit."""
         assert self.first <= first <= last <= self.last, "outside the tail"
+        newest = self._runs[-1]
+        if first == newest.first and last == newest.last:
+            return [newest]
         low, high = self._position(first), self._position(last)
         runs = self._runs[low : high + 1]
         if low == high:
@@ -161,7 +164,4 @@ class Tail:
         return joined([run, *self._runs[at + 1 : stop]]), size
 
     def _position(self, index: Index) -> int:
-        # Most lookups are for the newest entries.
-        if index >= self._firsts[-1]:
-            return len(self._firsts) - 1
         return bisect_right(self._firsts, index) - 1

@@ -24,6 +24,8 @@ _TAGS = {cls: tag for tag, cls in MESSAGE_TYPES.items()}
 _GETTERS: dict[type[Message], Callable[[Message], tuple[Any, ...]]] = {
     cls: attrgetter(*(f.name for f in fields(cls))) for cls in MESSAGE_TYPES.values()
 }
+_LISTS: Final = (list, tuple)
+_KINDS: Final = {int(kind): kind for kind in EntryKind}
 _BYTES_MAX: Final = 2**31
 _INT_MAX: Final = 2**64
 _USUAL_MAX: Final = 2**60
@@ -44,7 +46,7 @@ def to_wire(message: Message) -> tuple[Any, ...]:
 
 def from_wire(values: Any) -> Message:
     """Inverse of ``to_wire``; lists and tuples are both accepted. Raises ValueError."""
-    if not isinstance(values, list | tuple) or not values:
+    if not isinstance(values, _LISTS) or not values:
         raise ValueError("a message is not a list")
     cls = MESSAGE_TYPES.get(values[0]) if type(values[0]) is int else None
     if cls is None:
@@ -116,7 +118,7 @@ def _data(value: Any) -> bytes | None:
 
 def _parts(value: Any, count: int) -> Any:
     """Its first ``count`` elements."""
-    if not isinstance(value, list | tuple) or len(value) < count:
+    if not isinstance(value, _LISTS) or len(value) < count:
         raise ValueError(f"not a list of {count} or more")
     return value[:count]
 
@@ -125,14 +127,16 @@ def _slice(value: Any) -> LogSlice | None:
     if value is None:
         return None
     first, term, kind, payloads = _parts(value, 4)
-    if not isinstance(payloads, list | tuple) or not payloads:
+    if not isinstance(payloads, _LISTS) or not payloads:
         raise ValueError("an entry batch is empty")
     if set(map(type, payloads)) != {bytes}:
         raise ValueError("an entry batch has a payload that is not bytes")
     _check_naturals((first, term, kind))
     if first < 1:
         raise ValueError("an entry batch starts below 1")
-    return LogSlice(Index(first), Term(term), EntryKind(kind), list(payloads))
+    if kind not in _KINDS:
+        raise ValueError(f"unknown entry kind {kind}")
+    return LogSlice(first, term, _KINDS[kind], list(payloads))
 
 
 def _meta(value: Any) -> SnapshotMeta:

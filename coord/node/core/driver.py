@@ -18,7 +18,7 @@ from coord.model.limits import MIB, NODE_BYTES_IN_FLIGHT_MAX, NODE_WRITES_IN_FLI
 from coord.node.core.applier import Applier
 from coord.node.core.snapshot_transfer import SnapshotTransfer
 from coord.node.peers.outbox import PeerOutbox
-from coord.raft import NO_NODE, RaftRefusal, Role
+from coord.raft import NO_NODE, RaftRefusal
 from coord.raft.messages import InstallSnapshot
 from coord.store.log.raft_log import LogWrite
 
@@ -86,7 +86,7 @@ class Driver:
         not durable yet."""
         self.applier = Applier(raft, store, scheduler, clock, events, self.wake, self.fail)
         self.snapshots = SnapshotTransfer(raft, store, self.applier, events, self.wake, self.fail)
-        self._leadership: tuple[Term, NodeId] = (raft.term, raft.leader)
+        self._leadership = raft.leadership
         self._stamp_term: Term | None = None
         self._stamp_base_ms = 0
         self.on_transfer: Callable[[Term], None] = lambda _term: None
@@ -100,12 +100,12 @@ class Driver:
     @property
     def is_leader(self) -> bool:
         """This node leads its term (perhaps not yet ready to take proposals)."""
-        return self.raft.role is Role.LEADER
+        return self.raft.is_leader
 
     @property
     def accepts_proposals(self) -> bool:
         """Leader whose own first entry is applied: it knows every session and the log's time."""
-        return self.is_leader and self.store.machine.applied_term == self.raft.term
+        return self.raft.is_leader and self.store.machine.applied_term == self.raft.term
 
     @property
     def applied_entries(self) -> int:
@@ -114,7 +114,7 @@ class Driver:
 
     def propose(self, commands: list[bytes]) -> bool:
         """Queue commands for the next flush; False if the queue is full or this is no leader."""
-        if not self.is_leader or len(self._proposals) >= PROPOSALS_MAX:
+        if not self.raft.is_leader or len(self._proposals) >= PROPOSALS_MAX:
             return False
         if self._proposal_bytes >= PROPOSAL_BYTES_MAX:
             return False
@@ -150,10 +150,10 @@ class Driver:
             return
         raft = self.raft
         if (
-            raft.has_ready()
-            or self.outbox.gathered
+            self.outbox.gathered
             or self._proposals
-            or self._leadership != (raft.term, raft.leader)
+            or raft.has_ready()
+            or self._leadership != raft.leadership
             or self._events.wants_flush()
         ):
             self.wake()
@@ -216,7 +216,7 @@ class Driver:
                 break  # Apply it before asking for more; the next flush follows at once.
         if outbox.gathered:
             outbox.send()
-        if self._leadership != (raft.term, raft.leader):
+        if self._leadership != raft.leadership:
             self._note_leadership()
             may_have_more = True
         if self.applier.has_work():
@@ -341,14 +341,15 @@ class Driver:
         if turns:
             self.raft.persisted(turns[-1].seq)  # First: what is committed by it is answered first.
             for turn in turns:
-                self._queue(turn.messages)
+                if turn.messages:
+                    self._queue(turn.messages)
             if not self._waiting:
                 self.snapshots.install_if_due()
 
     # --- leadership -----------------------------------------------------------------------------
 
     def _note_leadership(self) -> None:
-        self._leadership = now = (self.raft.term, self.raft.leader)
+        self._leadership = now = self.raft.leadership
         self.applier.drop_reads()
         if not self.is_leader:
             self._forget_proposals()

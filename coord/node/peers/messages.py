@@ -109,7 +109,7 @@ def from_wire(fields: list[Any]) -> PeerMessage:
     for value, wanted in zip(values, shape, strict=False):
         if type(value) is not wanted:
             raise ValueError(f"peer message {tag}: {type(value).__name__} for {wanted.__name__}")
-    if tag == 100 and not all(type(command) is bytes for command in fields[1]):
+    if tag == 100 and not set(map(type, fields[1])) <= {bytes}:
         raise ValueError("forwarded commands must be bytes")
     if tag == 102 and not all(_is_int_pair(pair) for pair in fields[2]):
         raise ValueError("session heartbeats must be pairs of integers")

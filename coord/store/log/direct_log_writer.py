@@ -101,8 +101,9 @@ class DirectLogWriter(MeasuredLogWriter):
 
     def _begin_next(self) -> None:
         """With everything that has gathered; and if nothing has, go on deleting what was cut."""
-        is_cutting = self._log.has_backlog and not self._is_closed
-        if self._writing is None and (self._queue or is_cutting):
+        if self._writing is not None:
+            return
+        if self._queue or (self._log.has_backlog and not self._is_closed):
             self._begin()
 
     def _begin(self) -> None:

@@ -13,7 +13,8 @@ from coord.store.engine.kv import Table
 from coord.store.tables.schema import verify
 from coord.store.tables.write_behind import BehindTable, BehindWriter
 
-Undo = list[tuple["Records", bytes, "bytes | None"]]
+Undo = list[tuple[BehindTable, bytes, bool, "bytes | None"]]
+"""For each write: its table and key, whether ``fresh`` had the key, and its record there."""
 
 
 class Records:
@@ -22,13 +23,11 @@ class Records:
     ``undo``: where to note what each store replaced, for a transaction that may fail.
     """
 
-    __slots__ = ("_base", "_clean", "_dirty", "_env", "_fresh", "_name", "undo")
+    __slots__ = ("_clean", "_dirty", "_env", "_fresh", "_table", "undo")
 
     def __init__(self, txn: BehindWriter, handle: Table) -> None:
-        table = cast("BehindTable", handle)
-        self._name = table.name
+        self._table = table = cast("BehindTable", handle)
         self._fresh, self._dirty, self._clean = table.fresh, table.dirty, table.clean
-        self._base = table.base
         self._env = txn.env
         self.undo: Undo | None = None
 
@@ -44,19 +43,24 @@ class Records:
         return record
 
     def _folded(self, key: bytes) -> bytes | None:
-        record: bytes | None = self._env.engine_get(key, None, self._base)
+        record: bytes | None = self._env.engine_get(key, None, self._table.base)
         if record is not None:
-            verify(self._name, key, record)
+            verify(self._table.name, key, record)
         return record
 
     def store(self, key: bytes, record: bytes | None) -> None:
         """Replace (None: delete) a record."""
+        fresh = self._fresh
         if self.undo is not None:
-            self.undo.append((self, key, self.load(key)))
-        self._fresh[key] = record
+            self.undo.append((self._table, key, key in fresh, fresh.get(key)))
+        fresh[key] = record
 
 
 def roll_back(undo: Undo) -> None:
     """Give every record named in ``undo`` the value it had, newest first."""
-    for records, key, record in reversed(undo):
-        records.store(key, record)
+    for table, key, was_written, record in reversed(undo):
+        if was_written:
+            table.fresh[key] = record
+        else:
+            del table.fresh[key]
+            table.written.forget()
