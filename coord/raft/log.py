@@ -187,8 +187,6 @@ class RaftLog:
         """There is something to apply, and not too much of what was handed out is unapplied: a
         backlog stays in the log and does not gather in the driver's memory."""
         cursor = self.cursor
-        if cursor >= self.commit:
-            return False
         return cursor < self.applicable and cursor - self.applied < HANDED_OUT_MAX
 
     def take_committed(self, max_bytes: int) -> list[LogSlice]:

@@ -209,8 +209,10 @@ class RaftNode:
         if raft.membership_changed:
             ready.appended_membership = raft.electorate.membership
             raft.membership_changed = False
-        if log.may_hand_out and raft.installing is None:
+        if log.cursor < log.commit and log.may_hand_out and raft.installing is None:
             ready.committed = log.take_committed(raft.config.max_apply_bytes)
+        if ready.hard_state is not None or ready.appended_membership is not None:
+            ready.needs_sync = ready.must_wait = True
         if ready.must_wait:
             last = ready.entries[-1].last if ready.entries else Index(0)
             raft.outstanding.append(Outstanding(ready.seq, last, ready.hard_state, raft.now))

@@ -38,6 +38,10 @@ class Ready:
     reads_dropped: list[int]
     snapshot_chunk: SnapshotChunk | None
     refused_snapshot: SnapshotMeta | None
+    needs_sync: bool
+    """Something must become durable."""
+    must_wait: bool
+    """It takes its turn behind earlier Readys, and ``persisted(seq)`` must follow."""
 
     def __init__(
         self, seq: int, entries: list[LogSlice], messages: list[Message], after: list[Message]
@@ -54,20 +58,8 @@ class Ready:
         self.reads_dropped = []
         self.snapshot_chunk = None
         self.refused_snapshot = None
-
-    @property
-    def needs_sync(self) -> bool:
-        """Something must become durable."""
-        return (
-            bool(self.entries)
-            or self.hard_state is not None
-            or self.appended_membership is not None
-        )
-
-    @property
-    def must_wait(self) -> bool:
-        """It takes its turn behind earlier Readys, and ``persisted(seq)`` must follow."""
-        return bool(self.messages_after) or self.needs_sync
+        self.needs_sync = bool(entries)
+        self.must_wait = bool(entries or after)
 
 
 @dataclass(slots=True)

@@ -31,7 +31,7 @@ def affects_quota(request: Any) -> bool:
     """Whether a write needs the check. Runs for every write."""
     kind = type(request)
     if kind is rq.Multi:
-        return any(quota_target(operation) for operation in request.operations)
+        return any(map(quota_target, request.operations))
     if kind is rq.Close or not request.path.startswith(QUOTA_PREFIX):
         return False
     return quota_target(request) is not None

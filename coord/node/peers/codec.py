@@ -46,15 +46,16 @@ def encode_batch(messages: Sequence[Any]) -> bytes:
     Raises ValueError if a single message exceeds PEER_FRAME_BYTES_MAX: its producer broke its own
     bound.
     """
-    return b"".join(_frames(messages))
+    parts: list[bytes] = [_pack(_to_wire(message)) for message in messages]
+    size = _ARRAY.size + sum(map(len, parts))
+    return _frame_of(parts, size) if size <= FRAME_BYTES else b"".join(_frames(parts))
 
 
-def _frames(messages: Sequence[Any]) -> Iterator[bytes]:
-    """As few as hold the batch; each message is packed once, as there may be many MiB."""
+def _frames(parts: list[bytes]) -> Iterator[bytes]:
+    """As few frames as hold the packed messages."""
     gathered: list[bytes] = []
     size = _ARRAY.size
-    for message in messages:
-        packed: bytes = _pack(_to_wire(message))
+    for packed in parts:
         if _ARRAY.size + len(packed) > PEER_FRAME_BYTES_MAX:
             detail = f"{len(packed)} bytes exceeds {PEER_FRAME_BYTES_MAX}"
             raise ValueError(f"a peer message of {detail}")

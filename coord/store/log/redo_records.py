@@ -29,6 +29,7 @@ BLOCK: Final = 4096
 SALT_BYTES: Final = 8
 _HEAD: Final = Struct(">IIQI8s")
 _CRC: Final = Struct(">I")
+_pack: Final = msgpack.Packer(autoreset=True).pack
 
 Changes = Sequence[Any]
 """table, key, value (None: deleted), and so on."""
@@ -44,7 +45,7 @@ class Record(NamedTuple):
 
 def encode(number: int, witness: int, salt: bytes, changes: Changes) -> bytes:
     """A record; what follows it up to the next multiple of BLOCK means nothing."""
-    body: bytes = msgpack.packb(changes)
+    body: bytes = _pack(changes)
     head = _HEAD.pack(0, len(body), number, witness, salt)[_CRC.size :]
     return _CRC.pack(crc32(body, crc32(head))) + head + body
 
