@@ -100,7 +100,8 @@ def run_zookeeper(folder: Path, port: int) -> Run:
     """Start ZooKeeper on a copy of the files, and wait until it serves."""
     data = shutil.copytree(folder / "source", folder / "zookeeper")
     (data / "zoo.cfg").write_text(
-        f"dataDir={data}\nclientPort={port}\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n"
+        f"dataDir={data}\nclientPort={port}\nclientPortAddress=127.0.0.1\n"
+        "admin.enableServer=false\n"
     )
     main = "org.apache.zookeeper.server.ZooKeeperServerMain"
     command = ["java", "-Xmx2g", "-cp", str(JAR), main, str(data / "zoo.cfg")]

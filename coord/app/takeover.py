@@ -50,6 +50,12 @@ def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
         for peer, cluster in sorted(clusters.items())
         if cluster != former.cluster
     )
+    if others and not former.cluster:
+        return (
+            f"not serving imported data: peers run another cluster ({others}). Import on one server"
+            " only. If clients already use that cluster, empty this server's data directory;"
+            " otherwise stop those peers and empty theirs"
+        )
     return others and (
         f"not serving: former peers run another cluster ({others}). Stop them, move their data"
         " directories away and start them with --join"

@@ -54,8 +54,16 @@ def read_directory(
     required = max(staging.newest_zxid(), snapshots[-1][0])
     needed = [at for at, (first, _) in enumerate(files) if first <= staging.zxid + 1]
     for _, path in files[max(needed, default=0) :]:
-        _replay(path, staging, reporter)
-    if not may_change and _stamps(log_dir) != before:
+        try:
+            _replay(path, staging, reporter)
+        except CorruptionError:
+            # A record that was read while it was being written looks damaged.
+            if (path, path.stat().st_mtime_ns) in before:
+                raise
+            break
+    if _stamps(log_dir) != before:
+        if may_change:
+            return
         raise DirectoryInUseError(f"{log_dir}: ZooKeeper is still writing its log; stop it first")
     # A snapshot that was taken at the start of an epoch is named after a zxid that no log has.
     if staging.zxid < required and required % _EPOCH:

@@ -79,8 +79,8 @@ def scan(connection: Connection, scope: Scope, staging: Staging, reporter: Repor
         reporter.progress("znodes scanned", count)
     if walk.unreadable:
         raise NoAuthError(
-            f"cannot read {walk.unreadable:,} of the znodes. Authenticate as the superuser, or"
-            " leave them out with --exclude"
+            f"cannot read {walk.unreadable:,} of the znodes. Authenticate as the superuser (for"
+            " ZooKeeper, with --zk-auth-file), or leave them out with --exclude"
         )
     changed = walk.changed + staging.sweep()
     staging.zxid = connection.sync()

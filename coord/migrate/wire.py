@@ -144,7 +144,7 @@ class Connection:
     def _frame(self) -> Body:
         (size,) = INT.unpack(self._read(INT.size))
         if not 0 <= size <= FIELD_BYTES_MAX:
-            raise ProtocolError("the server does not speak ZooKeeper's protocol")
+            raise ProtocolError("it needs TLS, or does not speak ZooKeeper's protocol")
         return Body(self._read(size), 0, size)
 
     def _read(self, size: int) -> bytes:

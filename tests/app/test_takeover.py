@@ -22,3 +22,11 @@ def test_only_a_cluster_that_may_grant_locks_blocks(clusters, blocks):
     """A minority of the former voters cannot, even with learner 6."""
     former = FormerCluster("old", {}, (1, 2, 3, 4, 5), 0)
     assert bool(conflict(former, clusters)) is blocks
+
+
+def test_a_second_import_does_not_serve():
+    """It must not advise wiping the peers, which may have accepted writes since their import."""
+    imported = FormerCluster("", {1: "a:2281"}, (), 0)
+
+    assert not conflict(imported, {})
+    assert "empty this server's data directory" in conflict(imported, {1: "abc"})

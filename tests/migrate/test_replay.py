@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import struct
 
 import pytest
@@ -169,3 +170,17 @@ def test_a_growing_log_is_refused(tmp_path):
 
     with pytest.raises(DirectoryInUseError, match="still writing"):
         read(tmp_path, notes)
+
+
+def test_a_dry_run_accepts_a_log_that_is_being_written(tmp_path):
+    """Records that arrive behind the zeros already read are not reported as damage."""
+    snapshot(tmp_path, 0)
+    path = log(tmp_path, 1, *[set_data("/", b"", 1)] * 1_000)
+    path.write_bytes(path.read_bytes() + bytes(4_096))
+    os.utime(path, (0, 0))
+    notes = Notes()
+    notes.progress = lambda *_: log(tmp_path, 1, *[set_data("/", b"", 1)] * 1_003)
+
+    with staged() as staging:
+        read_directory(tmp_path, None, staging, notes, may_change=True)
+        assert staging.zxid >= 1_000

@@ -228,7 +228,7 @@ def test_follow_verify_and_the_way_back(zookeeper, target, tmp_path):
 
 @pytest.mark.needs("javac", "curator-recipes.jar")
 def test_a_curator_leader_stays_leader(tmp_path):
-    """Three coord servers replace three ZooKeeper servers; session and election znode survive."""
+    """Three coord servers replace three ZooKeeper servers; session, znode and watch survive."""
     ensemble, cluster = ZooKeeperEnsemble(tmp_path), Cluster(tmp_path)
     for number, address in ensemble.addresses.items():
         cluster[number].client = address

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from typing import TYPE_CHECKING, Any
 
@@ -180,3 +181,12 @@ def test_rows_in_sight_are_read_again_when_they_were_named(page: Page) -> None:
     """
     found = run(page, "tree/model", body)
     assert found == [True, False, True, False, False, False, False]
+
+
+def test_imported_session_ids_are_not_rounded(page: Page) -> None:
+    """ZooKeeper's ids have 64 bits. Revisions stay numbers, and text is left alone."""
+    session, text = 0xFE00_0036_B590_0001, '": 18446744073709551615 \\'
+    response = json.dumps({"session": session, "revision": 2**53 - 1, "text": text})
+    body = "const r = m.parseResponse(x); return [m.sessionName(r.session), r.revision, r.text];"
+
+    assert run(page, "format", body, response) == [hex(session), 2**53 - 1, text]
