@@ -7,12 +7,12 @@ client that is indistinguishable from a slow network, so no ordering rule is inv
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from coord.model.limits import KIB, MIB, REPLY_BURST_BYTES
+from coord.model.limits import DATA_BYTES_MAX, KIB, MIB, REPLY_BURST_BYTES
 from coord.node.gateway.time_slices import describe
 from coord.node.time_slices import INLINE_WORK, TimeSlices
-from coord.server.connection import ClientConnection
+from coord.server.connection import ClientConnection, Words
 
 if TYPE_CHECKING:
     from coord.node.gateway.gateway import Gateway
@@ -50,9 +50,23 @@ class PacedConnection(ClientConnection):
     )
 
     def __init__(
-        self, gateway: Gateway, newcomers: Newcomers, unsent: UnsentOutput, **options: Any
+        self,
+        gateway: Gateway,
+        newcomers: Newcomers,
+        unsent: UnsentOutput,
+        *,
+        words: Words = lambda _word, _address: None,
+        serves_zookeeper: bool = True,
+        request_bytes_max: int = DATA_BYTES_MAX,
     ) -> None:
-        super().__init__(gateway, newcomers, **options)
+        # Spelled out, because mypyc miscompiles **options in this call.
+        super().__init__(
+            gateway,
+            newcomers,
+            words=words,
+            serves_zookeeper=serves_zookeeper,
+            request_bytes_max=request_bytes_max,
+        )
         self._unsent = unsent
         self._slices: TimeSlices = gateway.slices
         self._input = b""

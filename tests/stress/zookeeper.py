@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import struct
 
 from tests.protocol import jute
@@ -20,8 +21,10 @@ class Session:
 
     async def connect(self, address):
         """Open the session, or attach it again. Fails if it has expired."""
-        self._reader, self._writer = await asyncio.open_connection(*address, limit=1 << 22)
-        self._writer.write(jute.handshake(self.id, self.password, SESSION_TIMEOUT_MS, self.zxid))
+        # Blocking, so that the handshake follows at once: the server closes silent connections.
+        sock = socket.create_connection(address)
+        sock.sendall(jute.handshake(self.id, self.password, SESSION_TIMEOUT_MS, self.zxid))
+        self._reader, self._writer = await asyncio.open_connection(sock=sock, limit=1 << 22)
         timeout_ms, session, self.password = struct.unpack_from(">4xiq4x16s", await self._frame())
         assert timeout_ms, f"session {self.id:#x} was lost"
         self.id = session

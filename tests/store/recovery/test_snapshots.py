@@ -75,6 +75,23 @@ def test_a_snapshot_holds_the_state_it_was_begun_with(machine: Machine) -> None:
     store.close(clean=True)
 
 
+def test_the_older_snapshot_makes_room_for_a_new_one() -> None:
+    """Only if that is enough. Otherwise both stay."""
+    machine = SimMachine()
+    store = founded(machine)
+    metas = []
+    for _ in range(2):
+        grow(store, 20)
+        metas.insert(0, take(machine, store))
+    needed = store.tree.used_bytes() + machine.disk.reserve.size // 2
+
+    for free, kept in ((0, metas), (needed - 1, metas[:1])):
+        machine.disk.free_bytes = free
+        store.snapshots.take(lambda _outcome: None)
+        assert list(store.snapshots.kept()) == kept
+    store.close(clean=True)
+
+
 def test_nothing_new_is_no_new_snapshot(machine: Machine) -> None:
     """Asked again without a change, the answer is the snapshot there is."""
     store = founded(machine)
