@@ -153,17 +153,15 @@ class Applier:
 
     def has_work(self) -> bool:
         """Entries are waiting to be applied, or the tree needs flushing."""
-        return bool(self._committed) or self._applying is not None or self._machine_folds()
-
-    def _machine_folds(self) -> bool:
-        machine = self._store.machine
-        return machine.is_folding or machine.must_fold
+        if self._committed or self._applying is not None:
+            return True
+        return self._store.machine.has_fold_work()
 
     def _apply_step(self) -> bool:
         """A step of the batch on its way; between two batches, one of the fold. True: there was
         only a fold to go on with, which nobody waits for."""
         machine = self._store.machine
-        if self._applying is None and self._machine_folds():
+        if self._applying is None and machine.has_fold_work():
             machine.fold_step()
             if not self._committed or machine.must_fold:
                 return not machine.must_fold

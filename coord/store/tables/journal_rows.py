@@ -69,6 +69,9 @@ class ChangeRow(NamedTuple):
         return path_of(self.new or self.old or b"")
 
 
+_pack: Final = msgpack.Packer(autoreset=True).pack
+
+
 class Row(NamedTuple):
     """What one entry did."""
 
@@ -120,7 +123,7 @@ def pack_extra(who: Any, detail: Any) -> bytes:
     """The extra part of a row."""
     if who is None and detail is None:
         return b""
-    packed: bytes = msgpack.packb((who, detail))
+    packed: bytes = _pack((who, detail))
     return packed
 
 
