@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
@@ -12,6 +13,8 @@ from coord_client.retry import backoff_ms
 T = TypeVar("T")
 
 DEFAULT_PORT: Final = 2181
+_SCHEME: Final = re.compile(r"(^|,)\s*(?:zk|zookeeper|coord|tcp)://", re.IGNORECASE)
+_WITH_PORT: Final = re.compile(r"[^/]+:[0-9]+(/|$)")
 
 
 class Host(NamedTuple):
@@ -42,7 +45,7 @@ def join_hosts(hosts: str | Sequence[str]) -> str:
     entries = list(given) if isinstance(given, Iterable) else []
     if not entries or not all(isinstance(entry, str) for entry in entries):
         raise MisuseError(f"hosts must be a connect string or a list of host:port, not {hosts!r}")
-    parts = [entry.rstrip("/").partition("/") for entry in entries]
+    parts = [_SCHEME.sub(r"\1", entry).rstrip("/").partition("/") for entry in entries]
     chroots = sorted({slash + path for _, slash, path in parts if path})
     if len(chroots) > 1:
         raise MisuseError(f"the hosts have different chroots: {', '.join(chroots)}")
@@ -65,16 +68,35 @@ def shuffled(items: Iterable[T], spread: float) -> list[T]:
 def parse_connect_string(text: str) -> ConnectString:
     """Parse ``h1:2181,h2,[::1]:2183/app``: hosts with optional ports, and an optional chroot.
 
-    Raises MisuseError for an invalid host and BadArgumentsError for an invalid chroot.
+    A ``zk://`` prefix and a trailing comma are ignored, and each host may repeat the chroot. Raises
+    MisuseError for an invalid host and BadArgumentsError for an invalid chroot.
     """
-    cut = text.find("/")
-    hosts, chroot = (text, "") if cut < 0 else (text[:cut], text[cut:].rstrip("/"))
+    text = _SCHEME.sub(r"\1", text)
+    if url := re.search(r"(?:^|,)\s*(\w+://)", text):
+        raise MisuseError(f"{url[1]} is not supported: give host:port, with the client port")
+    text = re.sub(r",\s*$", "", text)
+    if _has_hosts_after_chroot(text):
+        text = join_hosts([entry.strip() for entry in text.split(",")])
+    hosts, slash, path = text.partition("/")
+    chroot = (slash + path).rstrip("/")
     if chroot:
         check_path(chroot)
-    return ConnectString(tuple(_parse_host(part.strip()) for part in hosts.split(",")), chroot)
+    entries = hosts.rstrip().removesuffix(",").split(",")
+    return ConnectString(tuple(parse_host(entry.strip()) for entry in entries), chroot)
 
 
-def _parse_host(text: str) -> Host:
+def _has_hosts_after_chroot(text: str) -> bool:
+    """Tell ``h1/app,h2/app`` and ``h1/app,h2:2181`` from a chroot that contains a comma."""
+    chroot, *rest = (part.strip().rstrip("/") for part in text.partition("/")[2].split(","))
+    return any(
+        _WITH_PORT.match(entry) or (entry and entry.partition("/")[2] == chroot) for entry in rest
+    )
+
+
+def parse_host(text: str) -> Host:
+    """Parse ``name``, ``name:port`` or ``[address]:port``. Raises MisuseError."""
+    if "@" in text:
+        raise MisuseError("a host cannot contain credentials: pass them separately")
     if text.startswith("["):
         name, _, rest = text[1:].partition("]")
         port = rest.removeprefix(":") if rest else str(DEFAULT_PORT)

@@ -199,6 +199,14 @@ def _missing_extra(command: str, error: ModuleNotFoundError) -> MissingExtraErro
     )
 
 
+def _print_version(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:
+    if is_given and not ctx.resilient_parsing:
+        from coord.cli.version import version_command
+
+        ctx.invoke(version_command)
+        ctx.exit()
+
+
 @click.group(
     cls=Root,
     epilog="\b\n"
@@ -206,6 +214,14 @@ def _missing_extra(command: str, error: ModuleNotFoundError) -> MissingExtraErro
     + "\n\nSet COORD_HOSTS to the server addresses, such as h1:2181,h2:2181/app, and COORD_AUTH or"
     " COORD_AUTH_FILE to authenticate.",
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+)
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help="Print the version and exit.",
 )
 def root() -> None:
     """A coordination service for leader election, locks, configuration and service discovery."""

@@ -12,6 +12,7 @@ from coord.config.options import OPTIONS
 from coord.config.values import SECTIONS, Config
 from coord.model.errors import ConfigError
 from coord.model.networks import is_everywhere
+from coord.model.user_input import decode_text
 from coord.tls.files import TlsFiles
 
 DEFAULT: Final = "default"
@@ -77,10 +78,10 @@ def _from_file(file: Path, problems: list[str]) -> _Layer:
     import tomllib  # noqa: PLC0415 - a node without a file starts sooner without it
 
     try:
-        tables = tomllib.loads(file.read_text(encoding="utf-8"))
+        tables = tomllib.loads(decode_text(file.read_bytes(), str(file)).replace("\r", "\n"))
     except OSError as error:
         raise ConfigError(f"cannot read {file}: {error.strerror}") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{file} is not valid TOML: {error}") from error
     layer: _Layer = {}
     for key, value in _flattened("", tables):

@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 
 from coord.model.limits import KIB, MIB
 from coord.model.networks import is_network
+from coord.model.user_input import parse_duration_s, parse_size_bytes
 
-_UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000}
-_UNITS_BYTES: Final = {"KiB": KIB, "MiB": MIB, "GiB": 1024 * MIB, "B": 1}
 _TRUE: Final = frozenset({"true", "yes", "on", "1"})
 _FALSE: Final = frozenset({"false", "no", "off", "0"})
+_SYNONYMS: Final = {"warn": "warning"}
 _SHA1_BYTES: Final = 20
 
 Parser = Callable[[Any], Any]
@@ -55,8 +55,7 @@ def duration_ms(low: int, high: int) -> Parser:
     """Milliseconds in [low, high]: a number, or text with a unit such as "500ms" or "10s"."""
 
     def parse(raw: Any) -> int:
-        value = _with_unit(raw, _UNITS_MS, "milliseconds, or text such as '10s'")
-        return _within(value, low, high, lambda ms: f"{ms} ms")
+        return _within(_milliseconds(raw), low, high, lambda ms: f"{ms} ms")
 
     return parse
 
@@ -65,19 +64,20 @@ def size_bytes(low: int, high: int) -> Parser:
     """Bytes in [low, high]: a number, or text with a unit such as "64MiB"."""
 
     def parse(raw: Any) -> int:
-        value = _with_unit(raw, _UNITS_BYTES, "bytes, or text such as '64MiB'")
-        return _within(value, low, high, show_bytes)
+        return _within(parse_size_bytes(raw), low, high, show_bytes)
 
     return parse
 
 
 def choice(*words: str) -> Parser:
-    """One of ``words``."""
+    """One of ``words``, in any case."""
 
     def parse(raw: Any) -> str:
-        if raw not in words:
+        word = str(raw).strip().lower()
+        word = _SYNONYMS.get(word, word)
+        if word not in words:
             raise ValueError(f"must be one of {', '.join(words)}")
-        return str(raw)
+        return word
 
     return parse
 
@@ -86,8 +86,9 @@ def switch(raw: Any) -> bool:
     """On or off."""
     if isinstance(raw, bool):
         return raw
-    if isinstance(raw, str) and raw.lower() in _TRUE | _FALSE:
-        return raw.lower() in _TRUE
+    word = str(raw).strip().lower()
+    if word in _TRUE | _FALSE:
+        return word in _TRUE
     raise ValueError("must be true or false")
 
 
@@ -108,7 +109,7 @@ def directory(raw: Any) -> Path:
 
 def address(raw: Any) -> str:
     """An address, "host:port" or "[v6]:port"."""
-    value = text(raw)
+    value = text(raw).strip()
     host, colon, port = value.rpartition(":")
     if not colon or not host or not port.isdigit() or not 0 < int(port) < 65_536:
         raise ValueError(f"{value!r} is not host:port")
@@ -215,15 +216,13 @@ def _within(value: int, low: int, high: int, show: Callable[[int], str]) -> int:
     return value
 
 
-def _with_unit(raw: Any, units: Mapping[str, int], wanted: str) -> int:
-    if isinstance(raw, int) and not isinstance(raw, bool):
-        return raw
-    if isinstance(raw, str):
-        digits = raw.rstrip("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
-        unit = raw[len(digits) :]
-        if digits.strip().isdigit() and (not unit or unit in units):
-            return int(digits) * units.get(unit, 1)
-    raise ValueError(f"must be {wanted}")
+def _milliseconds(raw: Any) -> int:
+    """Settings are named ``*_ms``, so a number without a unit is not seconds here."""
+    value = str(raw).strip()
+    try:
+        return round(parse_duration_s(value) * 1_000) if value[-1:].isalpha() else int(value)
+    except ValueError:
+        raise ValueError("must be milliseconds, or text such as '10s' or '1.5s'") from None
 
 
 def _pairs(raw: Any) -> dict[int, Any]:

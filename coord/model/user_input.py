@@ -1,17 +1,33 @@
-"""Decode the files and parse the durations that people write."""
+"""Decode the files and parse the durations, sizes and paths that people write."""
 
 from __future__ import annotations
 
 import codecs
+import contextlib
+import math
 import re
 from typing import Final
 
 from coord.model.errors import ConfigError
 
-_UNITS_S: Final = {"ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}
-_NUMBER: Final = r"(?:\d+(?:\.\d*)?|\.\d+)"
-_PART: Final = rf"({_NUMBER})\s*(ms|min|s|m|h|d)\s*"
-_DURATION_CHARACTERS_MAX: Final = 40
+_UNITS_S: Final = {
+    name: seconds
+    for names, seconds in (
+        ("ms msec millisecond milliseconds", 0.001),
+        ("s S sec secs second seconds", 1),
+        ("m min mins minute minutes", 60),
+        ("h H hr hour hours", 3_600),
+        ("d D day days", 86_400),
+    )
+    for name in names.split()
+}
+_UNITS_BYTES: Final = {"": 1, "b": 1} | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgt", 1)
+    for suffix, base in (("b", 1_000), ("ib", 1_024), ("i", 1_024))
+}
+_PART: Final = r"(\d+(?:\.\d*)?|\.\d+)\s*([A-Za-z]+)\s*"
+_CHARACTERS_MAX: Final = 40
 
 
 def decode_text(data: bytes, origin: str) -> str:
@@ -33,11 +49,38 @@ def decode_text(data: bytes, origin: str) -> str:
 def parse_duration_s(raw: object) -> float:
     """Parse a number of seconds, or text such as "500ms", "1.5s" or "1h30m". Raises ValueError."""
     text = str(raw).strip()
-    if len(text) <= _DURATION_CHARACTERS_MAX:
-        if re.fullmatch(rf"{_NUMBER}(?:e[-+]?\d\d?)?", text):
+    with contextlib.suppress(ValueError):
+        if 0 <= float(text) < math.inf:
             return float(text)
-        if re.fullmatch(f"(?:{_PART})+", text):
+    if len(text) <= _CHARACTERS_MAX and re.fullmatch(f"(?:{_PART})+", text):
+        with contextlib.suppress(KeyError):
             return sum(float(number) * _UNITS_S[unit] for number, unit in re.findall(_PART, text))
     raise ValueError(
         f"{raw!r} is not a duration: give seconds, or a unit as in 500ms, 1.5s, 10m, 2h or 30d"
     )
+
+
+def parse_size_bytes(raw: object) -> int:
+    """Parse a number of bytes, or text such as "64MiB" or "1.5GB". Raises ValueError.
+
+    kB, MB, GB and TB are powers of 1000; KiB, MiB, GiB and TiB (or Ki, Mi, …) are powers of 1024.
+    """
+    text = str(raw).strip()
+    with contextlib.suppress(ValueError):
+        return int(text)
+    match = re.fullmatch(_PART, text) if len(text) <= _CHARACTERS_MAX else None
+    if match is not None:
+        number, unit = match.groups()
+        if unit.lower() in _UNITS_BYTES:
+            whole, _, fraction = number.partition(".")
+            scale: int = 10 ** len(fraction)
+            return int(whole + fraction) * int(_UNITS_BYTES[unit.lower()]) // scale
+        if f"{unit.lower()}b" in _UNITS_BYTES:
+            prefix = number + unit.upper()
+            raise ValueError(f"{raw!r} is ambiguous: write {prefix}iB (binary) or {prefix}B")
+    raise ValueError(f"{raw!r} is not a size: give bytes, or a unit as in 512KiB, 64MiB or 1GB")
+
+
+def trim_path(text: str) -> str:
+    """Remove the slash that people type after a directory: "/config/" is "/config"."""
+    return text if text == "/" or text.endswith("//") else text.removesuffix("/")

@@ -9,6 +9,9 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
+from coord.model.errors import CoordError
+from coord.model.user_input import parse_duration_s
+from coord_client.hosts import parse_connect_string
 from jepsen_lite.clusters import ports
 from jepsen_lite.clusters.starting import CLUSTERS, OURS
 from jepsen_lite.scenarios import SCENARIOS
@@ -57,6 +60,28 @@ def _positive(text: str) -> float:
     raise argparse.ArgumentTypeError(f"expected a positive number, found {text!r}")
 
 
+def _duration(text: str) -> float:
+    try:
+        seconds = parse_duration_s(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    if not seconds:
+        raise argparse.ArgumentTypeError(f"expected a positive duration, found {text!r}")
+    return seconds
+
+
+def _hosts(text: str) -> str:
+    if not text.strip(","):
+        return ""
+    try:
+        hosts, chroot = parse_connect_string(",".join(filter(None, text.split(","))))
+    except CoordError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    if chroot:
+        raise argparse.ArgumentTypeError(f"remove the chroot {chroot}: each run creates its own")
+    return ",".join(map(str, hosts))
+
+
 def count(text: str, low: int = 0, high: float = math.inf) -> int:
     """Parse an integer option that has bounds."""
     with contextlib.suppress(ValueError):
@@ -67,7 +92,7 @@ def count(text: str, low: int = 0, high: float = math.inf) -> int:
 
 
 def _sizes(text: str) -> list[int]:
-    return [count(word, 1, NODES_MAX) for word in text.split(",")]
+    return [count(word, 1, NODES_MAX) for word in text.removesuffix(",").split(",")]
 
 
 def _pair(text: str) -> tuple[str, str]:
@@ -124,9 +149,9 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
     _add_cluster(parser.add_argument_group("cluster"))
     _add_traffic(parser.add_argument_group("clients"))
     faults = parser.add_argument_group("fault timing")
-    faults.add_argument("--lasts", dest="lasts_s", type=_positive, default=USUAL.lasts_s,
+    faults.add_argument("--lasts", dest="lasts_s", type=_duration, default=USUAL.lasts_s,
         metavar="S", help="mean fault duration in seconds (default: %(default)g)")  # fmt: skip
-    faults.add_argument("--rests", dest="rests_s", type=_positive, default=USUAL.rests_s,
+    faults.add_argument("--rests", dest="rests_s", type=_duration, default=USUAL.rests_s,
         metavar="S", help="mean seconds between faults (default: %(default)g)")  # fmt: skip
     results = parser.add_argument_group("output")
     results.add_argument("--out", type=Path, default=USUAL.out, metavar="DIR",
@@ -140,7 +165,7 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         help="start coord as processes (local), in network namespaces (netns) or in containers"
         " (compose); start ZooKeeper or etcd; or use a running coord cluster (remote)"
         " (default: %(default)s)")  # fmt: skip
-    add("--hosts", default=USUAL.hosts, metavar="HOST:PORT,…",
+    add("--hosts", type=_hosts, default=USUAL.hosts, metavar="HOST:PORT,…",
         help="servers of a running cluster; implies --cluster remote")  # fmt: skip
     for name, text in _TLS_PATHS.items():
         add(f"--tls-{name}", default="", metavar="DIR" if name == "dir" else "FILE",
@@ -164,14 +189,14 @@ def _add_traffic(group: argparse._ArgumentGroup) -> None:
         help="concurrent clients (default: set by the workload)")  # fmt: skip
     add("--rate", type=_positive, default=USUAL.rate, metavar="N",
         help="maximum workload steps per second, in total (default: %(default)g)")  # fmt: skip
-    add("--time", dest="time_s", type=_positive, default=USUAL.time_s, metavar="S",
+    add("--time", dest="time_s", type=_duration, default=USUAL.time_s, metavar="S",
         help="workload duration in seconds (default: %(default)g)")  # fmt: skip
     add("--ok", type=count, default=USUAL.ok, metavar="N",
         help="extend the run, up to 6 × --time, until N operations have succeeded")  # fmt: skip
-    add("--session-timeout", dest="session_timeout_s", type=_positive,
+    add("--session-timeout", dest="session_timeout_s", type=_duration,
         default=USUAL.session_timeout_s, metavar="S",
         help="session timeout in seconds (default: %(default)g)")  # fmt: skip
-    add("--request-timeout", dest="request_timeout_s", type=_positive,
+    add("--request-timeout", dest="request_timeout_s", type=_duration,
         default=USUAL.request_timeout_s, metavar="S",
         help="request timeout in seconds (default: %(default)g)")  # fmt: skip
 

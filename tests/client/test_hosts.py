@@ -19,6 +19,14 @@ HOSTS = (Host("a", 1), Host("b", 2), Host("c", 3))
         ("h", [("h", 2181)], ""),
         ("h1:1,h2 , h3:3", [("h1", 1), ("h2", 2181), ("h3", 3)], ""),
         ("h:1/app/x", [("h", 1)], "/app/x"),
+        ("h1:1/app, h2:2/app/", [("h1", 1), ("h2", 2)], "/app"),
+        ("h1/app,h2/app,", [("h1", 2181), ("h2", 2181)], "/app"),
+        ("h1:1/app,h2:2", [("h1", 1), ("h2", 2)], "/app"),
+        ("h1:1/,h2:2/", [("h1", 1), ("h2", 2)], ""),
+        ("zk://h1:1,zk://h2:2,/app", [("h1", 1), ("h2", 2)], "/app"),
+        ("h:1,", [("h", 1)], ""),
+        ("h:1/a,b", [("h", 1)], "/a,b"),
+        ("h:1/a,/", [("h", 1)], "/a,"),
         ("h:1/", [("h", 1)], ""),
         ("[::1]:7,[fe80::1]", [("::1", 7), ("fe80::1", 2181)], ""),
     ],
@@ -32,6 +40,20 @@ def test_connect_strings(text: str, hosts: list[tuple[str, int]], chroot: str) -
 def test_bad_connect_strings(text: str) -> None:
     """The error quotes the part that is wrong."""
     with pytest.raises(MisuseError, match="is not a host"):
+        parse_connect_string(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("h1:1/a,h2:2/b", "different chroots: /a, /b"),
+        ("http://h:2381", "http:// is not supported"),
+        ("zk://user:secret@h:1", "^a host cannot contain credentials"),
+    ],
+)
+def test_ambiguous_connect_strings(text: str, cause: str) -> None:
+    """The error names the cause."""
+    with pytest.raises(MisuseError, match=cause):
         parse_connect_string(text)
 
 

@@ -276,7 +276,7 @@ def test_a_missing_value_names_the_ways_to_give_it() -> None:
         ("raft.heartbeat_ms", "5ms", "between 20 ms"),
         ("raft.heartbeat_ms", "1 week", "milliseconds"),
         ("raft.heartbeat_ms", True, "milliseconds"),
-        ("storage.quota_bytes", "1KB", "64MiB"),
+        ("storage.quota_bytes", "1XB", "64MiB"),
         ("storage.quota_bytes", "1KiB", "between 1MiB"),
         ("peers.insecure", "perhaps", "true or false"),
         ("log.format", "xml", "console, json"),

@@ -1,11 +1,11 @@
-"""Files and durations are read as people write them."""
+"""Files, durations, sizes and paths are read as people write them."""
 
 from __future__ import annotations
 
 import pytest
 
 from coord.model.errors import ConfigError
-from coord.model.user_input import decode_text, parse_duration_s
+from coord.model.user_input import decode_text, parse_duration_s, parse_size_bytes, trim_path
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -35,3 +35,26 @@ def test_invalid_durations(raw):
     """The message shows the accepted forms."""
     with pytest.raises(ValueError, match="500ms"):
         parse_duration_s(raw)
+
+
+@pytest.mark.parametrize(
+    ("raw", "size"),
+    [(7, 7), ("1GB", 10**9), ("1.5 gib", 3 << 29), ("64Mi", 64 << 20), ("4.1MB", 4_100_000)],
+)
+def test_sizes(raw, size):
+    """Decimal and binary units keep their standard values."""
+    assert parse_size_bytes(raw) == size
+
+
+@pytest.mark.parametrize(
+    ("raw", "cause"), [("1G", "1GiB .* or 1GB"), ("1,5GB", "not a size"), (True, "not a size")]
+)
+def test_invalid_sizes(raw, cause):
+    """Programs disagree on what 1G is, so it is refused."""
+    with pytest.raises(ValueError, match=cause):
+        parse_size_bytes(raw)
+
+
+def test_only_one_trailing_slash_is_removed():
+    """Two slashes usually surround an unset variable, and must not become the root."""
+    assert [trim_path(each) for each in ("/a/", "/", "//", "/a//")] == ["/a", "/", "//", "/a//"]

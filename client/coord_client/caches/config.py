@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import codecs
 import contextlib
 import json
 import math
@@ -14,9 +13,11 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from coord.model.errors import (
     BadArgumentsError,
+    ConfigError,
     MisuseError,
     NoNodeError,
 )
+from coord.model.user_input import decode_text
 from coord_client.arguments import check_function
 from coord_client.caches.cache import NodeCache, Updates
 from coord_client.caches.contents import CacheUpdate
@@ -38,16 +39,13 @@ class DecodeError(ValueError):
     """A configuration value was rejected. ``__cause__`` is the decoder's exception."""
 
 
-def _text(data: bytes) -> str:
-    """Windows editors and PowerShell write a byte order mark, and sometimes UTF-16."""
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_utf16 else "utf-8-sig")
-
-
 def _toml(data: bytes) -> Any:
     import tomllib  # noqa: PLC0415  # Slow to import, and most programs do not need it.
 
-    text = _text(data)
+    try:
+        text = decode_text(data, "the value")
+    except ConfigError as error:
+        raise ValueError(str(error)) from None
     if not text.strip():  # Valid TOML, but a failed export must not reset every setting.
         raise ValueError("the value is empty; write a comment for a document without settings")
     return tomllib.loads(text)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import socket
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from coord.agent.jobs.holding import GRACE_MAX_S, GRACE_S
-from coord.cli.common.arguments import DURATION
+from coord.cli.common.arguments import DURATION, DurationType
 from coord.model.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -44,18 +45,16 @@ identity_option: Final = click.option(
 grace_option: Final = click.option(
     "--grace",
     "grace_s",
-    type=click.FloatRange(min=0.5, max=GRACE_MAX_S),
+    type=DurationType(low_s=0.5, high_s=GRACE_MAX_S),
     default=GRACE_S,
     show_default=True,
-    metavar="SECONDS",
     help="Time between SIGTERM and SIGKILL when coord has to terminate processes.",
 )
 waiting_options: Final = _together(
     click.option(
         "--wait",
         "wait_s",
-        type=click.FloatRange(min=0),
-        metavar="SECONDS",
+        type=DurationType(allow_zero=True, high_s=math.inf),
         help="Exit with code 75 after waiting this long; 0 tries once. Default: no limit.",
     ),
     click.option(

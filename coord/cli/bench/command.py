@@ -12,7 +12,7 @@ import click
 
 from coord.cli.bench.load import WORKS, Load, Outcome, Plan
 from coord.cli.common import context, exits, output, signals
-from coord.cli.common.arguments import PATH, level_option
+from coord.cli.common.arguments import PATH, DurationType, SizeType, level_option
 from coord.cli.common.context import Opener, Target
 from coord.model.errors import CoordError, NodeExistsError, NotEmptyError
 from coord.model.limits import DATA_BYTES_MAX
@@ -48,17 +48,16 @@ CLEAN_UP_S: Final = 120.0
 )
 @click.option(
     "--seconds",
-    type=click.FloatRange(min=0.1),
+    type=DurationType(low_s=0.1),
     default=5.0,
     show_default=True,
     help="Duration of each workload, after a 0.5 s warm-up.",
 )
 @click.option(
     "--size",
-    type=click.IntRange(0, DATA_BYTES_MAX),
+    type=SizeType(DATA_BYTES_MAX),
     default=100,
     show_default=True,
-    metavar="BYTES",
     help="Size of each value.",
 )
 @click.option(

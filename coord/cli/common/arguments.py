@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -10,9 +11,10 @@ from typing import Any, Final, TypeVar
 import click
 
 from coord.model import paths
-from coord.model.errors import BadArgumentsError
+from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.types import ReadLevel
-from coord.model.user_input import parse_duration_s
+from coord.model.user_input import parse_duration_s, parse_size_bytes, trim_path
+from coord_client.hosts import parse_connect_string
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -22,12 +24,14 @@ class PathType(click.ParamType[str]):
 
     name = "path"
 
-    def __init__(self, *, sequential: bool = False) -> None:
+    def __init__(self, *, sequential: bool = False, exact: bool = False) -> None:
+        """``exact``: refuse a trailing slash, which may be what is left of ``/app/$UNSET``."""
         self.sequential = sequential
+        self.exact = exact
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """The path itself, or a usage error that names the rule it breaks."""
-        text = str(value)
+        """The path, or a usage error that names the rule it breaks."""
+        text = str(value) if self.sequential or self.exact else trim_path(str(value))
         try:
             paths.check_path(text, sequential=self.sequential)
         except BadArgumentsError as error:
@@ -53,24 +57,69 @@ class DurationType(click.ParamType[float]):
 
     name = "duration"
 
-    def __init__(self, *, allow_zero: bool = False) -> None:
+    def __init__(
+        self, *, allow_zero: bool = False, low_s: float = 0, high_s: float | None = None
+    ) -> None:
+        """``high_s=math.inf`` also accepts "inf", for no limit."""
         self.allow_zero = allow_zero
+        self.low_s = low_s
+        self.high_s = high_s
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
         """The seconds, or a usage error."""
+        if self.high_s == math.inf and str(value).strip().lower() in {"inf", "infinity"}:
+            return math.inf
         try:
             seconds = parse_duration_s(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
+        if seconds < self.low_s:
+            self.fail(f"must be at least {self.low_s:g}s", param, ctx)
+        if self.high_s is not None and seconds > self.high_s:
+            self.fail(f"must be at most {self.high_s:g}s", param, ctx)
         if not seconds and not self.allow_zero:
             self.fail("must be greater than zero", param, ctx)
         return seconds
 
 
+class SizeType(click.ParamType[int]):
+    """Bytes, given as a number or with a unit."""
+
+    name = "size"
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """The bytes, or a usage error."""
+        try:
+            size = parse_size_bytes(value)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        if not 0 <= size <= self.bytes_max:
+            self.fail(f"must be between 0 and {self.bytes_max} bytes", param, ctx)
+        return size
+
+
+class HostsType(click.ParamType[str]):
+    """A connect string, checked before anything is sent."""
+
+    name = "hosts"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """The text itself, or a usage error."""
+        try:
+            _ = parse_connect_string(str(value))
+        except (MisuseError, BadArgumentsError) as error:
+            self.fail(str(error), param, ctx)
+        return str(value)
+
+
 DURATION: Final = DurationType()
 DURATION_OR_ZERO: Final = DurationType(allow_zero=True)
+HOSTS: Final = HostsType()
 PATH: Final = PathType()
 NUMBER: Final = NumberType()
 
@@ -114,7 +163,7 @@ def value_of(value: str | None, file: Path | None) -> bytes:
         return file.read_bytes()
     if value == "-":
         return sys.stdin.buffer.read()
-    return (value or "").encode()
+    return (value or "").encode(errors="surrogateescape")
 
 
 file_option: Final = click.option(

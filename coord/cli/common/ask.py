@@ -16,9 +16,9 @@ from coord.model.requests import STATUS, Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
 from coord.tls.stream import dial
+from coord_client.hosts import parse_connect_string, parse_host
 
 _READ_BYTES: Final = 1 << 16
-DEFAULT_PORT: Final = 2181
 SERVER_REQUIRES_TLS: Final = "the server requires TLS: use --tls-dir or COORD_TLS_DIR"
 
 
@@ -33,15 +33,7 @@ class Answer:
 
 def addresses_of(hosts: str) -> list[str]:
     """The "host:port" of each node in a connect string, without its path."""
-    nodes = hosts.partition("/")[0]
-    return [with_port(item.strip()) for item in nodes.split(",") if item.strip()]
-
-
-def with_port(address: str) -> str:
-    """``address`` with the default client port where it names none."""
-    host, colon, port = address.rpartition(":")
-    bare_ipv6 = ":" in host and not host.endswith("]")
-    return address if colon and port.isdigit() and not bare_ipv6 else f"{address}:{DEFAULT_PORT}"
+    return [str(host) for host in parse_connect_string(hosts).hosts]
 
 
 async def ask(
@@ -59,9 +51,9 @@ async def ask(
     server gives without a login. Raises CoordError as the node answered it, ConnectionLostError if
     it did not.
     """
-    host, _, port = with_port(address).rpartition(":")
+    host, port = parse_host(address)
     try:
-        reader, writer = await _open(host.strip("[]"), int(port), tls)
+        reader, writer = await _open(host, port, tls)
     except OSError as error:
         raise ConnectionLostError(f"{address}: {_reason(error)}", definite=True) from error
     codec, xids = ClientCodec(), count(1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from coord.cli.common import credentials
+from coord.cli.common.arguments import HOSTS, DurationType
 from coord.cli.common.tls import pop_context, tls_options
 from coord.model.errors import CoordError, OperationTimeoutError
 
@@ -65,6 +67,7 @@ def options(function: Callable[..., None]) -> Callable[..., None]:
 
     @click.option(
         "--hosts",
+        type=HOSTS,
         envvar="COORD_HOSTS",
         default=DEFAULT_HOSTS,
         show_default=True,
@@ -74,10 +77,10 @@ def options(function: Callable[..., None]) -> Callable[..., None]:
     @click.option(
         "--timeout",
         "timeout_s",
-        type=click.FloatRange(min=0, min_open=True),
+        type=DurationType(high_s=math.inf),
         default=DEFAULT_TIMEOUT_S,
         show_default=True,
-        metavar="SECONDS",
+        metavar="DURATION",
         help="Timeout for each request.",
     )
     @click.option("--json", "as_json", is_flag=True, help="Print JSON, one value per line.")

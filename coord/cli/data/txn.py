@@ -10,9 +10,10 @@ import click
 from coord.cli.common import context, output
 from coord.cli.common.context import Target
 from coord.cli.data import txn_syntax
-from coord.model.errors import BY_CODE, BadArgumentsError, TransactionError
+from coord.model.errors import BY_CODE, BadArgumentsError, ConfigError, TransactionError
 from coord.model.requests import Operation
 from coord.model.text import printable
+from coord.model.user_input import decode_text
 
 if TYPE_CHECKING:
     from coord_client import Client
@@ -39,8 +40,8 @@ def txn_command(target: Target, operations: tuple[str, ...]) -> None:
       coord txn 'guard /leader 4711' 'set /config/mode active'
     """
     try:
-        parsed = txn_syntax.parse(operations or sys.stdin)
-    except BadArgumentsError as error:
+        parsed = txn_syntax.parse(operations or _input_lines())
+    except (BadArgumentsError, ConfigError) as error:
         raise click.UsageError(str(error)) from error
     if not parsed:
         raise click.UsageError("a transaction needs at least one operation")
@@ -58,6 +59,10 @@ def txn_command(target: Target, operations: tuple[str, ...]) -> None:
         raise
     for operation, result in zip(parsed, results, strict=True):
         _show(target, operation, result)
+
+
+def _input_lines() -> list[str]:
+    return decode_text(sys.stdin.buffer.read(), "standard input").split("\n")
 
 
 def _name(operation: Operation) -> str:

@@ -17,6 +17,7 @@ from coord.model import paths
 from coord.model.acl import OPEN
 from coord.model.errors import BadArgumentsError
 from coord.model.requests import Check, Compare, Create, Delete, Guard, Operation, Set
+from coord.model.user_input import trim_path
 from coord.model.znode import CreateMode
 
 RELATIONS: Final = frozenset({"=", "!=", "<", ">"})
@@ -50,12 +51,16 @@ def parse_line(line: str) -> Operation:
         raise BadArgumentsError(f"{line.strip()!r}: {error}") from error
 
 
-def _split(words: list[str], usage: str, least: int, most: int) -> list[str]:
+def _split(
+    words: list[str], usage: str, least: int, most: int, *, sequential: bool = False
+) -> list[str]:
     """The arguments, their number and the path checked."""
     if not least <= len(words) <= most:
         raise BadArgumentsError(f"expected {usage}")
-    paths.check_path(words[0])
-    return words
+    # As in the commands of the same names, a trailing slash may stand for a missing name.
+    path = words[0] if usage.startswith(("create", "delete")) else trim_path(words[0])
+    paths.check_path(path, sequential=sequential)
+    return [path, *words[1:]]
 
 
 def _number(text: str, what: str) -> int:
@@ -76,7 +81,7 @@ def _compare(words: list[str]) -> Operation:
     if relation not in RELATIONS:
         raise BadArgumentsError(f"relation {relation!r} must be one of = != < >")
     if field == "value":
-        return Compare(path, field, relation, operand.encode())
+        return Compare(path, field, relation, operand.encode(errors="surrogateescape"))
     if field == "exists":
         if operand not in _TRUTH:
             raise BadArgumentsError("exists must be compared with true or false")
@@ -94,14 +99,22 @@ def _guard(words: list[str]) -> Operation:
 
 def _create(words: list[str]) -> Operation:
     sequential = words[:1] == ["-s"]
-    path, *value = _split(words[sequential:], "create [-s] PATH [VALUE]", 1, 2)
+    path, *value = _split(
+        words[sequential:], "create [-s] PATH [VALUE]", 1, 2, sequential=sequential
+    )
     mode = CreateMode.PERSISTENT_SEQUENTIAL if sequential else CreateMode.PERSISTENT
-    return Create(path, value[0].encode() if value else b"", OPEN, int(mode), 0)
+    return Create(
+        path, value[0].encode(errors="surrogateescape") if value else b"", OPEN, int(mode), 0
+    )
 
 
 def _set(words: list[str]) -> Operation:
     path, value, *version = _split(words, "set PATH VALUE [VERSION]", 2, 3)
-    return Set(path, value.encode(), _number(version[0], "version") if version else -1)
+    return Set(
+        path,
+        value.encode(errors="surrogateescape"),
+        _number(version[0], "version") if version else -1,
+    )
 
 
 def _delete(words: list[str]) -> Operation:

@@ -9,6 +9,7 @@ import click
 
 from coord.cli.common import context, exits, output, signals
 from coord.cli.common.arguments import (
+    DURATION,
     PathType,
     file_option,
     level_option,
@@ -124,8 +125,7 @@ async def _keep(client: Client, created: Created) -> bool:
 @click.option(
     "--ttl",
     "ttl_s",
-    type=click.FloatRange(min=0, min_open=True),
-    metavar="SECONDS",
+    type=DURATION,
     help="Delete the znode once it has no children and has been unmodified for this long.",
 )
 @click.option("-p", "--parents", is_flag=True, help="Create missing parents.")
@@ -160,7 +160,7 @@ def create_command(
 
 
 @click.command("delete")
-@path_argument
+@click.argument("path", type=PathType(exact=True))
 @version_option
 @click.option("-r", "--recursive", is_flag=True, help="Also delete all descendants.")
 @click.option("-f", "--force", is_flag=True, help="Succeed if there is no such znode.")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from coord.cli.common import output
+from coord.cli.common.arguments import DurationType
 
 if TYPE_CHECKING:
     from coord.store.datadir.restore import Restored
@@ -48,8 +49,7 @@ Exit codes:
 @click.option(
     "--session-wait",
     "session_wait_s",
-    type=click.IntRange(0, 86_400),
-    metavar="SECONDS",
+    type=DurationType(allow_zero=True, high_s=86_400),
     help="How long the first start waits for old sessions to expire. Default: the longest session"
     " timeout in SOURCE, at least 10.",
 )
@@ -65,7 +65,7 @@ def restore_command(
     node_id: int | None,
     *,
     revision_floor: int | None,
-    session_wait_s: int | None,
+    session_wait_s: float | None,
     isolated: bool,
     as_json: bool,
 ) -> None:
@@ -93,7 +93,7 @@ def restore_command(
         wall_ms,
         node_id,
         revision_floor=revision_floor,
-        session_wait_ms=None if session_wait_s is None else session_wait_s * 1_000,
+        session_wait_ms=None if session_wait_s is None else round(session_wait_s * 1_000),
         isolated=isolated,
     )
     if revision_floor is not None and revision_floor > clock_revision(wall_ms):
