@@ -91,6 +91,12 @@ class _Registration:
         )
 
     async def run(self) -> int | None:
+        if self._settings.command and self._settings.check is None:
+            message = (
+                f"{self._name} has no health check and gets requests before its command listens;"
+                " add --check-tcp"
+            )
+            self._report.warning("no_check", message, **self._fields)
         # The command starts first and independently: it must serve during an outage of coord too.
         job = asyncio.create_task(self._run_command())
         upkeep = [asyncio.create_task(self._register()), asyncio.create_task(self._follow_check())]

@@ -153,3 +153,12 @@ def test_services_command(coord_cluster):
         assert json.loads(services("undrain web a --json").stdout)["drained"] is False
         assert listed() == {"odd": "invalid"}
     assert isinstance(services("list db").exception, errors.NoNodeError)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("check", "warnings"), [(None, 1), (Check(cmd="true"), 0)])
+async def test_a_command_without_a_check_gets_a_warning(client, check, warnings):
+    """It would get requests before it listens."""
+    async with running(client, command=("true",), check=check) as (task, events):
+        await task
+    assert sum("add --check-tcp" in each.message for each in events) == warnings

@@ -99,7 +99,7 @@ def register_command(
     """Register an instance of the service NAME, and publish its health.
 
     With a check, the instance gets requests only while it passes. Without one it is healthy at
-    once, even if CMD is still starting.
+    once, so requests fail until CMD listens: give at least --check-tcp.
 
     SIGTERM or Ctrl-C drains the instance, waits for --drain-time, stops CMD and deregisters. A
     second signal ends the wait. If CMD exits, coord deregisters and exits with the same code.
