@@ -6,8 +6,7 @@ trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT
 
 render=(coord render "$1" haproxy.cfg --check 'haproxy -c -f {}' "${@:2}")
 "${render[@]}" --once --timeout 60
-rm -f haproxy.pid
-haproxy -W -db -p haproxy.pid -f haproxy.cfg &
-# HAProxy ignores the signal while it is still reloading.
-"${render[@]}" --reload 'kill -USR2 $(cat haproxy.pid) && sleep 1' &
+haproxy -W -db -S "$PWD/master.sock" -f haproxy.cfg &
+"${render[@]}" --reload-interval 0 \
+  --reload "python3 $(printf %q "$(dirname "$0")/reload.py") master.sock" &
 wait -n

@@ -42,9 +42,10 @@ render=(coord render haproxy haproxy.cfg --var service=web --var health=/
   --var "bind=127.0.0.1:$WEB_PORT" --var "stats=127.0.0.1:$((WEB_PORT + 10))"
   --check 'haproxy -c -f {}')
 "${render[@]}" --once 2>render.log || { cat render.log >&2; exit 1; }
-start haproxy haproxy -W -db -p haproxy.pid -f haproxy.cfg
-# HAProxy ignores the signal while it is still reloading, hence the pause.
-start render "${render[@]}" --reload 'kill -USR2 $(cat haproxy.pid) && sleep 1'
+start haproxy haproxy -W -db -S "$PWD/master.sock" -f haproxy.cfg
+# The script returns when HAProxy has reloaded, so reloads need no pause between them.
+start render "${render[@]}" --reload-interval 0 \
+  --reload "python3 $(printf %q "$here/../../deploy/haproxy/reload.py") master.sock"
 
 for n in 1 2 3; do
   start "web$n" "$here/server.sh" "$n"

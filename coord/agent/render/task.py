@@ -36,6 +36,7 @@ class RenderSettings:
     variables: tuple[tuple[str, str], ...] = ()
     check: str | None = None
     reload: str | None = None
+    reload_interval_s: float = 1.0
     once: bool = False
     coalesce_s: float = 0.25
     retain_s: float = 60.0
@@ -78,6 +79,8 @@ class _Renderer:
         self._saved = b"{}"
         self._reload_due = self._file.beside("reload")
         """Exists until a reload has succeeded, so that a restart does not forget it."""
+        self._next_reload_at = 0.0
+        """On the monotonic clock. HAProxy ignores a signal that arrives during a reload."""
         self._problems: dict[str, str] = {}
         self._sources = Sources(
             client, settings.compile(), report, root=settings.root, retain_s=settings.retain_s
@@ -112,6 +115,8 @@ class _Renderer:
                 retry_s = FIRST_RETRY_S
                 due_s = self._sources.due_at_s
                 await self._wait_changed(None if due_s is None else due_s - time.time())
+            # Wait before rendering, so that the next reload includes all changes until then.
+            await asyncio.sleep(self._next_reload_at - time.monotonic())
 
     async def _wait_changed(self, timeout_s: float | None) -> None:
         """Wait for a change, and then for a pause in the changes."""
@@ -157,7 +162,9 @@ class _Renderer:
         command, path = self._settings.reload, str(self._settings.dest)
         if not command or not self._reload_due.exists():
             return 0
-        if failure := await failure_of(command, self._settings.command_timeout_s):
+        failure = await failure_of(command, self._settings.command_timeout_s)
+        self._next_reload_at = time.monotonic() + self._settings.reload_interval_s
+        if failure:
             self._warn("reload_failed", f"the reload command for {path} {failure.text}")
             return failure.code
         self._problems.pop("reload_failed", None)

@@ -64,6 +64,15 @@ async def _print(client: Client, settings: RenderSettings, report: Report) -> No
 @click.option(
     "--reload", metavar="CMD", help="A shell command to run after each change; retried if it fails."
 )
+@click.option(
+    "--reload-interval",
+    "reload_interval_s",
+    type=DURATION_OR_ZERO,
+    default="1s",
+    show_default=True,
+    help="The shortest time between two reloads. Set it above the time that a reload takes, if the"
+    " command returns earlier.",
+)
 @click.option("--once", is_flag=True, help="Render once and exit.")
 @click.option(
     "--coalesce",
@@ -124,7 +133,7 @@ def render_command(
     \b
     Example:
       coord render haproxy /etc/haproxy/haproxy.cfg --var service=web \
-        --check 'haproxy -c -f {}' --reload 'systemctl reload haproxy && sleep 1'
+        --check 'haproxy -c -f {}' --reload 'systemctl reload haproxy'
     """
     if not re.fullmatch(r"(0o?)?[0-7]{3}", mode):
         raise click.UsageError(f"--mode needs octal permissions such as 640, not {mode!r}")

@@ -22,7 +22,8 @@ class Renderer:
 
     def __init__(self, client, dest, text, **settings):
         self.client, self.dest, self.events = client, dest, []
-        self.settings = {"template": "t.j2", "text": text, "dest": dest, "coalesce_s": 0} | settings
+        defaults = {"template": "t.j2", "coalesce_s": 0, "reload_interval_s": 0}
+        self.settings = defaults | {"text": text, "dest": dest} | settings
 
     def _run(self, **more):
         return run(self.client, RenderSettings(**self.settings, **more), Report(self.events.append))

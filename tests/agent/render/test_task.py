@@ -73,6 +73,21 @@ async def test_a_burst_causes_one_reload(client, dest):
     assert len(renderer.said("rendered")) == 2
 
 
+async def test_reloads_keep_their_distance(client, dest):
+    """The first is not delayed, and a change during the interval is applied after it."""
+    await client.create("/value", b"a")
+    async with Renderer(client, dest, VALUE, reload="true", reload_interval_s=3600) as renderer:
+        await renderer.wait_said("reloaded")
+        await client.set("/value", b"b")
+        await asyncio.sleep(0.2)
+        assert (dest.read_text(), len(renderer.said("reloaded"))) == ("a", 1)
+    async with Renderer(client, dest, VALUE, reload="true", reload_interval_s=0.2) as renderer:
+        await renderer.wait_said("reloaded")
+        await client.set("/value", b"c")
+        await renderer.wait_said("reloaded", 2)
+        assert dest.read_text() == "c"
+
+
 async def test_constant_changes_do_not_starve_the_file(client, dest):
     """Coalescing has an upper limit."""
     await client.create("/value", b"0")

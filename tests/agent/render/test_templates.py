@@ -7,12 +7,15 @@ import contextlib
 import json
 import socket
 import subprocess
+import sys
 from collections import Counter
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from coord.agent.render.template import Template, read_template
+from coord.agent.shell import failure_of
 from coord_client.discovery import Instance, Service, drain
 from tests.agent.render.rendering import Renderer
 from tests.integration.processes import free_port
@@ -25,8 +28,9 @@ http {
     include *.cfg;
 }
 """
+RELOAD = Path(__file__).parents[3] / "deploy/haproxy/reload.py"
 NGINX = "nginx -p . -e error.log -c nginx.conf"
-START = {"haproxy": "haproxy -W -db -p haproxy.pid -f out.cfg", "nginx": NGINX}
+START = {"haproxy": "haproxy -W -db -S unix@master.sock -f out.cfg", "nginx": NGINX}
 CHECK = {
     "haproxy": "haproxy -c -dW -f {}",
     "nginx": f"{NGINX} -t",
@@ -48,6 +52,7 @@ FLEETS = {
     "none": [],
     "only a backup": [instance(backup=True)],
     "only draining": [instance(draining=True), instance("::1", draining=True, backup=True)],
+    "only draining IPv6": [instance("::1", draining=True)],
     "mixed": [
         instance(weight=256),
         instance(id="_same.endpoint:" + "x" * 280),
@@ -99,7 +104,11 @@ def test_every_file_is_valid(tool, tmp_path):
     cases += [(fleet, first | {"balance": BALANCES[tool][-1]}) for fleet in list(FLEETS)[:-1]]
     cases += [(fleet, second) for fleet in FLEETS]
     if tool == "keepalived":
-        cases += [("mixed", first | {"forward": each, "port": "81"}) for each in ("DR", "TUN")]
+        cases += [
+            (fleet, first | {"forward": each, "port": "81"})
+            for each in ("DR", "TUN")
+            for fleet in ("mixed", "only draining")
+        ]
     for fleet, variables in cases:
         text = rendered(tool, FLEETS[fleet], service="web", **variables)
         (tmp_path / "out.cfg").write_text(text)
@@ -117,6 +126,16 @@ def test_keepalived_lists_one_family_with_its_weights():
     assert "real_server 127.0.0.3 81 { weight 0 " in words
     assert "sorry_server 127.0.0.4 81 " in words
     assert words.count("real_server") == 2
+
+
+def test_keepalived_sends_nothing_to_a_service_that_is_all_draining():
+    """The servers stay for their open connections. The only weight is on one that is down."""
+    text = rendered("keepalived", FLEETS["only draining"], service="web", vip="192.0.2.1")
+    words = " ".join(text.split())
+    assert "real_server 127.0.0.2 81 { weight 0 " in words
+    assert "real_server 127.0.0.1 1 { weight 1 lvs_method NAT TCP_CHECK { alpha } }" in words
+    assert words.count("real_server") == 2
+    assert "sorry_server" not in words
 
 
 def test_prometheus_gets_its_target_groups():
@@ -176,7 +195,7 @@ async def test_traffic_follows_the_instances(tool, client, tmp_path):
     """From none, through weights, a drain and a failed check, to the backup."""
     port = free_port()
     reload = {
-        "haproxy": "kill -USR2 $(cat haproxy.pid) && sleep 0.5",
+        "haproxy": f"{sys.executable} {RELOAD} master.sock",
         "nginx": f"{NGINX} -s reload",
     }[tool]
     variables = (
@@ -202,3 +221,33 @@ async def test_traffic_follows_the_instances(tool, client, tmp_path):
         await second.set_health(False)
         await _wait_answers(port, {"c": 12})
     assert not renderer.said("not_rendered")
+
+
+@pytest.mark.integration
+@pytest.mark.needs("haproxy")
+async def test_the_reload_script_confirms_each_reload(tmp_path):
+    """From HAProxy's start and without pauses. A rejected file is an error until it is fixed."""
+    port = free_port()
+
+    def configure(status):
+        (tmp_path / "out.cfg").write_text(
+            f"frontend f\n mode http\n timeout client 9s\n bind 127.0.0.1:{port}\n"
+            f" http-request return status {status}\n"
+        )
+
+    async def reload(status):
+        configure(status)
+        return await failure_of(f"{sys.executable} {RELOAD} master.sock", 60)
+
+    configure(400)
+    haproxy = await asyncio.create_subprocess_exec(*START["haproxy"].split())
+    try:
+        for status in (401, 402, 403):
+            assert await reload(status) is None
+        await _wait_answers(port, {"403": 12})
+        assert "keeps the old one" in (await reload("wrong")).text
+        assert await reload(404) is None
+        await _wait_answers(port, {"404": 12})
+    finally:
+        haproxy.terminate()
+        await haproxy.wait()
