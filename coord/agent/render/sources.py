@@ -253,6 +253,9 @@ class Sources:
         for name in sorted(state.invalid.keys() - (old.invalid.keys() if old else set())):
             message = f"ignoring {name!r} in service {state.name}: {state.invalid[name]}"
             self._report.warning("ignored", message, service=state.name, id=name)
+        if not (old or state.instances or self._template.lists_services):
+            message = f"service {state.name} has no instances under {self._root}"
+            self._report.warning("no_instances", message, service=state.name)
         had = len(retention.retained) if old else 0
         retention.update(state, time.time(), self._retain_s)
         count, what = len(retention.retained), retention.selection

@@ -45,13 +45,13 @@ class RenderSettings:
     root: str = SERVICES_ROOT
 
     def __post_init__(self) -> None:
-        self.compile()
         if not self.dest.parent.is_dir():
             raise ConfigError(f"DEST: the directory {self.dest.parent} does not exist")
         if self.dest.exists() and not self.dest.is_file():
             raise ConfigError(f"DEST: {self.dest} is not a regular file")
         if min(self.coalesce_s, self.retain_s) < 0 or self.command_timeout_s <= 0:
             raise ConfigError("--coalesce, --retain and --command-timeout cannot be negative")
+        self.compile()
 
     def compile(self) -> Template:
         """The template with its variables."""

@@ -7,7 +7,7 @@ import os
 import re
 import shlex
 import traceback
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from importlib import resources
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -63,6 +63,17 @@ class Template:
             raise self._error(node.lineno, "a template cannot include other files")
         for unused in sorted(variables.keys() - self._used):
             raise ConfigError(f"--var {unused}: the template {name} has no such variable")
+        missing = self._used - variables.keys() - _assigned(tree)
+        for call in tree.find_all(nodes.Call):
+            if isinstance(call.node, nodes.Name) and call.node.name in missing:
+                known = ", ".join(READERS)
+                message = (
+                    f"unknown function {call.node.name!r}; coord's are {known}, endpoint, fail"
+                )
+                raise self._error(call.lineno, message)
+        for read in _always_read(tree):
+            if read.name in missing:
+                raise self._error(read.lineno, f"{read.name!r} is undefined{_hint(read.name)}")
 
     def render(self, readers: object) -> bytes:
         """Raises ConfigError for a fault in the template, and the readers' other CoordErrors."""
@@ -77,11 +88,36 @@ class Template:
             message = str(error) or type(error).__name__
             missing = re.fullmatch(r"'(\w+)' is undefined", message)
             if missing and missing[1] in self._used:
-                message += f"; if it is a variable, set it with --var {missing[1]}=VALUE"
+                message += _hint(missing[1])
             raise self._error(lines[-1] if lines else None, message) from None
 
     def _error(self, line: int | None, message: str | None) -> ConfigError:
         return ConfigError(f"template {self._name}{f', line {line}' if line else ''}: {message}")
+
+
+def _hint(name: str) -> str:
+    return f"; if it is a variable, set it with --var {name}=VALUE"
+
+
+def _assigned(tree: nodes.Template) -> set[str]:
+    """Jinja counts a name that is assigned only in a branch as undeclared."""
+    names = {node.name for node in tree.find_all(nodes.Name) if node.ctx != "load"}
+    return names | {macro.name for macro in tree.find_all(nodes.Macro)}
+
+
+def _always_read(node: nodes.Node) -> Iterator[nodes.Name]:
+    """Names that every rendering outputs, iterates over or passes to a reader."""
+    parts: list[nodes.Node] = []
+    if isinstance(node, nodes.Name):
+        yield node
+    elif isinstance(node, nodes.Template | nodes.Output | nodes.Concat):
+        parts += node.iter_child_nodes()
+    elif isinstance(node, nodes.For):
+        parts.append(node.iter)
+    elif isinstance(node, nodes.Call) and getattr(node.node, "name", None) in READERS:
+        parts += node.args[:1]
+    for part in parts:
+        yield from _always_read(part)
 
 
 def _environment() -> SandboxedEnvironment:

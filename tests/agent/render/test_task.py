@@ -62,6 +62,14 @@ async def test_it_follows_all_services(client, dest):
         await renderer.wait_text("")
 
 
+async def test_a_service_without_instances_is_reported(client, dest):
+    """Its name may be misspelled."""
+    async with instance(client, "a"):
+        renderer = Renderer(client, dest, IDS + IDS.replace("web", "wbe"))
+        await renderer.once()
+    assert renderer.said("no_instances") == ["service wbe has no instances under /services"]
+
+
 async def test_a_burst_causes_one_reload(client, dest):
     """Coalescing waits for a pause, so the file goes straight to the last value."""
     await client.create("/value", b"start")

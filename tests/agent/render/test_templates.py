@@ -14,8 +14,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.agent.render.template import Template, read_template
+from coord.agent.render.template import READERS, Template, read_template
 from coord.agent.shell import failure_of
+from coord.model.errors import ConfigError
 from coord_client.discovery import Instance, Service, drain
 from tests.agent.render.rendering import Renderer
 from tests.integration.processes import free_port
@@ -136,6 +137,31 @@ def test_keepalived_sends_nothing_to_a_service_that_is_all_draining():
     assert "real_server 127.0.0.1 1 { weight 1 lvs_method NAT TCP_CHECK { alpha } }" in words
     assert words.count("real_server") == 2
     assert "sorry_server" not in words
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("{% if 1 %}\n{{ servces() }}{% endif %}", "line 2: unknown function 'servces'"),
+        (read_template("haproxy"), "'service' is undefined"),
+        ("\n{% for each in instances(name) %}{% endfor %}", "line 2: 'name' is undefined"),
+    ],
+    ids=["function", "output", "argument"],
+)
+def test_a_missing_name_is_found_before_rendering(text, message):
+    """The agent would otherwise replace a working task with one that cannot render."""
+    with pytest.raises(ConfigError, match=message):
+        Template("t", text, {})
+
+
+def test_names_that_a_rendering_may_not_need_are_accepted():
+    """Defaults, branches, macros and Jinja's own functions."""
+    text = (
+        "{{ a | default(1) }}{% if b is defined %}{{ b }}{% endif %}{{ range(2) | join }}"
+        "{% if true %}{% set c = 2 %}{% macro m() %}3{% endmacro %}{% endif %}{{ c }}{{ m() }}"
+    )
+    readers = SimpleNamespace(**dict.fromkeys(READERS))
+    assert Template("t", text, {}).render(readers) == b"10123"
 
 
 def test_prometheus_gets_its_target_groups():
