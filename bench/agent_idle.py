@@ -1,7 +1,8 @@
 """Measure the memory and processor use of an idle agent.
 
-The agent registers one instance with a TCP check, renders an HAProxy file, serves DNS and waits for
-a cron job. Each round starts a new agent. The exit code is 1 if a median misses its target.
+The agent registers one instance with a TCP check, renders an HAProxy file, serves DNS, leads an
+election and waits for a cron job. Each round starts a new agent.
+The exit code is 1 if a median misses its target.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from bench.servers import cpu_s, wait_until
 
 MEMORY_MIB_MAX: Final = 50
 CPU_PERCENT_MAX: Final = 1
-READY_EVENTS: Final = ("registered", "loaded", "scheduled")
+READY_EVENTS: Final = ("registered", "loaded", "scheduled", "elected")
 SETTLE_S: Final = 3.0
 CONFIG: Final = """
 hosts = "{hosts}"
@@ -40,6 +41,10 @@ var = {{ service = "web" }}
 
 [[dns]]
 listen = "127.0.0.1:{dns_port}"
+
+[[elect]]
+path = "/election/idle"
+command = ["sleep", "infinity"]
 
 [[cron]]
 schedule = "@yearly"

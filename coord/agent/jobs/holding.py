@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 RENEW_INTERVAL_S: Final = 0.2
+RENEW_INTERVAL_MAX_S: Final = 1.0
 
 GRACE_S: Final = 3.0
 """Time for a command to end by itself; a session of 10 s leaves the rest for running."""
@@ -43,8 +44,17 @@ class Supervised(Protocol):
         ...
 
 
+def renew_interval_s(slack_s: float) -> float:
+    """The time until the next renewal of a lease that can do without one for ``slack_s``."""
+    return min(max(slack_s / 4, RENEW_INTERVAL_S), RENEW_INTERVAL_MAX_S)
+
+
 async def run_while_held(
-    command: Supervised, *, lost: Awaitable[object], signals: asyncio.Queue[int]
+    command: Supervised,
+    *,
+    lost: Awaitable[object],
+    signals: asyncio.Queue[int],
+    slack_s: Callable[[], float] = lambda: 0.0,
 ) -> int | None:
     """Wait for ``command``, forwarding ``signals`` to it. Kill it when ``lost`` completes.
 
@@ -55,9 +65,10 @@ async def run_while_held(
     asked = asyncio.ensure_future(signals.get())
     try:
         while not ended.done() and not gone.done():
+            interval_s = renew_interval_s(slack_s())
             command.renew()
             await asyncio.wait(
-                {ended, gone, asked}, timeout=RENEW_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
+                {ended, gone, asked}, timeout=interval_s, return_when=asyncio.FIRST_COMPLETED
             )
             if asked.done():
                 command.signal(asked.result())
@@ -97,16 +108,20 @@ async def run_job(
 
     With a ``hold``, ``grace_s`` must not exceed half the session timeout.
     """
+
+    def remaining_s() -> float:
+        return math.inf if hold is None else hold.remaining_s
+
     job = Job(
-        argv,
-        environment,
-        grace_s=grace_s,
-        remaining_s=lambda: math.inf if hold is None else hold.remaining_s,
-        on_survivors=on_survivors,
+        argv, environment, grace_s=grace_s, remaining_s=remaining_s, on_survivors=on_survivors
     )
     await job.start()
     lost = asyncio.Event().wait() if hold is None else hold.wait_lost()
-    running = asyncio.create_task(run_while_held(job, lost=lost, signals=asyncio.Queue()))
+    running = asyncio.create_task(
+        run_while_held(
+            job, lost=lost, signals=asyncio.Queue(), slack_s=lambda: remaining_s() - grace_s
+        )
+    )
     return await finish(running, on_cancel=job.terminate)
 
 

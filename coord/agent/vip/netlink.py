@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import fcntl
 import os
 import socket
+import struct
 from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import Any, Final, NamedTuple
@@ -14,6 +16,9 @@ from pyroute2 import AsyncIPRoute, NetlinkError
 
 from coord.agent.jobs.holding import finish
 
+_SIOCGIFFLAGS: Final = 0x8913
+_SIOCGIFHWADDR: Final = 0x8927
+_SIOCGIFINDEX: Final = 0x8933
 _IFF_UP_AND_RUNNING: Final = 0x1 | 0x40
 _IFF_NOARP: Final = 0x80
 _ARPHRD_ETHER: Final = 1
@@ -46,11 +51,13 @@ class Device:
 
     async def state(self) -> State:
         """Look the device up by name, because it may have been created again."""
-        (link,) = await self._call(lambda: self._route.link("get", ifname=self._name))
+        (index,) = self._ask(_SIOCGIFINDEX, "i")
+        (flags,) = self._ask(_SIOCGIFFLAGS, "H")
+        link_type, mac = self._ask(_SIOCGIFHWADDR, "H6s")
         family = socket.AF_INET if self._address.version == 4 else socket.AF_INET6
 
         async def dump() -> list[Any]:
-            found = await self._route.addr("dump", index=link["index"], family=family)
+            found = await self._route.addr("dump", index=index, family=family)
             return [each async for each in found]
 
         lifetimes = {}
@@ -58,18 +65,18 @@ class Device:
             address = each.get("IFA_LOCAL") or each.get("IFA_ADDRESS")
             lifetime_s = each.get("IFA_CACHEINFO")["ifa_valid"]
             lifetimes[ip_interface((address, each["prefixlen"]))] = lifetime_s
-        has_arp = link["ifi_type"] == _ARPHRD_ETHER and not link["flags"] & _IFF_NOARP
+        has_arp = link_type == _ARPHRD_ETHER and not flags & _IFF_NOARP
         return State(
-            link["index"],
-            bytes.fromhex(link.get("IFLA_ADDRESS").replace(":", "")) if has_arp else None,
+            index,
+            mac if has_arp else None,
             max((s for each, s in lifetimes.items() if each.ip == self._address.ip), default=None),
             any(e.network == self._address.network and s == _FOREVER for e, s in lifetimes.items()),
         )
 
-    async def is_up(self) -> bool:
+    def is_up(self) -> bool:
         """Whether the device is up and has a carrier."""
-        (link,) = await self._call(lambda: self._route.link("get", ifname=self._name))
-        return bool(link["flags"] & _IFF_UP_AND_RUNNING == _IFF_UP_AND_RUNNING)
+        (flags,) = self._ask(_SIOCGIFFLAGS, "H")
+        return bool(flags & _IFF_UP_AND_RUNNING == _IFF_UP_AND_RUNNING)
 
     async def check_permission(self, state: State) -> None:
         """Send a change that changes nothing: it needs CAP_NET_ADMIN all the same."""
@@ -97,6 +104,12 @@ class Device:
     def close(self) -> None:
         """Close the netlink socket."""
         self._route.close()
+
+    def _ask(self, request: int, layout: str) -> tuple[Any, ...]:
+        """See netdevice(7). The device is polled, and pyroute2 is slow to decode a whole link."""
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            reply = fcntl.ioctl(probe, request, struct.pack("16s24x", self._name.encode()))
+        return struct.unpack_from(layout, reply, 16)
 
     async def _change(self, command: str, state: State, **options: int) -> None:
         address = {"address": str(self._address.ip), "prefixlen": self._address.network.prefixlen}

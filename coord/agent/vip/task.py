@@ -136,7 +136,7 @@ class _Vip(Resource):
     async def problem(self) -> str | None:
         name = self._settings.device
         try:
-            if not await self._device.is_up():
+            if not self._device.is_up():
                 return f"{name} is down or has no carrier"
             is_there = not self._gone_by and (await self._device.state()).lifetime_s is not None
         except OSError as error:

@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from coord.agent.jobs.guardian import KILL_MARGIN_S, Lease
-from coord.agent.jobs.holding import run_while_held
+from coord.agent.jobs.holding import renew_interval_s, run_while_held
 
 
 def test_sigterm_then_sigkill_before_the_lease_expires():
@@ -40,6 +40,12 @@ def test_loss_cuts_the_grace_period_short():
     assert lease.due(1, must_end=True) == signal.SIGTERM
     lease.revoke(2)
     assert lease.due(2) == signal.SIGKILL
+
+
+@pytest.mark.parametrize(("slack_s", "interval_s"), [(-1, 0.2), (2, 0.5), (float("inf"), 1)])
+def test_a_longer_lease_is_renewed_less_often(slack_s, interval_s):
+    """Each renewal wakes an idle agent and its guardian."""
+    assert renew_interval_s(slack_s) == interval_s
 
 
 class FakeCommand:
