@@ -107,6 +107,19 @@ async def _start(hosts, **options):
     return hosts
 
 
+async def test_a_host_says_that_it_campaigns_again(hosts, monkeypatch):
+    """Its log would otherwise end with "not campaigning"."""
+    problems = ["the device is down"]
+
+    async def problem(_):
+        return problems.pop() if problems else None
+
+    monkeypatch.setattr(candidate, "POLL_S", 0.02)
+    monkeypatch.setattr(candidate.Resource, "problem", problem)
+    await hosts[0].start().wait("not campaigning: the device is down")
+    await hosts[0].wait("waiting to be elected")
+
+
 async def test_clean_moves_need_no_fencing(hosts):
     """A handover, a failed monitor and cancellation stop the resource before it starts again."""
     a, b = await _start(hosts, fence_cmd="false")

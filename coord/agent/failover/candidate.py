@@ -30,6 +30,7 @@ RETRY_S: Final = 1.0
 """Pause after a failure. It doubles while failures follow each other, up to ``RETRY_MAX_S``."""
 RETRY_MAX_S: Final = 8.0
 FENCE_TIMEOUT_S: Final = 60.0
+_UNFIT: Final = "not campaigning"
 _PERMANENT: Final = (
     ConfigError,
     errors.AuthFailedError,
@@ -168,6 +169,8 @@ class Candidate:
 
     async def _campaign(self) -> Hold:
         async def acquire() -> Hold:
+            if self._last_warning.startswith(_UNFIT):
+                self._last_warning = ""
             if not self._last_warning:
                 self._report("campaigning", f"waiting to be elected at {self._path}")
             return await self._recipe.campaign()
@@ -215,7 +218,7 @@ class Candidate:
             await self._monitor.wait_healthy()
             if (problem := await self._resource.problem()) is None:
                 return
-            self._warn("unavailable", f"not campaigning: {problem}")
+            self._warn("unavailable", f"{_UNFIT}: {problem}")
             await asyncio.sleep(POLL_S)
 
     async def _wait_unfit(self) -> None:
@@ -223,7 +226,7 @@ class Candidate:
             while True:
                 await asyncio.sleep(POLL_S)
                 if problem := await self._resource.problem():
-                    return self._warn("unavailable", f"not campaigning: {problem}")
+                    return self._warn("unavailable", f"{_UNFIT}: {problem}")
 
         await first_of(self._monitor.wait_unhealthy(), poll())
 
@@ -324,7 +327,7 @@ class Candidate:
         if healthy:
             self._report("healthy", "the health check passes")
         else:
-            self._report.warning("unhealthy", f"not campaigning: {failure}")
+            self._report.warning("unhealthy", f"{_UNFIT}: {failure}")
 
     def _warn(self, event: str, message: str) -> None:
         if message != self._last_warning:
