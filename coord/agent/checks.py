@@ -9,7 +9,6 @@ import functools
 import math
 import os
 import re
-import signal
 import socket
 import ssl
 import subprocess
@@ -19,6 +18,7 @@ from typing import Final, Self
 from urllib.parse import quote, unquote, urlsplit
 
 from coord.agent.jobs.holding import finish
+from coord.agent.shell import kill_group
 from coord.model.errors import BadArgumentsError, ConfigError
 from coord.model.instances import parse_endpoint
 from coord.model.text import printable
@@ -194,8 +194,7 @@ async def _probe_cmd(command: str) -> str | None:
     async def clean_up() -> None:
         transport, _ = await starting
         # Also after a normal exit: each check would otherwise leave its children behind.
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(transport.get_pid(), signal.SIGKILL)
+        kill_group(transport.get_pid())
         # A child that left the process group can keep the pipe open for ever.
         with contextlib.closing(transport), contextlib.suppress(TimeoutError):
             async with asyncio.timeout(0.5):

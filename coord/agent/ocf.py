@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import re
-import signal
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -19,6 +18,7 @@ from coord.agent.failover.candidate import Resource, ResourceError
 from coord.agent.jobs.guardian import now
 from coord.agent.jobs.holding import finish, hold_environment
 from coord.agent.jobs.job import inherited_environment
+from coord.agent.shell import kill_group
 from coord.agent.tasks import connection_environment
 from coord.model.errors import ConfigError
 from coord.model.user_input import parse_duration_s
@@ -124,7 +124,7 @@ class OcfResource(Resource):
         try:
             done = await asyncio.to_thread(
                 subprocess.run,
-                [agent, "meta-data"],
+                [str(agent), "meta-data"],
                 env=self._environment("meta-data"),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
@@ -220,8 +220,7 @@ class OcfResource(Resource):
             return await _wait(process, self._timeout_s(action))
         finally:
             if process.returncode is None:
-                with contextlib.suppress(ProcessLookupError, PermissionError):
-                    os.killpg(process.pid, signal.SIGKILL)
+                kill_group(process.pid)
                 # An action that is stuck in the kernel must not block the task.
                 await finish(asyncio.create_task(_wait(process, TIMEOUT_S)))
             if self._watchdog is not None:

@@ -1,4 +1,4 @@
-"""Run the shell commands that check or reload a file."""
+"""Run the shell commands that check or reload a file, and kill what a command leaves."""
 
 from __future__ import annotations
 
@@ -25,6 +25,12 @@ class Failure(NamedTuple):
     """Such as "exited with 1", followed by the end of the output."""
 
 
+def kill_group(leader: int) -> None:
+    """Kill the process group of a command that was started in a new session, if any is left."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        os.killpg(leader, signal.SIGKILL)
+
+
 async def run_shell(command: str, output: int | IO[bytes], timeout_s: float | None = None) -> int:
     """Run ``command`` with both of its streams sent to ``output``; return its return code.
 
@@ -40,8 +46,7 @@ async def run_shell(command: str, output: int | IO[bytes], timeout_s: float | No
             return await process.wait()
     finally:
         if has_group and process.returncode is None:
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.killpg(process.pid, signal.SIGKILL)
+            kill_group(process.pid)
             await process.wait()
 
 
