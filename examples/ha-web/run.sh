@@ -72,6 +72,8 @@ In another shell, try:
   coord services drain web web1           # drain one; undrain brings it back
   coord set /ha-web/config/greeting hi    # change the configuration of all
   curl http://127.0.0.1:$WEB_PORT              # shows a web server's pid: kill it
+  coord status                            # names coord's leader
+  grep pid coord.log                      # shows its pid: kill it, and it restarts
   coord dev stop --dir coord 1 2 3        # stop all of coord; start brings it back
 
 Ctrl-C stops the demo. Requests answered in each second:

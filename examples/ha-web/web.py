@@ -5,6 +5,7 @@ It answers with its name, the greeting in DIRECTORY/greeting and the report in D
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -15,6 +16,11 @@ def main(name: str, port: str, directory: str) -> None:
     """Serve until stopped."""
 
     class Page(BaseHTTPRequestHandler):
+        def handle(self) -> None:
+            """HAProxy's checks reset the connection as soon as they have the status."""
+            with contextlib.suppress(ConnectionError):
+                super().handle()
+
         def do_GET(self) -> None:
             """Read the files on each request, so that a change needs no restart."""
             greeting, report = (read(Path(directory, file)) for file in ("greeting", "report"))
