@@ -78,8 +78,9 @@ class RaftLog:
 
     def append(self, run: LogSlice) -> int:
         """Add entries at the end; gives their size in memory."""
-        self.last, self.last_term = run.last, run.term
-        return self.tail.append(run)
+        size = self.tail.append(run)
+        self.last, self.last_term = self.tail.last, run.term
+        return size
 
     def truncate(self, index: Index) -> None:
         """Forget ``index`` and everything after it, durable or not."""

@@ -40,15 +40,17 @@ class LogSlice:
     term: Term
     kind: EntryKind
     payloads: list[bytes]
-    last: Index = field(init=False, repr=False, compare=False)
-    """Index of the last entry."""
 
     def __init__(self, first: Index, term: Term, kind: EntryKind, payloads: list[bytes]) -> None:
         self.first = first
         self.term = term
         self.kind = kind
         self.payloads = payloads
-        self.last = Index(first + len(payloads) - 1)
+
+    @property
+    def last(self) -> Index:
+        """Index of the last entry."""
+        return Index(self.first + len(self.payloads) - 1)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,11 +21,12 @@ def size_of(payloads: list[bytes]) -> int:
 
 def sub_run(run: LogSlice, first: Index, last: Index) -> LogSlice:
     """Entries first..last of a run that covers them; the run itself if that is all of it."""
-    if first == run.first and last == run.last:
+    start = first - run.first
+    stop = last - run.first + 1
+    assert 0 <= start < stop <= len(run.payloads), "outside the run"
+    if start == 0 and stop == len(run.payloads):
         return run
-    assert run.first <= first <= last <= run.last, "outside the run"
-    payloads = run.payloads[first - run.first : last - run.first + 1]
-    return LogSlice(first, run.term, run.kind, payloads)
+    return LogSlice(first, run.term, run.kind, run.payloads[start:stop])
 
 
 def payload_bytes(run: LogSlice) -> int:
@@ -132,7 +133,7 @@ class Tail:
         """The runs covering first..last, the outer ones cut to fit."""
         assert self.first <= first <= last <= self.last, "outside the tail"
         newest = self._runs[-1]
-        if first == newest.first and last == newest.last:
+        if first == newest.first and last == self.last:
             return [newest]
         low, high = self._position(first), self._position(last)
         runs = self._runs[low : high + 1]
