@@ -17,6 +17,7 @@ from coord.config.parsers import optional_digest
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import TICK_MS
+from coord.model.user_input import decode_text
 from coord.node.gateway.audit import Audit
 from coord.node.node import Node
 from coord.node.peers.bootstrap import InitialMember, digest_of
@@ -235,7 +236,7 @@ def with_secrets(config: Config) -> Config:
     if not file:
         return config
     try:
-        digest: str = optional_digest(Path(file).read_text(encoding="utf-8").strip())
+        digest: str = optional_digest(decode_text(Path(file).read_bytes(), file).strip())
     except OSError as error:
         raise ConfigError(f"zookeeper.super_digest_file: {file}: {error.strerror}") from error
     except ValueError:
@@ -260,6 +261,9 @@ def settings_of(config: Config, store: MemberStore) -> NodeSettings:
         reconfig=config.zookeeper.reconfig,
         read_only=config.zookeeper.read_only,
         auth_required=config.auth.required,
+        sessions_max=config.limits.sessions_max,
+        ephemerals_per_session_max=config.limits.ephemerals_per_session_max,
+        watches_per_connection_max=config.limits.watches_per_connection_max,
     )
 
 

@@ -217,14 +217,14 @@ _ALL: Final = (
     ),
     Option(
         "sessions.timeout_ms_min",
-        _duration(limits.SESSION_TIMEOUT_MS_MIN, limits.SESSION_TIMEOUT_MS_MAX),
+        _duration(limits.SESSION_TIMEOUT_MS_MIN, limits.SESSION_TIMEOUT_MS_CEILING),
         limits.SESSION_TIMEOUT_MS_MIN,
         "Minimum session timeout.",
         _show_ms,
     ),
     Option(
         "sessions.timeout_ms_max",
-        _duration(limits.SESSION_TIMEOUT_MS_MIN, limits.SESSION_TIMEOUT_MS_MAX),
+        _duration(limits.SESSION_TIMEOUT_MS_MIN, limits.SESSION_TIMEOUT_MS_CEILING),
         limits.SESSION_TIMEOUT_MS_MAX,
         "Maximum session timeout.",
         _show_ms,
@@ -246,6 +246,24 @@ _ALL: Final = (
         parsers.integer(1, 1_000_000),
         10_000,
         "Maximum number of client connections from one IP address.",
+    ),
+    Option(
+        "limits.sessions_max",
+        parsers.integer(1, 10_000_000),
+        limits.SESSIONS_MAX,
+        "Number of sessions in the cluster at which this server opens no more.",
+    ),
+    Option(
+        "limits.ephemerals_per_session_max",
+        parsers.integer(1, 10_000_000),
+        limits.EPHEMERALS_PER_SESSION_MAX,
+        "Maximum number of ephemeral znodes of one session.",
+    ),
+    Option(
+        "limits.watches_per_connection_max",
+        parsers.integer(1, 1_000_000_000),
+        limits.WATCHES_PER_CONNECTION_MAX,
+        "Maximum number of watches of one connection.",
     ),
     Option(
         "zookeeper.enabled",
@@ -291,7 +309,7 @@ _ALL: Final = (
     ),
     Option(
         "zookeeper.request_bytes_max",
-        _size(1 * KIB, limits.FRAME_BYTES_MAX),
+        _size(1 * KIB, limits.REQUEST_BYTES_MAX),
         limits.DATA_BYTES_MAX,
         "Maximum ZooKeeper request size (jute.maxbuffer). A larger request closes the connection.",
         parsers.show_bytes,

@@ -102,6 +102,9 @@ class LimitsSection:
 
     connections_max: int
     connections_per_address_max: int
+    sessions_max: int
+    ephemerals_per_session_max: int
+    watches_per_connection_max: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ The leader adds the stamp: wall_ms and log_ms as unsigned 64-bit integers. The r
 encodes the rest, which stays opaque until apply.
 
 ``who`` lists the caller's authenticated (scheme, id) pairs, or is None for world:anyone. Commands
-without a session have session = generation = seq = 0.
+without a session have session = generation = seq = 0. Null data is encoded as None.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ import msgpack
 from coord.model import requests
 from coord.model.acl import Identity
 from coord.model.errors import CorruptionError
+from coord.model.limits import COMMAND_BYTES_MAX, WRITE_PART_BYTES
+from coord.model.null_data import NULL_DATA
 
 STAMP: Final = struct.Struct(">QQ")
 """wall_ms (display only), log_ms (monotonic across leaders; decides TTLs and retention)."""
@@ -32,6 +34,8 @@ REAP_NODE: Final = 304
 RAISE_FEATURE_LEVEL: Final = 305
 END_ALL_SESSIONS: Final = 306
 EDIT_ACCOUNTS: Final = 307
+WRITE_PART: Final = 308
+JOIN_PARTS: Final = 309
 
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
 
@@ -45,11 +49,34 @@ def encode_write(
     who: tuple[Identity, ...] | None,
 ) -> bytes:
     """Pack a client's write. Hot path: one C call."""
-    kind, arguments = KIND_OF[type(request)], request
+    kind = KIND_OF[type(request)]
+    arguments: Any = request
     if kind == requests.MULTI:
         operations = request.operations  # type: ignore[union-attr]
-        arguments = ([(KIND_OF[type(op)], *op) for op in operations],)  # type: ignore[assignment]
+        arguments = ([(KIND_OF[type(op)], *_fields(op)) for op in operations],)
+    elif arguments[1] is NULL_DATA:
+        arguments = _fields(request)
     return _pack((kind, session, generation, seq, acked, who, *arguments))
+
+
+def _fields(operation: Any) -> Any:
+    return (operation[0], None, *operation[2:]) if operation[1] is NULL_DATA else operation
+
+
+def entries_of(write: bytes, session: int, generation: int, seq: int) -> list[bytes]:
+    """The log entries of an encoded write: itself, or its parts and the command that joins them.
+
+    Raft, the peer links and the redo file thus never handle an entry that would delay a heartbeat.
+    """
+    if len(write) <= COMMAND_BYTES_MAX:
+        return [write]
+    head = (session, generation, seq, 0, None)
+    view, size = memoryview(write), WRITE_PART_BYTES
+    parts = [
+        _pack((WRITE_PART, *head, number, view[at : at + size]))
+        for number, at in enumerate(range(0, len(write), size))
+    ]
+    return [*parts, _pack((JOIN_PARTS, *head, len(parts)))]
 
 
 def open_session(timeout_ms: int, secret_hash: bytes, address: str, client: str) -> bytes:

@@ -8,7 +8,7 @@ no reply arrived. ``definite`` is True if the operation certainly had no effect.
 
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from typing import ClassVar, Final, Self
 
 OK: Final = 0
 UNFORESEEN: Final = (ValueError, TypeError, OverflowError, RecursionError)
@@ -22,6 +22,13 @@ class CoordError(Exception):
     zookeeper_code: ClassVar[int] = -1
     definite: bool = False
     """True if the operation certainly had no effect, so that a retry is safe."""
+    limit: str = ""
+    """On the server, the name of the limit that caused the error, for its log and metrics."""
+
+    def at_limit(self, name: str) -> Self:
+        """Set ``limit`` and return the error."""
+        self.limit = name
+        return self
 
 
 class RequestError(CoordError):

@@ -2,9 +2,56 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
+
+from coord.model import limits
 
 FEATURE_LEVEL: Final = 2
 """The highest feature level that this version supports."""
 ACCOUNTS_LEVEL: Final = 2
 """Users, roles and tokens."""
+LIMITS_LEVEL: Final = 2
+"""``LEVEL_2`` below, null data, sequential containers and writes that span several log entries."""
+
+
+class Bounds(NamedTuple):
+    """The limits that apply enforces. They decide results, so those of a level never change."""
+
+    name_bytes: int
+    path_bytes: int
+    value_bytes: int
+    acl_entries: int
+    permissions: range
+    txn_operations: int
+    txn_bytes: int
+    txn_history_bytes: int
+
+
+LEVEL_1: Final = Bounds(
+    name_bytes=limits.SHORT_NAME_BYTES_MAX,
+    path_bytes=16 * limits.KIB,
+    value_bytes=limits.DATA_BYTES_MAX,
+    acl_entries=256,
+    permissions=range(32),
+    txn_operations=1_000,
+    txn_bytes=1 * limits.MIB,
+    txn_history_bytes=4 * limits.MIB,
+)
+LEVEL_2: Final = Bounds(
+    name_bytes=limits.NAME_BYTES_MAX,
+    path_bytes=limits.PATH_BYTES_MAX,
+    value_bytes=limits.VALUE_BYTES_MAX,
+    acl_entries=limits.ACL_ENTRIES_MAX,
+    permissions=range(-(2**31), 2**31),
+    txn_operations=limits.MULTI_OPERATIONS_MAX,
+    txn_bytes=limits.WRITE_BYTES_MAX,
+    txn_history_bytes=limits.TXN_HISTORY_BYTES_MAX,
+)
+LEVEL_1_EPHEMERALS_MAX: Final = 10_000
+LEVEL_1_SESSION_TIMEOUT_MS_MAX: Final = 240_000
+"""A leader of release 0.1.0 stops when it meets a longer timeout."""
+
+
+def bounds_at(level: int) -> Bounds:
+    """The bounds of a cluster at this feature level."""
+    return LEVEL_2 if level >= LIMITS_LEVEL else LEVEL_1

@@ -8,37 +8,52 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 
 # --- the tree -----------------------------------------------------------------------------------
-NAME_BYTES_MAX: Final = 480
-"""LMDB keys hold 511 bytes; a key is a 16-byte parent hash and the name."""
-PATH_BYTES_MAX: Final = 16 * KIB
+PATH_BYTES_MAX: Final = 0xFFFF
+"""A znode's record stores the length of its path in 16 bits."""
+NAME_BYTES_MAX: Final = PATH_BYTES_MAX - 1
+SHORT_NAME_BYTES_MAX: Final = 480
+"""LMDB keys hold 511 bytes. A name up to this length is part of its key; a longer one is hashed."""
 DATA_BYTES_MAX: Final = 0xFFFFF
-"""The default of ZooKeeper's jute.maxbuffer."""
+"""The default of ZooKeeper's jute.maxbuffer, and the largest value of a native or HTTP write."""
+VALUE_BYTES_MAX: Final = 16 * MIB
+"""The largest value that the tree stores. Writing it needs a raised ZooKeeper request limit."""
 INLINE_DATA_BYTES_MAX: Final = 1 * KIB
 """Larger values are stored separately, so that creating a child does not rewrite them."""
 ACL_ID_BYTES_MAX: Final = 1_024
-ACL_ENTRIES_MAX: Final = 256
+ACL_ENTRIES_MAX: Final = 4_096
 TTL_MS_MAX: Final = 2**40 - 1
 
 # --- transactions and frames --------------------------------------------------------------------
 TXN_OPERATIONS_MAX: Final = 1_000
+"""Of a native or HTTP transaction, like ``TXN_BYTES_MAX``."""
 TXN_BYTES_MAX: Final = 1 * MIB
-TXN_HISTORY_BYTES_MAX: Final = 4 * MIB
+MULTI_OPERATIONS_MAX: Final = 65_536
+"""Of a ZooKeeper multi or multiRead: more than fit in a request of the default size."""
+TXN_HISTORY_BYTES_MAX: Final = 64 * MIB
 """History written by one transaction, including inline values and ACLs. A short command can change
 a znode with a large ACL a thousand times, and history stores every state.
 """
 FRAME_BYTES_MAX: Final = TXN_BYTES_MAX + 256 * KIB
-COMMAND_BYTES_MAX: Final = 2 * MIB
+REQUEST_BYTES_MAX: Final = 32 * MIB
+"""The highest setting of ``zookeeper.request_bytes_max``."""
+WRITE_BYTES_MAX: Final = REQUEST_BYTES_MAX + 8 * MIB
 """An encoded write: the request, the caller's identities and expanded ``auth`` ACL entries."""
+COMMAND_BYTES_MAX: Final = 2 * MIB
+"""One log entry. A larger write is split into entries of ``WRITE_PART_BYTES``."""
+WRITE_PART_BYTES: Final = 512 * KIB
 PEER_FRAME_BYTES_MAX: Final = 8 * MIB
 
 # --- sessions -----------------------------------------------------------------------------------
 SESSION_TIMEOUT_MS_MIN: Final = 1_000
 SESSION_TIMEOUT_MS_MAX: Final = 60_000
+"""The default of ``sessions.timeout_ms_max``."""
+SESSION_TIMEOUT_MS_CEILING: Final = 2**31 - 1
+"""The highest setting: the most that either protocol can express."""
 SESSION_TIMEOUT_MS: Final = 10_000
 SESSIONS_MAX: Final = 200_000
 SESSION_ID_MAX: Final = 2**64 - 1
 """coord's own session ids are revisions. Those imported from ZooKeeper use all 64 bits."""
-EPHEMERALS_PER_SESSION_MAX: Final = 10_000
+EPHEMERALS_PER_SESSION_MAX: Final = 100_000
 WRITES_IN_FLIGHT_MAX: Final = 256
 """Unacknowledged write results kept per session; one more is refused."""
 RESULT_BYTES_KEPT_MAX: Final = 4 * MIB
@@ -82,7 +97,7 @@ need not reject forwarded writes.
 """
 REPLY_BURST_BYTES: Final = 1 * MIB
 """Reply bytes written to a socket before further requests wait for it to drain."""
-WATCHES_PER_CONNECTION_MAX: Final = 100_000
+WATCHES_PER_CONNECTION_MAX: Final = 10_000_000
 PAGE_CHILDREN_MAX: Final = 10_000
 PINNED_LISTINGS_MAX: Final = 16
 PINNED_LISTING_MS_MAX: Final = 2_000
@@ -111,5 +126,5 @@ assert HISTORY_ENTRIES_MAX > 2 * SESSION_FOLD_ENTRIES
 assert HEARTBEAT_MS * 3 <= ELECTION_TIMEOUT_MS_MIN < ELECTION_TIMEOUT_MS_MAX
 assert ELECTION_TIMEOUT_MS_MAX <= SESSION_TIMEOUT_MS_MIN
 assert DATA_BYTES_MAX <= TXN_BYTES_MAX < FRAME_BYTES_MAX < COMMAND_BYTES_MAX
-assert COMMAND_BYTES_MAX <= PEER_FRAME_BYTES_MAX // 2
+assert WRITE_PART_BYTES < COMMAND_BYTES_MAX <= PEER_FRAME_BYTES_MAX // 2
 assert SNAPSHOT_CHUNK_BYTES < PEER_FRAME_BYTES_MAX

@@ -59,6 +59,13 @@ ACCOUNT_CHANGE: Final = 229
 CONNECT: Final = 300
 
 
+SEQUENTIAL_CONTAINER: Final = 7
+"""A create mode that no client can name: ZooKeeper's createContainer with a sequential flag."""
+INVALID_NAME: Final = "\0" + "x" * 480
+"""Stands in for an invalid name. Apply refuses it at every feature level, but only after it has
+checked the parent, which is ZooKeeper's order of errors."""
+
+
 class Create(NamedTuple):
     """Create a znode. Replies (path, stat).
 

@@ -36,7 +36,7 @@ from coord.node.core.replacement import tolerance
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
-from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
+from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
 
@@ -55,7 +55,7 @@ CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
-HISTORY_BYTES_MAX: Final = REPLY_FRAME_BYTES_MAX // 2
+HISTORY_BYTES_MAX: Final = LISTING_FRAME_BYTES_MAX // 2
 """Of values; the change that goes beyond is the answer's last."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``

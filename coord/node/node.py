@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.model.features import LIMITS_LEVEL
 from coord.node.account_admin import AccountAdmin
 from coord.node.admin import CALL_MS_MAX, Admin
 from coord.node.core.digest_exchange import DigestExchange
@@ -106,7 +107,7 @@ class Node:
         self.leaders = LeaderBook(self.id, clock, self.is_linked)
         self.driver.on_transfer = self.leaders.handing_over
         self.reader = TreeReader(store.tree)
-        self.registry = WatchRegistry()
+        self.registry = WatchRegistry(settings.watches_per_connection_max)
         self.rounds = ReadRounds()
         self.slices = TimeSlices(scheduler, clock)
         self.driver.applier.report = self.slices.report
@@ -202,6 +203,7 @@ class Node:
             turns,
             self.logins,
             offers_read_only=self.settings.read_only,
+            ephemerals_max=self.settings.ephemerals_per_session_max,
         )
         turns.gateway = gateway
         return gateway
@@ -216,6 +218,7 @@ class Node:
             random_bytes,
             self.settings.clamp_timeout_ms,
             self._handshake_info,
+            self.settings.sessions_max,
         )
 
     def _upkeep_table(self) -> tuple[tuple[int, Callable[[], None]], ...]:
@@ -330,6 +333,8 @@ class Node:
 
     def on_applied(self, batch: AppliedBatch) -> None:
         """Entries were applied: answer, notify, compare."""
+        if self.store.machine.feature_level < LIMITS_LEVEL <= self.settings.feature_level:
+            self.features.upkeep()  # The first clients of a new cluster need its full limits.
         self.gateway.on_applied(batch)
         if batch.over_quota:
             self.quota_warnings.note(batch.over_quota)

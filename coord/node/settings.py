@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from coord.model.limits import (
     ELECTION_TIMEOUT_MS_MAX,
+    EPHEMERALS_PER_SESSION_MAX,
     SESSION_TIMEOUT_MS_MAX,
     SESSION_TIMEOUT_MS_MIN,
+    SESSIONS_MAX,
     TICK_MS,
+    WATCHES_PER_CONNECTION_MAX,
 )
 from coord.session.expiry import GRACE_MS
 
@@ -42,6 +45,9 @@ class NodeSettings:
     """ZooKeeper clients may change the membership."""
     read_only: bool = False
     """Without a leader, sessions that allow it are served reads of the last applied state."""
+    sessions_max: int = SESSIONS_MAX
+    ephemerals_per_session_max: int = EPHEMERALS_PER_SESSION_MAX
+    watches_per_connection_max: int = WATCHES_PER_CONNECTION_MAX
     network_status: Callable[[], dict[str, Any]] = field(default=dict, repr=False)
     """What only the process knows about its listeners and links: ``tls`` and ``peer_errors``."""
 

@@ -10,15 +10,17 @@ import struct
 from typing import Final
 
 from coord.model.errors import ProtocolError
-from coord.model.limits import DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB, MIB
+from coord.model.limits import FRAME_BYTES_MAX, KIB, MIB, VALUE_BYTES_MAX
 
 LENGTH: Final = struct.Struct(">I")
 LENGTH_BYTES: Final = LENGTH.size
 
-REPLY_FRAME_BYTES_MAX: Final = 8 * MIB
-"""Largest frame a server sends: one change with two values, or a full page of children."""
+REPLY_FRAME_BYTES_MAX: Final = 40 * MIB
+"""Largest frame a server sends: one change with two values."""
+LISTING_FRAME_BYTES_MAX: Final = 8 * MIB
+"""Largest list of names or changes. Clients of release 0.1.0 accept no larger frame."""
 
-assert 2 * DATA_BYTES_MAX + 256 * KIB <= REPLY_FRAME_BYTES_MAX
+assert 2 * VALUE_BYTES_MAX + 256 * KIB <= REPLY_FRAME_BYTES_MAX
 assert FRAME_BYTES_MAX <= REPLY_FRAME_BYTES_MAX
 
 
@@ -53,6 +55,8 @@ class FrameSplitter:
         while end - at >= LENGTH_BYTES:
             length: int = LENGTH.unpack_from(data, at)[0]
             if length > self._max:
+                if data.startswith(b"HTTP/", at):
+                    raise ProtocolError("this is an HTTP port: use the client port (default 2181)")
                 raise ProtocolError(f"frame of {length} bytes exceeds the limit of {self._max}")
             stop = at + LENGTH_BYTES + length
             if stop > end:

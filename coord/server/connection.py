@@ -39,6 +39,7 @@ class ClientConnection(asyncio.Protocol):
         "_conn",
         "_gateway",
         "_head",
+        "_longest",
         "_newcomers",
         "_on_closed",
         "_request_bytes_max",
@@ -69,6 +70,8 @@ class ClientConnection(asyncio.Protocol):
         self._codec: NativeCodec | ZooKeeperCodec | None = None
         self._head = b""
         self._address = ""
+        self._longest = 0
+        """The largest write since the socket last drained."""
         self._timer: asyncio.TimerHandle | None = None
         """How long the last bytes may take."""
 
@@ -93,6 +96,7 @@ class ClientConnection(asyncio.Protocol):
         try:
             items = codec.feed(data)
         except ProtocolError as error:
+            self._gateway.traffic.limits.refused(conn, error)
             self._gateway.end(conn, "protocol", str(error))
             return
         if items:
@@ -118,6 +122,7 @@ class ClientConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         """It has read."""
+        self._longest = 0
         if self._conn is not None:
             self._gateway.drained(self._conn)
 
@@ -128,9 +133,11 @@ class ClientConnection(asyncio.Protocol):
         is dropped at the bound, and resumes later. One reply may be longer than the bound."""
         transport = self._transport
         if transport is not None:
-            if transport.get_write_buffer_size() > CONNECTION_OUTBOX_BYTES_MAX:
+            if transport.get_write_buffer_size() > CONNECTION_OUTBOX_BYTES_MAX + self._longest:
                 transport.abort()
             else:
+                if len(data) > REPLY_BURST_BYTES:
+                    self._longest = max(self._longest, len(data))
                 transport.write(data)
 
     def close(self) -> None:
@@ -172,7 +179,7 @@ class ClientConnection(asyncio.Protocol):
                 self._newcomers.discard(self)
                 self._open(NativeCodec())
             case Front.ZOOKEEPER if self._serves_zookeeper:
-                self._open(ZooKeeperCodec(request_bytes_max=self._request_bytes_max))
+                self._open(self._zookeeper_codec())
             case Front.WORD:
                 self._answer_word(self._head[:WORD_BYTES])
             case Front.TLS:
@@ -184,6 +191,9 @@ class ClientConnection(asyncio.Protocol):
         """Answer in plaintext, from which a TLS client can tell what is wrong."""
         self.write(TLS_NOT_ENABLED)
         self.close()
+
+    def _zookeeper_codec(self) -> ZooKeeperCodec:
+        return ZooKeeperCodec(self._request_bytes_max)
 
     def _open(self, codec: NativeCodec | ZooKeeperCodec) -> None:
         self._codec = codec

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from coord.model.limits import DATA_BYTES_MAX, KIB, MIB, REPLY_BURST_BYTES
 from coord.node.gateway.time_slices import describe
 from coord.node.time_slices import INLINE_WORK, TimeSlices
+from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.connection import ClientConnection, Words
 
 if TYPE_CHECKING:
@@ -82,18 +83,32 @@ class PacedConnection(ClientConnection):
     def data_received(self, data: bytes) -> None:
         """Handle as many requests as the budget allows, and keep the rest."""
         slices, size = self._slices, len(data)
-        if self._input:  # TLS may still deliver what it has decrypted.
+        if self._has_input():  # TLS may still deliver what it has decrypted.
             self._input += data
         elif size <= PIECE_BYTES_MIN and (slices.left > 0 or size <= HEARTBEAT_BYTES_MAX):
             ClientConnection.data_received(self, data)
             slices.charge(READ_WORK + (size + self._undecoded >> 3))
             self._undecoded = 0
+            if self._is_decoding():
+                self._hold(b"")
+                slices.add(self._feed_rest, self._describe)
         elif size + self._undecoded > INLINE_BYTES_MAX:
             self._hold(data)
             slices.add(self._feed_rest, self._describe)
-        elif rest := self._feed(data):
+        elif (rest := self._feed(data)) or self._is_decoding():
             self._hold(rest)
             slices.defer(self._feed_rest, self._describe)
+
+    def _zookeeper_codec(self) -> ZooKeeperCodec:
+        return ZooKeeperCodec(self._request_bytes_max, in_slices=True)
+
+    def _is_decoding(self) -> bool:
+        """Whether a long multi has arrived and is decoded only in part."""
+        codec = self._codec
+        return isinstance(codec, ZooKeeperCodec) and codec.is_busy and self._is_open()
+
+    def _has_input(self) -> bool:
+        return bool(self._input) or self._is_decoding()
 
     def _hold(self, data: bytes) -> None:
         self._input = data
@@ -101,7 +116,11 @@ class PacedConnection(ClientConnection):
 
     def _feed(self, data: bytes) -> bytes:
         slices, conn, at = self._slices, self._conn, 0
-        while at < len(data) and slices.left > 0 and self._is_open():
+        while (at < len(data) or self._is_decoding()) and slices.left > 0 and self._is_open():
+            if self._is_decoding():
+                ClientConnection.data_received(self, b"")
+                slices.charge(INLINE_WORK)
+                continue
             # The first read stays whole, because it decides which protocol gets the socket.
             piece = data if conn is None else data[at : at + max(PIECE_BYTES_MIN, 2 * slices.left)]
             at += len(piece)
@@ -120,13 +139,15 @@ class PacedConnection(ClientConnection):
         if self._conn is None:
             self._read_again()
             self._feed(data)
+            if self._is_decoding():
+                self._hold(b"")
         else:
             self._input = self._feed(data)
             self._read_again()
-        return not self._input
+        return not self._has_input()
 
     def _read_again(self) -> None:
-        if not self._input and not self._is_paused and self._is_open():
+        if not self._has_input() and not self._is_paused and self._is_open():
             super().resume_reading()
 
     def pause_reading(self) -> None:

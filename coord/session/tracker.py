@@ -11,7 +11,7 @@ import heapq
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from coord.model.limits import SESSION_TIMEOUT_MS_MAX
+from coord.model.limits import SESSION_TIMEOUT_MS_CEILING
 
 
 class Overdue(NamedTuple):
@@ -38,8 +38,8 @@ class _Row:
 
 LOOKED_AT_ONCE: Final = 2_000
 """Heap entries: about 5 ms. After an election the deadlines of all sessions are one moment."""
-TIMEOUT_MS_MAX: Final = 4 * SESSION_TIMEOUT_MS_MAX
-"""Far above what is configurable; a timeout beyond it is a defect of the caller."""
+TIMEOUT_MS_MAX: Final = SESSION_TIMEOUT_MS_CEILING
+"""A timeout beyond it is a defect of the caller."""
 
 
 class SessionTracker:

@@ -150,11 +150,12 @@ class WatchRegistry:
 
     def _check_room(self, owner: Owner, path: str) -> None:
         if len(path) > PATH_BYTES_MAX:
-            raise LimitError(f"watch path is longer than {PATH_BYTES_MAX} bytes")
+            raise LimitError(f"watch path is longer than {PATH_BYTES_MAX} bytes").at_limit("path")
         if self.count_of(owner) >= self._watches_max:
             raise LimitError(
                 f"this connection has reached the limit of {self._watches_max} watches; remove some"
-            )
+                " or raise limits.watches_per_connection_max"
+            ).at_limit("watches")
 
     def _room_for_one(self, owner: Owner, path: str) -> _Owned:
         self._check_room(owner, path)
@@ -221,13 +222,14 @@ class WatchRegistry:
         if not self._owned and not self.standing:
             return []
         heard: _ByOwner = {}
+        has_parents = bool(self._child or self._exact or self.standing)
         for change in changes:
             kind = change.kind
             if kind == _DATA:
                 self._at_node(change, heard)
             elif kind in {_CREATED, _DELETED}:
                 self._at_node(change, heard)
-                if change.path != "/":
+                if has_parents and change.path != "/":
                     self._at_parent(change, parent_of(change.path), heard)
         return list(heard.items())
 

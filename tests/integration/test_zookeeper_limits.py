@@ -16,9 +16,8 @@ from kazoo.protocol.states import KazooState
 
 from coord.model.limits import (
     CONNECTION_REQUESTS_MAX,
-    EPHEMERALS_PER_SESSION_MAX,
     NAME_BYTES_MAX,
-    TXN_OPERATIONS_MAX,
+    VALUE_BYTES_MAX,
 )
 from tests.integration.conftest import MakeCluster
 from tests.integration.processes import READY_WITHIN_S, Cluster
@@ -177,10 +176,10 @@ def test_more_requests_than_may_wait_are_answered_in_order(start: Start, kazoo: 
 
 
 def test_one_ephemeral_node_too_many_is_refused(start: Start, kazoo: Open) -> None:
-    """The session, and the ten thousand that it has, stay."""
-    client = kazoo(start())
+    """The session, and the thousand that it has, stay."""
+    client = kazoo(start(limits__ephemerals_per_session_max=1_000))
     client.create("/e")
-    for batch in range(EPHEMERALS_PER_SESSION_MAX // 500):
+    for batch in range(2):
         transaction = client.transaction()
         for number in range(500):
             transaction.create(f"/e/{batch}-{number}", b"", ephemeral=True)
@@ -189,22 +188,34 @@ def test_one_ephemeral_node_too_many_is_refused(start: Start, kazoo: Open) -> No
         client.create("/e/more", b"", ephemeral=True)
 
     assert client.connected
-    assert client.exists("/e").numChildren == EPHEMERALS_PER_SESSION_MAX
+    assert client.exists("/e").numChildren == 1_000
 
 
-def test_a_transaction_and_a_name_that_are_too_long_are_refused(start: Start, kazoo: Open) -> None:
-    """As bad arguments, in order with the rest; nothing of them is done."""
+def test_a_name_that_is_too_long_is_refused(start: Start, kazoo: Open) -> None:
+    """As bad arguments; the longest name is created and listed."""
     client = kazoo(start())
-    transaction = client.transaction()
-    for number in range(TXN_OPERATIONS_MAX + 1):
-        transaction.create(f"/{number}")
-    with pytest.raises(errors.BadArgumentsError):
-        transaction.commit()
     with pytest.raises(errors.BadArgumentsError):
         client.create("/" + "x" * (NAME_BYTES_MAX + 1))
 
     assert client.create("/" + "x" * NAME_BYTES_MAX)
     assert sorted(client.get_children("/")) == ["x" * NAME_BYTES_MAX, "zookeeper"]
+
+
+def test_a_raised_request_limit_admits_large_values_and_multis(start: Start, kazoo: Open) -> None:
+    """The multi is decoded in slices, and the request behind it still runs after it."""
+    client = kazoo(start(zookeeper__request_bytes_max="20MiB"))
+    value = bytes(range(256)) * (VALUE_BYTES_MAX // 256)
+    client.create("/large", value)
+    with pytest.raises(errors.BadArgumentsError):
+        client.set("/large", value + b"x")
+    assert client.get("/large")[0] == value
+    transaction = client.transaction()
+    for number in range(5_000):
+        transaction.create(f"/large/{number}", bytes(500))
+    committed, after = transaction.commit_async(), client.exists_async("/large")
+
+    assert committed.get(timeout=READY_WITHIN_S) == [f"/large/{n}" for n in range(5_000)]
+    assert after.get(timeout=READY_WITHIN_S).numChildren == 5_000
 
 
 def test_zookeepers_clients_can_be_turned_away_altogether(start: Start) -> None:

@@ -38,8 +38,8 @@ def _is_forbidden(name: str) -> bool:
         ("/a\x85", "character"),
         ("/a\ue000", "character"),
         ("/a\ufffe", "character"),
-        ("/" + "n" * (NAME_BYTES_MAX + 1), "segment is longer"),
-        ("/" + "é" * (NAME_BYTES_MAX // 2 + 1), "segment is longer"),
+        ("/" + "n" * (NAME_BYTES_MAX + 1), "longer than"),
+        ("/" + "é" * (NAME_BYTES_MAX // 2 + 1), "longer than"),
         ("/" + "/".join(["n" * 400] * (PATH_BYTES_MAX // 400 + 1)), "longer than"),
     ],
 )

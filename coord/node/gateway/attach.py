@@ -26,6 +26,7 @@ from coord.model.errors import (
     SessionExpiredError,
     SessionMovedError,
 )
+from coord.model.features import LEVEL_1_SESSION_TIMEOUT_MS_MAX, LIMITS_LEVEL
 from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS, SESSIONS_MAX
 from coord.model.types import NO_SESSION, SessionId
 from coord.node.gateway import read_only
@@ -98,6 +99,7 @@ class Attachments:
         random_bytes: Callable[[int], bytes],
         clamp_timeout_ms: Callable[[int], int],
         info: Callable[[], dict[str, Any]],
+        sessions_max: int = SESSIONS_MAX,
     ) -> None:
         self._gateway = gateway
         self._store = store
@@ -105,7 +107,8 @@ class Attachments:
         self._rounds = rounds
         self._clock = clock
         self._random_bytes = random_bytes
-        self._clamp = clamp_timeout_ms
+        self._clamp_timeout_ms = clamp_timeout_ms
+        self._sessions_max = sessions_max
         self._info = info
         self._pending: dict[bytes, _Pending] = {}
         """By secret hash (open) or nonce (attach)."""
@@ -143,6 +146,12 @@ class Attachments:
             self._forwarder.wake()
         else:
             self._start(conn, xid, request)
+
+    def _clamp(self, wanted_ms: int) -> int:
+        timeout_ms = self._clamp_timeout_ms(wanted_ms)
+        if self._store.machine.feature_level < LIMITS_LEVEL:
+            return min(timeout_ms, LEVEL_1_SESSION_TIMEOUT_MS_MAX)
+        return timeout_ms
 
     def _revision_needed(self, request: Connect) -> int:
         """An unknown session may be opened by the entry whose index is its id. A known one needs
@@ -193,8 +202,11 @@ class Attachments:
             )
 
     def _open(self, conn: Connection, xid: int) -> None:
-        if len(self._store.machine.sessions) >= SESSIONS_MAX:
-            self._fail(conn, xid, LimitError(f"cluster limit of {SESSIONS_MAX} sessions reached"))
+        if len(self._store.machine.sessions) >= self._sessions_max:
+            text = f"cluster limit of {self._sessions_max} sessions reached (limits.sessions_max)"
+            error = LimitError(text).at_limit("sessions")
+            self._gateway.traffic.limits.refused(conn, error)
+            self._fail(conn, xid, error)
             return
         secret = self._random_bytes(SECRET_BYTES)
         digest = sha256(secret).digest()

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from coord.model import requests as rq
 from coord.model.acl import OPEN, Acl
-from coord.model.limits import COMMAND_BYTES_MAX
+from coord.model.limits import WRITE_BYTES_MAX
 from coord.node.gateway.identity import resolve_acl
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ def _multi_with_acls_resolved(request: rq.Multi, conn: Connection) -> rq.Multi:
     """Only the first operations, where these are more already than a command may hold: the write
     is refused for its size in any case, and a small request must not grow beyond all measure."""
     resolved: list[Any] = []
-    room = COMMAND_BYTES_MAX
+    room = WRITE_BYTES_MAX
     for operation in request.operations:
         found = with_acls_resolved(operation, conn)
         resolved.append(found)

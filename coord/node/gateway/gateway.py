@@ -19,12 +19,12 @@ from coord.model.errors import (
     NoAuthError,
     NotReadyError,
     SequenceGapError,
-    TooLargeError,
 )
 from coord.model.inheritance import with_inherited_acl
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
     CONNECTION_REQUESTS_MAX,
+    EPHEMERALS_PER_SESSION_MAX,
     KIB,
     REPLY_BURST_BYTES,
     SESSIONLESS_IDLE_MS_MAX,
@@ -40,6 +40,7 @@ from coord.node.gateway.interfaces import Handshakes, Responder, Service
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.quota_writes import QuotaWrite, affects_quota, authorize
 from coord.node.gateway.repeats import answer_to, result_frame
+from coord.node.gateway.write_limits import WriteLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -89,6 +90,7 @@ class Gateway(Responder):
         logins: Logins,
         *,
         offers_read_only: bool,
+        ephemerals_max: int = EPHEMERALS_PER_SESSION_MAX,
     ) -> None:
         self.connections: dict[Connection, None] = {}
         self.attached: dict[int, Connection] = {}
@@ -104,6 +106,8 @@ class Gateway(Responder):
         self._offers_read_only = offers_read_only
         self.traffic = traffic
         self._store = store
+        self._limits = WriteLimits(store, traffic.limits, ephemerals_max)
+        reads.limit_hits = traffic.limits
         self._reads = reads
         self._rounds = rounds
         self._streams = streams
@@ -457,6 +461,8 @@ class Gateway(Responder):
         if kind is rq.Close:
             command = commands.close_session(conn.session, conn.generation, seq, acked)
         else:
+            request = self._limits.checked(conn, request)
+            kind = type(request)
             if kind not in _BARE_WRITES:
                 if not conn.is_zookeeper:
                     request = with_inherited_acl(request, self._reads.reader, conn.identities_here)
@@ -465,9 +471,10 @@ class Gateway(Responder):
                 request, conn.session, conn.generation, seq, acked, conn.identities
             )
             if len(command) > COMMAND_BYTES_MAX:
-                text = f"write is too large: {len(command)} bytes including ACLs; split it"
-                self._answer_in_order(conn, xid, TooLargeError(text))
-                return
+                refusal = self._limits.size_refusal(request, len(command))
+                if refusal is not None:
+                    self._answer_in_order(conn, xid, refusal)
+                    return
             if kind is rq.Create and not conn.is_zookeeper:
                 self._keep_lock_path(conn, seq, request)
         conn.next_seq = seq + 1
@@ -476,7 +483,7 @@ class Gateway(Responder):
             conn.owe(seq, result_bytes(request))
         self.admission.writes_in_flight += 1
         self.admission.bytes_in_flight += len(command)
-        self._forwarder.commands.append(command)
+        self._forwarder.commands += commands.entries_of(command, conn.session, conn.generation, seq)
 
     def _keep_lock_path(self, conn: Connection, seq: int, create: rq.Create) -> None:
         if prerequisites := keep_lock_path(self._reads.reader, create, conn.identities_here):
@@ -532,6 +539,7 @@ class Gateway(Responder):
 
     def refuse(self, conn: Connection, xid: int, error: CoordError) -> None:
         """Answer with ``error``, or close where the wire has no answer but that."""
+        self.traffic.limits.refused(conn, error)
         if conn.codec.closes_on(error):
             self.close(conn)
         else:
@@ -602,6 +610,7 @@ class Gateway(Responder):
             self.close(conn)
             return False
         else:
+            self.traffic.limits.applied(conn, applied.code, applied.body)
             frame = result_frame(
                 self._reads.reader, conn, xid, applied.code, applied.index, applied.body
             )
@@ -629,7 +638,7 @@ class Gateway(Responder):
         for conn in self.attached.values():
             for seq, _, command in conn.in_flight:
                 yield from conn.prerequisites.get(seq, ())
-                yield command
+                yield from commands.entries_of(command, conn.session, conn.generation, seq)
 
     # --- output ---------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ at the latest revision, and reading never starts over, however often the directo
 from __future__ import annotations
 
 from bisect import bisect_left
-from itertools import chain, islice
+from itertools import accumulate, chain, islice
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
@@ -16,6 +16,7 @@ from coord.model.limits import MIB
 from coord.model.znode import Stat
 from coord.protocol.zookeeper.jute import INT, packed_string
 from coord.store.query.reader import check_count
+from coord.store.tables.schema import listing_order
 
 if TYPE_CHECKING:
     from coord.model.events import Change
@@ -28,6 +29,8 @@ LISTED_BYTES_AT_ONCE: Final = 1 * MIB
 """... unless their records are larger than this."""
 LISTED_BETWEEN: Final = 200
 """A list this short is read on arrival and not kept."""
+PAGE_BYTES_MAX: Final = 5 * MIB
+"""Holds a full page of names of up to 480 bytes."""
 NAME_WORK: Final = 3
 CHUNK_NAMES: Final = 128
 LISTINGS_KEPT: Final = 8
@@ -106,9 +109,15 @@ class Listing:
         return NAME_WORK * (LISTED_AT_ONCE if more else len(names) + 5)
 
     def names(self, limit: int) -> list[str]:
-        """The first ``limit`` names, or with 0 all."""
+        """The first ``limit`` names, fewer if they are long; or with 0 all."""
         names = chain.from_iterable(chunk.names for chunk in self._chunks)
-        return list(islice(names, limit) if limit else names)
+        if not limit:
+            return list(names)
+        page = list(islice(names, limit))
+        if self.wire_bytes > PAGE_BYTES_MAX:
+            sizes = list(accumulate(len(name.encode()) for name in page))
+            del page[bisect_left(sizes, PAGE_BYTES_MAX) + 1 :]
+        return page
 
     def packed(self) -> bytes:
         """All names as a vector of ZooKeeper's protocol."""
@@ -117,14 +126,16 @@ class Listing:
     def update(self, name: str, change: Change) -> None:
         """A child was created or deleted."""
         self._pzxid = change.revision
-        if name <= self._after or (name > self._cursor and not self.is_complete):
+        key = listing_order(name)
+        is_unread = key > listing_order(self._cursor) and not self.is_complete
+        if is_unread or key <= listing_order(self._after):
             return
         if not self._chunks:
             self._chunks.append(_Chunk([]))
         last = len(self._chunks) - 1
-        number = bisect_left(self._chunks, name, hi=last, key=lambda chunk: chunk.names[-1])
+        number = bisect_left(self._chunks, key, hi=last, key=lambda it: listing_order(it.names[-1]))
         chunk, packed = self._chunks[number], packed_string(name)
-        at = bisect_left(chunk.names, name)
+        at = bisect_left(chunk.names, key, key=listing_order)
         offset = chunk.offset(at)
         if change.kind == _CREATED:
             chunk.names.insert(at, name)

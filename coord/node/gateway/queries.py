@@ -17,12 +17,12 @@ from coord.model.errors import (
     StorageError,
     TooLargeError,
 )
-from coord.model.limits import MIB, TXN_OPERATIONS_MAX
+from coord.model.limits import REQUEST_BYTES_MAX
 from coord.model.znode import Stat
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import LISTED_BETWEEN, Listing
 from coord.node.gateway.reads import READ_WORK, page_size
-from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
+from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     _Answer = Callable[[Connection, Any], tuple[Any, ...] | None]
     """The body of a reply; None: ask again in the next turn."""
 
-MULTI_READ_BYTES_MAX: Final = 4 * MIB
-"""Of all data together; ZooKeeper's clients do not take in more than one."""
+MULTI_READ_BYTES_MAX: Final = REQUEST_BYTES_MAX
+"""Of all results together. ZooKeeper's clients accept no reply above their jute.maxbuffer."""
 READ_AT_ONCE: Final = 100
 """More reads than these have a turn of their own."""
 COUNTED_AT_ONCE: Final = 1_000
@@ -108,8 +108,6 @@ class Questions:
 
         def read_on(conn: Connection, request: rq.MultiRead) -> tuple[Any, ...] | None:
             nonlocal done, size
-            if len(request.reads) > TXN_OPERATIONS_MAX:
-                raise TooLargeError(f"a multiRead can have at most {TXN_OPERATIONS_MAX} reads")
             while done < len(request.reads):
                 read = request.reads[done]
                 listing = self._prepare(conn, read, listings) if type(read) is rq.Children else None
@@ -185,7 +183,10 @@ class Questions:
                 listing = Listing(request.path, request.after, stat)
             limit = page_size(request)
             if not listing.covers(limit):
-                if not (limit or conn.is_zookeeper) and listing.name_bytes > REPLY_FRAME_BYTES_MAX:
+                if (
+                    not (limit or conn.is_zookeeper)
+                    and listing.name_bytes > LISTING_FRAME_BYTES_MAX
+                ):
                     raise TooLargeError(f"{request.path} has too many children; list it in pages")
                 self._turns.slices.charge(listing.read_on(reader))
                 if not listing.covers(limit):
@@ -200,12 +201,13 @@ class Questions:
         limit = page_size(request)
         names: list[str] | bytes
         if conn.is_zookeeper:
-            names = listing.packed()
+            names, count = listing.packed(), limit
             self._turns.slices.charge(len(names) >> 9)
         else:
             names = listing.names(limit)
+            count = len(names) if limit else 0
             self._turns.slices.charge(len(names) >> 3)
-        return self._reads.listed(conn, request, names, stat, more=0 < limit < listing.count)
+        return self._reads.listed(conn, request, names, stat, more=0 < count < listing.count)
 
     def _counting(self, conn: Connection, xid: int, path: str) -> Job:
         """What changes between two slices may count or not."""
@@ -237,7 +239,9 @@ def _who_am_i(conn: Connection, _request: rq.WhoAmI) -> tuple[Any, ...]:
 
 def _check_size(size: int) -> None:
     if size > MULTI_READ_BYTES_MAX:
-        raise TooLargeError("multiRead results exceed 4 MiB; request fewer znodes")
+        raise TooLargeError("multiRead results exceed 32 MiB; request fewer znodes").at_limit(
+            "multi_read_bytes"
+        )
 
 
 def _bytes_of(found: bytes | list[str]) -> int:

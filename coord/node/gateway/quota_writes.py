@@ -14,9 +14,9 @@ from coord.model import requests as rq
 from coord.model.authorization import QUOTA_PREFIX, TreeView, Who, check_quota_write, quota_target
 from coord.model.errors import NoAuthError
 
-_SINGLE: Final = "write denied: "
+SINGLE: Final = "write denied: "
 """Marks a refusal that replaced a single write, whose client expects no transaction result."""
-_SINGLE_FAILED: Final = f"operation 1 of 1 failed: {_SINGLE}"
+_SINGLE_FAILED: Final = f"operation 1 of 1 failed: {SINGLE}"
 
 
 class QuotaWrite(NamedTuple):
@@ -45,7 +45,7 @@ def authorize(tree: Callable[[], TreeView], request: Any, who: Who) -> Iterator[
         try:
             yield from check_quota_write(tree, operation, who)
         except NoAuthError as error:
-            refusal = rq.Refuse(error.code, str(error) if is_multi else f"{_SINGLE}{error}")
+            refusal = rq.Refuse(error.code, str(error) if is_multi else f"{SINGLE}{error}")
             request = rq.Multi((*operations[:at], refusal, *operations[at + 1 :]))
             break
     yield request

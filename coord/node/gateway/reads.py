@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from coord.node.core.driver import Driver
     from coord.node.gateway.connection import Connection
+    from coord.node.gateway.limit_hits import LimitHits
     from coord.node.ports import Clock
     from coord.node.time_slices import TimeSlices
     from coord.store.query.reader import TreeReader
@@ -133,6 +134,7 @@ class ReadServer:
         self.list_in_turns: Callable[[Connection, int, rq.Children], None]
         """Answers for a large directory, in a while."""
         self.slices: TimeSlices
+        self.limit_hits: LimitHits
         self.postpone: Callable[[Connection, int, Any], None]
         """Queues a request that found the budget spent."""
         self._watches = watches
@@ -186,6 +188,7 @@ class ReadServer:
         except StorageError:
             raise
         except CoordError as error:
+            self.limit_hits.refused(conn, error)
             return conn.codec.error(xid, self.reader.revision, error)
         return conn.codec.reply(xid, self.reader.revision, body)
 

@@ -13,7 +13,6 @@ from coord.model.errors import (
     OK,
     BadArgumentsError,
     CoordError,
-    NoAuthError,
     NotReadyError,
     ResultUnknownError,
     SequenceGapError,
@@ -49,7 +48,7 @@ def visible_result(
         return code, body
     denial = single_denial(body[0])
     if denial is not None:
-        return NoAuthError.code, (denial,)
+        return body[1][0], (denial,)
     return code, (visible_error(tree, body[0], who), *body[1:])
 
 

@@ -10,6 +10,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Final, Protocol
 
 from coord.model.histogram import Histogram
+from coord.node.gateway.limit_hits import LimitHits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -109,6 +110,7 @@ class NodeTraffic:
         """Latencies of those that were timed. Never reset."""
         self.slow: dict[type, int] = defaultdict(int)
         """Those of them that took longer than SLOW_MS."""
+        self.limits = LimitHits(clock)
         self._clock = clock
         self._received = 0
         self._sent = 0

@@ -25,7 +25,12 @@ from coord.model.errors import (
 from coord.model.events import ChangeKind, WatchEvent
 from coord.model.limits import DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB
 from coord.model.requests import GET, SET, Get, Request, Set
-from coord.protocol.framing import LENGTH, LENGTH_BYTES, REPLY_FRAME_BYTES_MAX
+from coord.protocol.framing import (
+    LENGTH,
+    LENGTH_BYTES,
+    LISTING_FRAME_BYTES_MAX,
+    REPLY_FRAME_BYTES_MAX,
+)
 from coord.protocol.native.requests import (
     ANY_VERSION,
     INT32_MAX,
@@ -201,7 +206,7 @@ class NativeCodec:
         size = len(payload)
         if size < len(_LENGTHS):
             return _LENGTHS[size] + payload
-        if size > REPLY_FRAME_BYTES_MAX:
+        if size > (REPLY_FRAME_BYTES_MAX if _has_value(body) else LISTING_FRAME_BYTES_MAX):
             message = f"reply of {size} bytes is too large; request it in pages"
             return NativeCodec.error(xid, revision, TooLargeError(message))
         return LENGTH.pack(size) + payload
@@ -261,6 +266,12 @@ class NativeCodec:
     def cancelled(watch_id: int, revision: int, error: CoordError) -> bytes:
         """Frame of a stream ended by the server: [−4, watch_id, revision, code, message]."""
         return _framed(_pack((CANCELLED, watch_id, revision, error.code, str(error))))
+
+
+def _has_value(body: tuple[Any, ...]) -> bool:
+    """Whether a reply is that of a get or a history request, which cannot be made smaller."""
+    first = body[0]
+    return isinstance(first, bytes) or (isinstance(first, list) and dict in map(type, first[:1]))
 
 
 def _unpack_large(data: bytes, at: int, length: int) -> Any:

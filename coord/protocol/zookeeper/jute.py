@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import ProtocolError
+from coord.model.null_data import NULL_DATA
 
 NULL: Final = -1
 """Length of a null string, buffer or vector."""
@@ -81,6 +82,11 @@ class Body:
         at = self._take(size)
         return self._data[at : at + size]
 
+    def value(self) -> bytes:
+        """A znode's data, which is ``NULL_DATA`` for null."""
+        data = self.buffer()
+        return NULL_DATA if data is None else data
+
     def string_or_none(self) -> str | None:
         """A ustring, or None for null. What is not UTF-8 becomes U+FFFD, as in Java."""
         raw = self.buffer()
@@ -108,6 +114,9 @@ class Body:
 
     def acl(self) -> tuple[Acl, ...]:
         """A vector of ACLs; null is as good as empty: neither makes a valid ACL."""
+        if self._data.startswith(OPEN_ON_WIRE, self._at, self._end):
+            self._at += len(OPEN_ON_WIRE)
+            return OPEN
         found = tuple(self.vector(self._acl_entry) or ())
         return OPEN if found == OPEN else found
 
@@ -122,6 +131,11 @@ def packed_buffer(raw: bytes) -> bytes:
     """A buffer, and a ustring of encoded text."""
     size = len(raw)
     return (_LENGTHS[size] if size < len(_LENGTHS) else INT.pack(size)) + raw
+
+
+def packed_value(data: bytes) -> bytes:
+    """A znode's data."""
+    return INT.pack(NULL) if data is NULL_DATA else packed_buffer(data)
 
 
 def packed_string(text: str) -> bytes:

@@ -7,12 +7,12 @@ Each decoder also returns the result formats, one byte per operation.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Any, Final, TypeVar
 
 from coord.model import requests as rq
 from coord.model.errors import ProtocolError, RequestError, TooLargeError
-from coord.model.limits import TXN_OPERATIONS_MAX
+from coord.model.limits import MULTI_OPERATIONS_MAX
 from coord.model.znode import CreateMode
 from coord.protocol.zookeeper.jute import Body
 from coord.protocol.zookeeper.operations import (
@@ -20,6 +20,7 @@ from coord.protocol.zookeeper.operations import (
     CREATE_CONTAINER,
     CREATE_TTL,
     GET_CHILDREN,
+    SESSION,
     CreateRecord,
     check,
     children,
@@ -30,6 +31,9 @@ from coord.protocol.zookeeper.operations import (
     set_data,
 )
 
+DECODED_AT_ONCE: Final = 500
+"""Operations in one slice: a few milliseconds."""
+
 _Result = TypeVar("_Result")
 _CREATES: Final = frozenset({rq.CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL})
 _OTHERS: Final[dict[int, Callable[[Body], rq.Operation]]] = {
@@ -39,32 +43,36 @@ _OTHERS: Final[dict[int, Callable[[Body], rq.Operation]]] = {
 }
 
 
-def decode_multi(body: Body) -> tuple[tuple[rq.Operation | rq.Refuse, ...], bytes]:
-    """(operations, kind of each result). Raises ProtocolError, TooLargeError."""
-    operations, kinds = _decode(body, _operation)
-    return tuple(operations), kinds
+def decode_multi(body: Body) -> Generator[None, None, tuple[rq.Multi | rq.MultiRead, bytes]]:
+    """Yield between slices, and return (request, kind of each result). Raises ProtocolError,
+    TooLargeError."""
+    operations, kinds = yield from _decode(body, _operation)
+    return rq.Multi(tuple(operations)), kinds
 
 
-def decode_multi_read(body: Body) -> tuple[tuple[rq.Get | rq.Children, ...], bytes]:
-    """(reads, kind of each result). Raises ProtocolError, TooLargeError."""
-    reads, kinds = _decode(body, _read)
-    return tuple(reads), kinds
+def decode_multi_read(body: Body) -> Generator[None, None, tuple[rq.Multi | rq.MultiRead, bytes]]:
+    """As ``decode_multi``."""
+    reads, kinds = yield from _decode(body, _read)
+    return rq.MultiRead(tuple(reads), SESSION), kinds
 
 
 def _decode(
     body: Body, read: Callable[[int, Body], tuple[_Result, int]]
-) -> tuple[list[_Result], bytes]:
+) -> Generator[None, None, tuple[list[_Result], bytes]]:
     found: list[_Result] = []
     kinds = bytearray()
     while True:
         kind, is_done, _ = body.integer(), body.boolean(), body.integer()
         if is_done:
             return found, bytes(kinds)
-        if len(found) == TXN_OPERATIONS_MAX:
-            raise TooLargeError(f"a multi can have at most {TXN_OPERATIONS_MAX} operations")
+        if len(found) == MULTI_OPERATIONS_MAX:
+            text = f"a multi can have at most {MULTI_OPERATIONS_MAX} operations"
+            raise TooLargeError(text).at_limit("multi_operations")
         request, result_kind = read(kind, body)
         found.append(request)
         kinds.append(result_kind)
+        if not len(found) % DECODED_AT_ONCE:
+            yield
 
 
 def _operation(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
@@ -84,8 +92,8 @@ def _or_refuse(read: Callable[..., rq.Operation], *arguments: Any) -> rq.Operati
 
 
 def _create(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
-    """Inside a multi the flags decide what is created and how it is answered, whichever of the
-    four operations it is; a time to live comes only with its own."""
+    """As in ZooKeeper 3.9, a container flag makes a container whatever the opcode is, and only a
+    plain create of an ordinary znode returns no Stat."""
     record = CreateRecord(body, has_ttl=kind == CREATE_TTL)
     if record.path is None:
         raise ProtocolError("expected a path, got null")
@@ -95,14 +103,14 @@ def _create(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
         return rq.Refuse(error.code, str(error)), rq.CREATE
     if mode.has_ttl and kind != CREATE_TTL:
         raise ProtocolError("a TTL mode requires the createTTL operation")
-    has_stat = mode.has_ttl or mode is CreateMode.CONTAINER
-    return _or_refuse(_judged, record, mode), CREATE2 if has_stat else rq.CREATE
+    has_stat = kind != rq.CREATE or mode is CreateMode.CONTAINER
+    return _or_refuse(_judged, kind, record, mode), CREATE2 if has_stat else rq.CREATE
 
 
-def _judged(record: CreateRecord, mode: CreateMode) -> rq.Create:
+def _judged(kind: int, record: CreateRecord, mode: CreateMode) -> rq.Create:
     if mode.has_ttl:
         require_ttl(mode, record.ttl_ms)
-    return record.request(mode)
+    return record.container(mode) if kind == CREATE_CONTAINER else record.request(mode)
 
 
 def _read(kind: int, body: Body) -> tuple[rq.Get | rq.Children, int]:

@@ -6,13 +6,14 @@ lookup are left to apply.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from coord.model import requests as rq
 from coord.model.acl import Acl
-from coord.model.errors import BadArgumentsError, NoNodeError, ProtocolError
-from coord.model.limits import NAME_BYTES_MAX, TTL_MS_MAX
-from coord.model.paths import ROOT, check_path, name_of
+from coord.model.errors import BadArgumentsError, ProtocolError
+from coord.model.limits import TTL_MS_MAX
+from coord.model.paths import ROOT, check_path
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode
 from coord.protocol.zookeeper.jute import Body
@@ -25,10 +26,8 @@ CREATE_TTL: Final = 21
 
 SESSION: Final = int(ReadLevel.SESSION)
 _MODES: Final = tuple(CreateMode)
-_SEQUENCE_SUFFIX_BYTES_MAX: Final = 11
-"""Ten digits and, after the counter has wrapped, a sign."""
-_UNSTORABLE_NAME: Final = "x" * (NAME_BYTES_MAX + 1)
-"""The tree refuses a node of this name with −8, after it has looked at the parent."""
+_SUPPLEMENTARY: Final = re.compile(r"[\U00010000-\U0010ffff]")
+"""ZooKeeper refuses these characters, and its Java client could not delete such a znode."""
 
 # --- paths ----------------------------------------------------------------------------------------
 
@@ -36,16 +35,9 @@ _UNSTORABLE_NAME: Final = "x" * (NAME_BYTES_MAX + 1)
 def read_path(body: Body) -> str:
     """The path of a read, valid or not: the tree has no node at an invalid one.
 
-    The empty path is another name of the root, as in ZooKeeper. Raises NoNodeError for a name
-    that is longer than any node's, and could not even be looked up.
+    The empty path is another name of the root, as in ZooKeeper.
     """
-    return _findable(body.string() or ROOT)
-
-
-def _findable(path: str) -> str:
-    if len(path) * 4 > NAME_BYTES_MAX and len(name_of(path).encode()) > NAME_BYTES_MAX:
-        raise NoNodeError(f"znode {path} does not exist: its name exceeds the length limit")
-    return path
+    return body.string() or ROOT
 
 
 def valid(path: str | None) -> str:
@@ -61,7 +53,7 @@ def _parent(path: str) -> str:
     cut = path.rfind("/")
     if cut < 0 or "\0" in path:
         raise BadArgumentsError(f"invalid path {path!r}: no slash, or contains a NUL character")
-    return _findable(path[:cut])
+    return path[:cut]
 
 
 # --- creating -------------------------------------------------------------------------------------
@@ -74,7 +66,7 @@ class CreateRecord:
 
     def __init__(self, body: Body, *, has_ttl: bool) -> None:
         self.path: str | None = body.string_or_none()
-        self.data: bytes = body.buffer() or b""
+        self.data: bytes = body.value()
         self.acl: tuple[Acl, ...] = body.acl()
         self.flags: int = body.integer()
         self.ttl_ms: int = body.long() if has_ttl else -1
@@ -88,7 +80,13 @@ class CreateRecord:
         ttl_ms = self.ttl_ms if mode.has_ttl else 0
         if _is_storable(self.path, mode):
             return rq.Create(self.path, self.data, self.acl, int(mode), ttl_ms)
-        return rq.Create(f"{parent}/{_UNSTORABLE_NAME}", b"", self.acl, CreateMode.PERSISTENT, 0)
+        return rq.Create(f"{parent}/{rq.INVALID_NAME}", b"", self.acl, CreateMode.PERSISTENT, 0)
+
+    def container(self, mode: CreateMode) -> rq.Create:
+        """The request of createContainer. Of the flags, ZooKeeper uses only the sequential one."""
+        if not mode.is_sequential:
+            return self.request(CreateMode.CONTAINER)
+        return self.request(CreateMode.PERSISTENT_SEQUENTIAL)._replace(mode=rq.SEQUENTIAL_CONTAINER)
 
 
 def _is_storable(path: str, mode: CreateMode) -> bool:
@@ -96,8 +94,8 @@ def _is_storable(path: str, mode: CreateMode) -> bool:
         check_path(path, sequential=mode.is_sequential)
     except BadArgumentsError:
         return False
-    longest = NAME_BYTES_MAX - _SEQUENCE_SUFFIX_BYTES_MAX
-    return not mode.is_sequential or len(name_of(path).encode()) <= longest
+    # Only the new name counts: znodes created by other protocols can get children.
+    return path.isascii() or not _SUPPLEMENTARY.search(path, path.rfind("/"))
 
 
 def create_mode(flags: int) -> CreateMode:
@@ -120,12 +118,12 @@ def delete(body: Body) -> rq.Delete:
     """DeleteRequest; a path that is invalid otherwise leads to no node."""
     path, version = body.string(), body.integer()
     _parent(path)
-    return rq.Delete(_findable(path), version)
+    return rq.Delete(path, version)
 
 
 def set_data(body: Body) -> rq.Set:
     """SetDataRequest."""
-    path, data, version = body.string_or_none(), body.buffer() or b"", body.integer()
+    path, data, version = body.string_or_none(), body.value(), body.integer()
     return rq.Set(valid(path), data, version)
 
 

@@ -22,6 +22,7 @@ from coord.protocol.zookeeper.jute import (
     packed_pairs,
     packed_string,
     packed_strings,
+    packed_value,
 )
 from coord.protocol.zookeeper.operations import CREATE2, GET_CHILDREN
 
@@ -116,7 +117,7 @@ def _acl_stat(body: Body) -> bytes:
 
 def _data_stat(body: Body) -> bytes:
     stat: bytes = body[1]
-    return packed_buffer(body[0]) + stat
+    return packed_value(body[0]) + stat
 
 
 _RECORDS: Final[dict[int, Callable[[Body], bytes]]] = {

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from coord.model import requests as rq
@@ -40,6 +40,7 @@ from coord.protocol.zookeeper.operations import (
 from coord.protocol.zookeeper.replies import Shape, token_of
 
 SET_WATCHES_OLD: Final = 101
+MULTIS: Final = frozenset({rq.MULTI, rq.MULTI_READ})
 
 _ADD_WATCH_MODES: Final = 2
 _WATCHER_KINDS: Final = range(1, 6)
@@ -59,14 +60,8 @@ def _create(body: Body) -> rq.Create:
 
 
 def _create_container(body: Body) -> rq.Create:
-    """ZooKeeper creates a container whatever the flags say, and never an ephemeral znode.
-
-    The tree has no sequential container. A persistent znode stands in, which loses no data.
-    """
     record = CreateRecord(body, has_ttl=False)
-    if _mode_without_ttl(record).is_sequential:
-        return record.request(CreateMode.PERSISTENT_SEQUENTIAL)
-    return record.request(CreateMode.CONTAINER)
+    return record.container(_mode_without_ttl(record))
 
 
 def _mode_without_ttl(record: CreateRecord) -> CreateMode:
@@ -211,12 +206,8 @@ def decode(xid: int, operation: int, data: bytes, at: int, end: int) -> Item:
     """The request whose record lies in ``data`` from ``at`` to ``end``, or what to answer."""
     body = Body(data, at, end)
     try:
-        if operation == rq.MULTI:
-            operations, kinds = decode_multi(body)
-            return token_of(Shape.MULTI, kinds) | xid, rq.Multi(operations)
-        if operation == rq.MULTI_READ:
-            reads, kinds = decode_multi_read(body)
-            return token_of(Shape.MULTI, kinds) | xid, rq.MultiRead(reads, SESSION)
+        if operation in MULTIS:
+            return next(filter(None, decode_in_slices(xid, operation, body)))
         entry = OPERATIONS.get(operation)
         if entry is None:
             error = UnimplementedError(f"unknown operation {operation}")
@@ -225,3 +216,14 @@ def decode(xid: int, operation: int, data: bytes, at: int, end: int) -> Item:
         return token | xid, read(body)
     except (RequestError, ProtocolError) as error:
         return _ERROR_TOKEN | xid, error
+
+
+def decode_in_slices(xid: int, operation: int, body: Body) -> Iterator[Item | None]:
+    """Decode a multi or multiRead. Yields None after each slice, and then the item."""
+    decoder = decode_multi if operation == rq.MULTI else decode_multi_read
+    try:
+        request, kinds = yield from decoder(body)
+    except (RequestError, ProtocolError) as error:
+        yield _ERROR_TOKEN | xid, error
+    else:
+        yield token_of(Shape.MULTI, kinds) | xid, request

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar, Final
 
 from coord.model.acl import OPEN
@@ -23,7 +23,9 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.events import WatchEvent
-from coord.model.limits import DATA_BYTES_MAX, KIB, NAME_BYTES_MAX
+from coord.model.limits import DATA_BYTES_MAX, KIB
+from coord.model.null_data import NULL_DATA
+from coord.model.paths import REMEMBERED_MAX
 from coord.model.requests import (
     CREATE,
     EXISTS,
@@ -38,7 +40,7 @@ from coord.model.requests import (
 )
 from coord.model.types import ReadLevel
 from coord.protocol.zookeeper.jute import HEADER_BYTES as REQUEST_HEADER_BYTES
-from coord.protocol.zookeeper.jute import INT, OPEN_ON_WIRE, Body, packed_string
+from coord.protocol.zookeeper.jute import INT, NULL, OPEN_ON_WIRE, Body, packed_string
 from coord.protocol.zookeeper.operations import CREATE2
 from coord.protocol.zookeeper.replies import (
     DATA_TOKENS_END,
@@ -56,12 +58,13 @@ from coord.protocol.zookeeper.replies import (
     success,
     token_of,
 )
-from coord.protocol.zookeeper.requests import decode
+from coord.protocol.zookeeper.requests import MULTIS, Item, decode, decode_in_slices
 
 Decoded = tuple[int, Request | CoordError, int, int]
 """(token, request or the error to answer with, 0, 0): this wire has no seq and no acked."""
 
 _HANDSHAKE_BYTES_MAX: Final = 1 * KIB
+_SLICED_BYTES: Final = 64 * KIB
 _TIMEOUT_MS_MAX: Final = 2**31 - 1
 _CLIENT: Final = "zookeeper"
 
@@ -74,7 +77,7 @@ _head_at: Final = _HEAD.unpack_from
 _length_at: Final = struct.Struct(">I").unpack_from
 _int_at: Final = INT.unpack_from
 
-_DATA_HEAD: Final = struct.Struct(">IIqiI")
+_DATA_HEAD: Final = struct.Struct(">IIqii")
 """A reply's header and the length of its data."""
 _STAT_BYTES: Final = 68
 _DATA_BODY_BYTES: Final = HEADER_BYTES + 4 + _STAT_BYTES
@@ -93,13 +96,9 @@ _plain_path: Final = re.compile(r"(?:/(?!\.)[ -.0-~]+)+").fullmatch
 _KNOWN_PATHS_MAX: Final = 65_536
 _known_paths: Final[set[str]] = set()
 """Paths of sets that are plain, process-wide and bounded: a cache of a pure function."""
-_PLAIN_READ_BYTES_MAX: Final = NAME_BYTES_MAX // 3
-"""A path of these many bytes has no name too long to look up, even if each becomes U+FFFD."""
 _PLAIN_MODES: Final = 4
 """Persistent or ephemeral, sequential or not: flags 0 to 3."""
 _SEQUENTIAL: Final = 2
-_PLAIN_PATH_LENGTH_MAX: Final = NAME_BYTES_MAX - 11
-"""No name in a path of at most this length is too long, not even with a number behind it."""
 _OPEN_ACL_BYTES: Final = len(OPEN_ON_WIRE)
 _CLOSING: Final = frozenset({ConnectionLostError.zookeeper_code, SessionMovedError.zookeeper_code})
 _NO_SESSION: Final = frozenset({
@@ -116,19 +115,39 @@ class ZooKeeperCodec:
     and for clients that know nothing of it. ``is_read_only``: set by the node before it answers
     the handshake.
 
-    Invariant: ``len(_rest) < _needed`` between calls: bytes trickling in are copied once a frame.
+    With ``in_slices``, a long multi is decoded over several calls of ``feed``, which the caller
+    must repeat while ``is_busy``.
+
+    Invariant: unless busy, ``len(_rest) < _needed`` between calls, so that bytes trickling in are
+    copied once a frame.
     """
 
-    __slots__ = ("_is_greeted", "_max", "_needed", "_rest", "is_read_only", "read_only_allowed")
+    __slots__ = (
+        "_in_slices",
+        "_is_greeted",
+        "_max",
+        "_multi",
+        "_needed",
+        "_rest",
+        "is_read_only",
+        "read_only_allowed",
+    )
     is_zookeeper: ClassVar[bool] = True
 
-    def __init__(self, request_bytes_max: int = DATA_BYTES_MAX) -> None:
+    def __init__(self, request_bytes_max: int = DATA_BYTES_MAX, *, in_slices: bool = False) -> None:
+        self._in_slices = in_slices
+        self._multi: Iterator[Item | None] | None = None
         self.read_only_allowed: bool | None = None
         self.is_read_only = False
         self._max = request_bytes_max
         self._rest = bytearray()
         self._needed = _LENGTH_BYTES
         self._is_greeted = False
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether ``feed`` has work left without further input."""
+        return self._multi is not None
 
     def feed(self, data: bytes) -> list[Decoded]:
         """Requests completed by ``data``, in order; a malformed one is the error to answer.
@@ -137,13 +156,20 @@ class ZooKeeperCodec:
         broken (a length out of bounds, no room for a header, a bad handshake): close the
         connection. Requests of the same read go with it, unanswered as the whole connection is.
         """
+        decoded: list[Decoded] = []
+        if self._multi is not None:
+            item = next(self._multi)
+            if item is None:
+                self._rest += data
+                return decoded
+            decoded.append((*item, 0, 0))
+            self._multi, self._needed = None, _LENGTH_BYTES
         if self._rest:
             self._rest += data
             if len(self._rest) < self._needed:
-                return []
+                return decoded
             data = bytes(self._rest)
             self._rest.clear()
-        decoded: list[Decoded] = []
         at = 0
         if not self._is_greeted:
             at = self._greet(data, decoded)
@@ -194,7 +220,7 @@ class ZooKeeperCodec:
             start = at + _HEAD_BYTES
             behind = start + size
             at = stop
-            if operation == GET and behind + 1 == stop and 0 < size <= _PLAIN_READ_BYTES_MAX:
+            if operation == GET and behind + 1 == stop and size:
                 path = str(data[start:behind], "utf-8", "replace")
                 append((xid, _new(Get, (path, data[behind] != 0, _SESSION)), 0, 0))
                 continue
@@ -207,6 +233,10 @@ class ZooKeeperCodec:
                     continue
             if length < REQUEST_HEADER_BYTES:
                 raise ProtocolError(f"a request of {length} bytes has no header")
+            if length > _SLICED_BYTES and self._in_slices and operation in MULTIS:
+                self._multi = decode_in_slices(xid, operation, Body(data, start - _INT_BYTES, stop))
+                self._rest += data[stop:]
+                return
             append((*decode(xid, operation, data, start - _INT_BYTES, stop), 0, 0))
         self._keep(data, at, decoded)
 
@@ -216,8 +246,11 @@ class ZooKeeperCodec:
         self._needed = _LENGTH_BYTES
         if rest >= _LENGTH_BYTES:
             length: int = _length_at(data, at)[0]
-            if not REQUEST_HEADER_BYTES <= length <= self._max:
-                raise ProtocolError(f"request of {length} bytes exceeds the limit of {self._max}")
+            if length > self._max:
+                text = f"request of {length} bytes exceeds the limit of {self._max}"
+                raise ProtocolError(text).at_limit("request_bytes")
+            if length < REQUEST_HEADER_BYTES:
+                raise ProtocolError(f"a request of {length} bytes has no header")
             stop = at + _LENGTH_BYTES + length
             if stop <= len(data):
                 xid, operation = struct.unpack_from(">Ii", data, at + _LENGTH_BYTES)
@@ -238,7 +271,8 @@ class ZooKeeperCodec:
             data: bytes = body[0]
             stat: bytes = body[1]
             size = len(data)
-            head = _pack_data_head(_DATA_BODY_BYTES + size, token, revision, 0, size)
+            length = NULL if data is NULL_DATA else size
+            head = _pack_data_head(_DATA_BODY_BYTES + size, token, revision, 0, length)
             return head + data + stat
         if token < STAT_TOKENS_END:
             stat = body[0]
@@ -326,11 +360,11 @@ def _kind_of(error: CoordError | int) -> type[CoordError]:
 
 def _is_plain(path: str) -> bool:
     """Valid at a glance. Says False of some valid paths, of which ``check_path`` decides."""
-    return _plain_path(path) is not None and len(path) <= _PLAIN_PATH_LENGTH_MAX
+    return len(path) <= REMEMBERED_MAX and _plain_path(path) is not None
 
 
 def _plain_exists(data: bytes, start: int, behind: int, stop: int) -> Exists | None:
-    if behind + 1 != stop or not 0 < behind - start <= _PLAIN_READ_BYTES_MAX:
+    if behind + 1 != stop or behind == start:
         return None
     path = str(data[start:behind], "utf-8", "replace")
     return None if "\0" in path else _new(Exists, (path, data[behind] != 0, _SESSION))

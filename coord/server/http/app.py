@@ -43,7 +43,7 @@ SPARE_CONNECTIONS: Final = 32
 SUPERVISION: Final = PROBES | {"/metrics", *(f"/commands/{name}" for name in COMMANDS)}
 PUBLIC: Final = frozenset({*PROBES, "/v1/login", "/", "/page/{name}"})
 """The routes that stay open if a login is required: health probes, and what signing in needs."""
-LINE_BYTES_MAX: Final = 64 * KIB
+LINE_BYTES_MAX: Final = 256 * KIB
 """A path of the greatest length, every byte of it percent-encoded, and the query."""
 assert LINE_BYTES_MAX > 3 * PATH_BYTES_MAX
 METHODS: Final = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "POST", "PUT"})

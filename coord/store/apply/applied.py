@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from coord.model import limits
 from coord.model.events import Change
+from coord.model.features import LEVEL_1_EPHEMERALS_MAX
 
 
 class Applied(NamedTuple):
@@ -64,12 +65,15 @@ class AppliedBatch:
 
 @dataclass(frozen=True, slots=True)
 class ApplyLimits:
-    """Bounds that decide outcomes: every member of a cluster must use the same values."""
+    """Bounds that decide outcomes: every member of a cluster must use the same values.
+
+    From feature level 2 on, the gateway limits sessions and ephemerals instead.
+    """
 
     history_entries: int = limits.HISTORY_ENTRIES_MAX
     history_bytes: int = limits.HISTORY_BYTES_MAX
     history_age_ms: int = limits.HISTORY_AGE_MS_MAX
     results_after_end_ms: int = limits.RESULTS_AFTER_END_MS
     sessions: int = limits.SESSIONS_MAX
-    ephemerals_per_session: int = limits.EPHEMERALS_PER_SESSION_MAX
+    ephemerals_per_session: int = LEVEL_1_EPHEMERALS_MAX
     writes_in_flight: int = limits.WRITES_IN_FLIGHT_MAX

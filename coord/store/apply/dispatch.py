@@ -8,7 +8,7 @@ import msgpack
 
 from coord.model import commands, requests
 from coord.model.errors import OK, NewerFormatError
-from coord.model.features import ACCOUNTS_LEVEL
+from coord.model.features import ACCOUNTS_LEVEL, bounds_at
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, Steps, obstacle
@@ -22,7 +22,8 @@ from coord.store.apply.session_commands import (
     expire_session,
     open_session,
 )
-from coord.store.apply.writes import apply_writes
+from coord.store.apply.write_parts import join_parts, keep_part
+from coord.store.apply.writes import apply_write, apply_writes, operations_of
 from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
 
 
@@ -55,11 +56,26 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
             _raise_feature_level(run, *arguments)
         case commands.EDIT_ACCOUNTS:
             edit_accounts(run, *arguments)
+        case commands.WRITE_PART:
+            keep_part(run, session, generation, seq, *arguments)
+        case commands.JOIN_PARTS:
+            yield from _joined_write(run, session, generation, seq, *arguments)
         case _:
             raise NewerFormatError(
                 f"entry {index} is of kind {kind}, which this version does not support: upgrade "
                 "coord"
             )
+
+
+def _joined_write(run: Run, session: int, generation: int, seq: int, count: int) -> Steps:
+    fields = yield from join_parts(run, session, generation, seq, count)
+    if fields is None:
+        return
+    kind, _, _, _, acked, run.tree.who, *arguments = fields
+    if kind == requests.MULTI:
+        yield from _transaction(run, session, generation, seq, acked, arguments[0])
+    else:
+        apply_write(run, fields, operations_of(run.tree)[kind])
 
 
 def _transaction(
@@ -84,6 +100,7 @@ def _raise_feature_level(run: Run, level: int) -> None:
         packed: bytes = msgpack.packb(level)
         run.put("facts", FEATURE_LEVEL, packed)
         current = level
+        run.tree.bounds = bounds_at(level)
         if level >= ACCOUNTS_LEVEL:
             # An older release would ignore users and roles, so it must refuse to open this tree.
             run.format = ACCOUNTS_FORMAT

@@ -13,7 +13,7 @@ from coord.model.errors import (
     TooLargeError,
     TransactionError,
 )
-from coord.model.limits import TXN_BYTES_MAX, TXN_HISTORY_BYTES_MAX, TXN_OPERATIONS_MAX
+from coord.model.features import Bounds
 from coord.store.apply.batch import STEP_OPERATIONS, Outcome, Run
 from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
@@ -41,7 +41,7 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     The outcome of a failure is TransactionError's code with (message, one code per operation): 0
     before the one that failed, its own, −2 behind it.
     """
-    too_large = _excess(operations)
+    too_large = _excess(operations, run.tree.bounds)
     if too_large is not None:
         return TooLargeError.code, too_large, (too_large,)
     tree = run.tree
@@ -52,6 +52,7 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
     changed = kept = 0
+    kept_max = tree.bounds.txn_history_bytes
     for operation in operations:
         if operation[0] == requests.CREATE and operation[1].endswith(STATS_SUFFIX):
             yield from measure_ahead(tree, operation[1])
@@ -62,10 +63,10 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
             result = function(tree, *operation[1:])
             kept += sum(map(len, tree.row[changed:]))
             changed = len(tree.row)
-            if kept > TXN_HISTORY_BYTES_MAX:
+            if kept > kept_max:
                 raise TooLargeError(
                     f"the nodes changed so far, with their ACLs, have {kept} bytes before and"
-                    f" after; at most {TXN_HISTORY_BYTES_MAX} are allowed in a transaction"
+                    f" after; at most {kept_max} are allowed in a transaction"
                 )
             results.append((OK, *result))
         except RequestError as error:
@@ -95,12 +96,12 @@ def _unknown(*_arguments: object) -> tuple[Any, ...]:
     raise BadArgumentsError("a transaction cannot hold an operation of this kind")
 
 
-def _excess(operations: list[list[Any]]) -> str | None:
-    if len(operations) > TXN_OPERATIONS_MAX:
-        return f"{len(operations)} operations; at most {TXN_OPERATIONS_MAX} are allowed"
+def _excess(operations: list[list[Any]], bounds: Bounds) -> str | None:
+    if len(operations) > bounds.txn_operations:
+        return f"{len(operations)} operations; at most {bounds.txn_operations} are allowed"
     size = sum([len(part) for one in operations for part in one if type(part) in _SIZED])
-    if size > TXN_BYTES_MAX:
-        return f"{size} bytes of paths and data; at most {TXN_BYTES_MAX} are allowed"
+    if size > bounds.txn_bytes:
+        return f"{size} bytes of paths and data; at most {bounds.txn_bytes} are allowed"
     return None
 
 

@@ -27,7 +27,6 @@ from coord.store.engine.kv import ReadTxn, WriteTxn
 from coord.store.tables.records import Records
 from coord.store.tables.schema import (
     CRC_BYTES,
-    HASH_BYTES,
     PathKeys,
     Tables,
     children_range,
@@ -51,7 +50,7 @@ _counted: Final = struct.Struct(">I52xii19xH").unpack_from
 """Of a node's record: checksum, data length, child count, path length."""
 
 _Child = tuple[bytes, int, int]
-"""Key, data length, child count."""
+"""Path, data length, child count."""
 Numbers = dict[str, int]
 """What a limits or stats node says; a missing number counts as −1."""
 
@@ -152,8 +151,7 @@ def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[byt
     waiting = [_HOME]
     while waiting:
         parent = waiting.pop()
-        for key, _, children in _stored_children(txn, tables, keys, parent):
-            path = parent + b"/" + key[HASH_BYTES:]
+        for path, _, children in _stored_children(txn, tables, keys, parent):
             if children:
                 waiting.append(path)
             root, name = _split(path)
@@ -220,11 +218,11 @@ def _measure(tree: QuotaTree, root: bytes) -> Iterator[None]:
         page = list(islice(found, COUNTED_AT_ONCE))
         del found  # Its cursor must not outlive a pause.
         if len(page) == COUNTED_AT_ONCE:
-            waiting.append((parent, page[-1][0][HASH_BYTES:]))
-        for key, length, children in page:
+            waiting.append((parent, page[-1][0][len(parent) + 1 :]))
+        for path, length, children in page:
             size += length
             if children:
-                waiting.append((parent + b"/" + key[HASH_BYTES:], b""))
+                waiting.append((path, b""))
         count += len(page)
         work += len(page) + 10
         if work >= COUNTED_AT_ONCE:
@@ -238,10 +236,10 @@ def _stored_children(
 ) -> Iterator[_Child]:
     """A node's children whose names sort after ``after``. Raises CorruptionError."""
     stem = parent + b"/"
-    expected = len(stem) - HASH_BYTES
     for key, record in txn.scan(tables.nodes, *children_range(keys.prefix(parent), after)):
         crc, size, children, length = _counted(record)
         if crc32(record[CRC_BYTES:], crc32(key)) != crc:
             verify("nodes", key, record)
-        if length == expected + len(key) and record.startswith(stem, PATH_AT):
-            yield key, size, children
+        path = record[PATH_AT : PATH_AT + length]
+        if path.startswith(stem) and path.rfind(b"/") == len(parent):
+            yield path, size, children

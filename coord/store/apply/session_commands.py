@@ -11,7 +11,9 @@ import msgpack
 
 from coord.model import commands
 from coord.model.errors import OK, LimitError, SessionExpiredError, SessionMovedError
+from coord.model.features import LEVEL_1
 from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps, obstacle
+from coord.store.apply.write_parts import drop_parts
 from coord.store.tables.journal_rows import ADDRESS_CHARS_MAX
 from coord.store.tables.schema import CRC_BYTES, U64, missing, successor, unseal
 from coord.store.tables.sessions import SessionDetails, SessionFacts, SessionRow, session_key
@@ -20,7 +22,7 @@ from coord.store.tables.sessions import SessionDetails, SessionFacts, SessionRow
 def open_session(run: Run, timeout_ms: int, secret_hash: bytes, address: str, client: str) -> None:
     """The session's id is the entry's index. Body: (secret_hash,)."""
     index, kind = run.index, commands.OPEN_SESSION
-    if run.sessions.count >= run.limits.sessions:
+    if run.tree.bounds is LEVEL_1 and run.sessions.count >= run.limits.sessions:
         run.refuse(kind, 0, 0, 0, LimitError(f"{run.sessions.count} sessions are open, the most"))
         return
     address = address[:ADDRESS_CHARS_MAX]
@@ -128,6 +130,8 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
     start, stop = prefix, successor(prefix)
     for key, record in run.txn.scan(run.tables.ephemerals, start, stop):
         owned.append((unseal("ephemerals", key, record).decode(), key[len(prefix) :]))
+        if not len(owned) % (10 * STEP_OPERATIONS):
+            yield
     assert len(owned) == row.ephemerals, "every ephemeral is listed once"
     owned.sort()
     for done, (path, key) in enumerate(owned, 1):
@@ -169,4 +173,5 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
 def _forget(run: Run, row: SessionRow) -> None:
     """The session is no longer open; after its row in the journal has been written."""
     run.drop("sessions", session_key(row.id))
+    drop_parts(run, row.id)
     run.sessions.end(row.id)

@@ -16,6 +16,7 @@ import msgpack
 
 from coord.model.accounts import KEY_PREFIX, Accounts
 from coord.model.errors import MisuseError
+from coord.model.features import bounds_at
 from coord.model.limits import (
     DIGEST_SAMPLE_ENTRIES,
     DIGEST_SAMPLE_ENTRIES_MAX,
@@ -330,7 +331,7 @@ class StateMachine:
         return finish
 
     def _run(self, txn: BehindWriter) -> Run:
-        return Run(
+        run = Run(
             txn,
             self._tables,
             self._limits,
@@ -341,6 +342,8 @@ class StateMachine:
             self._limited,
             self.accounts,
         )
+        run.tree.bounds = bounds_at(self.feature_level)
+        return run
 
     @staticmethod
     def _piece(run: Run, piece: LogSlice, changes_max: int) -> Generator[None, None, bool]:

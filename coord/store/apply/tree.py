@@ -23,14 +23,8 @@ from coord.model.errors import (
     TooLargeError,
 )
 from coord.model.events import Change, ChangeKind
-from coord.model.limits import (
-    DATA_BYTES_MAX,
-    INLINE_DATA_BYTES_MAX,
-    KIB,
-    NAME_BYTES_MAX,
-    PATH_BYTES_MAX,
-    TTL_MS_MAX,
-)
+from coord.model.features import LEVEL_1, Bounds
+from coord.model.limits import INLINE_DATA_BYTES_MAX, KIB, SHORT_NAME_BYTES_MAX, TTL_MS_MAX
 from coord.model.paths import QUOTA, RESERVED, ROOT, sequence_suffix
 from coord.model.znode import STAT_BYTES, CreateMode
 from coord.store.apply import quotas
@@ -46,6 +40,7 @@ from coord.store.tables.schema import (
     Tables,
     blob_key,
     missing,
+    name_key,
 )
 from coord.store.tables.sessions import SessionBatch
 from coord.store.tables.write_behind import BehindTable, BehindWriter
@@ -57,6 +52,7 @@ from coord.store.tables.znode_record import (
     FLAGS_AT,
     INT32_MAX,
     NODE,
+    NULL,
     PATH_AT,
     REWRITTEN,
     STAMPED,
@@ -108,7 +104,7 @@ _MODES: Final = {
         TTL if mode.has_ttl else CONTAINER if mode is CreateMode.CONTAINER else 0,
     )
     for mode in CreateMode
-}
+} | {requests.SEQUENTIAL_CONTAINER: _Mode(ephemeral=False, sequential=True, flags=CONTAINER)}
 
 OLD_VALUE_BYTES: Final = 256 * KIB
 """Replaced and deleted blobs that one batch reads before it knows whether anyone watches them."""
@@ -139,6 +135,7 @@ class Tree:
         "_store",
         "accounts",
         "blobs",
+        "bounds",
         "buried",
         "changes",
         "counted",
@@ -177,6 +174,7 @@ class Tree:
         accounts: Accounts,
     ) -> None:
         self.accounts = accounts
+        self.bounds: Bounds = LEVEL_1
         self.txn = txn
         self.tables = tables
         self.limited = limited
@@ -213,10 +211,12 @@ class Tree:
 
     # -- operations, as coord.model.requests has their arguments and results ------------------
 
-    def set(self, path: str, data: bytes, version: int) -> tuple[bytes]:
+    def set(self, path: str, data: bytes | None, version: int) -> tuple[bytes]:
         """−101, WRITE −102, −125, −103. Hot path: nothing is called that need not be."""
         raw = path.encode()
         parent, _, name = raw.rpartition(b"/")
+        if len(name) > SHORT_NAME_BYTES_MAX:
+            name = name_key(name)
         key = (self._prefixes.get(parent) or self.keys.prefix(parent)) + name
         record = self._load(key)
         if record is None:
@@ -230,7 +230,7 @@ class Tree:
         if acl_length:
             self.require(path, record, WRITE)
             acl = packed_acl_of(record)
-        length, index = len(data), self.index
+        length, index = len(data) if data else 0, self.index
         if self.limited:
             quotas.check_room(self, raw, 0, length - Node.of(record).data_length)
         if version not in (-1, current):
@@ -240,7 +240,7 @@ class Tree:
         stamped = _pack_rewritten(
             czxid, packed, ctime, self.wall_packed, current, kept, length, counts, packed
         )
-        if flags or length > INLINE_DATA_BYTES_MAX:
+        if flags or data is None or length > INLINE_DATA_BYTES_MAX:
             return self._set_special(path, key, record, stamped, data)
         if self.limited:
             quotas.charge(self, raw, 0, length - Node.of(record).data_length)
@@ -256,17 +256,20 @@ class Tree:
         )
         return (stat,)
 
-    def create(self, path: str, data: bytes, acl: Any, mode: int, ttl_ms: int) -> tuple[str, bytes]:
+    def create(
+        self, path: str, data: bytes | None, acl: Any, mode: int, ttl_ms: int
+    ) -> tuple[str, bytes]:
         """−8, ACL −114, parent −101, CREATE on it −102, final path −8, −110, −108, −125, limit."""
         form = _MODES.get(mode)
         if form is None or (form.ephemeral and not self.session):
             raise BadArgumentsError(f"a node cannot be created with mode {mode} here")
         if form.flags & TTL and not 0 < ttl_ms <= TTL_MS_MAX:
             raise BadArgumentsError(f"time to live must be 1 to {TTL_MS_MAX} ms, not {ttl_ms}")
+        flags, data = form.flags | (NULL if data is None else 0), data or b""
         length = len(data)
-        if length > DATA_BYTES_MAX:
-            raise TooLargeError(f"{length} bytes for {path}; at most {DATA_BYTES_MAX} are allowed")
-        acl_packed = pack_acl(acl)
+        if length > self.bounds.value_bytes:
+            raise self._too_large(path, length)
+        acl_packed = pack_acl(acl, self.bounds)
         if path == ROOT and not form.sequential:
             raise NodeExistsError(path)
         raw = path.encode()
@@ -294,7 +297,7 @@ class Tree:
         stamped = _pack_stamped(
             0, index, index, self.wall_ms, self.wall_ms, 0, 0, 0, session, length, 0, index, index
         )
-        self._insert(key, path, raw, stamped, form.flags, acl_packed, ttl_ms, data)
+        self._insert(key, path, raw, stamped, flags, acl_packed, ttl_ms, data)
         return path, stamped[STAT_AT:STAT_END]
 
     def delete(self, path: str, version: int) -> tuple[Any, ...]:
@@ -316,7 +319,7 @@ class Tree:
 
     def set_acl(self, path: str, acl: Any, version: int) -> tuple[bytes]:
         """ACL −114, −101, ADMIN −102, aversion −103."""
-        packed = pack_acl(acl)
+        packed = pack_acl(acl, self.bounds)
         key, record = self.find(path)
         node = Node.of(record)
         self.require(path, record, ADMIN)
@@ -395,7 +398,7 @@ class Tree:
         length), history and watchers know nothing of it."""
         node = Node.of(record)
         self._bury_blob(record, node)
-        fields = node._replace(data_length=len(data), flags=node.flags & ~BLOB)
+        fields = node._replace(data_length=len(data), flags=node.flags & ~(BLOB | NULL))
         self._store(key, NODE.pack(*fields) + record[PATH_AT : node.data_at] + data)
 
     def require(self, path: str, record: bytes, wanted: int) -> None:
@@ -462,9 +465,10 @@ class Tree:
 
     def _free_key(self, parent: bytes, raw: bytes, cut: int, path: str) -> bytes:
         name = raw[cut + 1 :]
-        if not 0 < len(name) <= NAME_BYTES_MAX or len(raw) > PATH_BYTES_MAX:
+        bounds = self.bounds
+        if not 0 < len(name) <= bounds.name_bytes or len(raw) > bounds.path_bytes or not name[0]:
             raise BadArgumentsError(f"{path} is too long a name, or none")
-        key = self.keys.prefix(parent) + name
+        key = self.keys.prefix(parent) + name_key(name)
         record = self._load(key)
         if record is not None:
             if is_at(record, raw):
@@ -519,19 +523,20 @@ class Tree:
             quotas.charge(self, raw, 1, len(data))
 
     def _set_special(
-        self, path: str, key: bytes, record: bytes, stamped: bytes, data: bytes
+        self, path: str, key: bytes, record: bytes, stamped: bytes, value: bytes | None
     ) -> tuple[bytes]:
-        """``set`` where data lies or will lie apart, or a time to live starts again."""
+        """``set`` where data lies or will lie apart, is or was null, or a TTL starts again."""
+        data = value or b""
         length = len(data)
-        if length > DATA_BYTES_MAX:
-            raise TooLargeError(f"{length} bytes for {path}; at most {DATA_BYTES_MAX} are allowed")
+        if length > self.bounds.value_bytes:
+            raise self._too_large(path, length)
         node = Node.of(record)
         old = self._old_value(path, record, node)
         if self.limited:
             quotas.charge(self, path.encode(), 0, length - node.data_length)
         self._unlist(key, record, node)
         self._bury_blob(record, node)
-        flags, tail = node.flags & ~BLOB, data
+        flags, tail = node.flags & ~(BLOB | NULL) | (NULL if value is None else 0), data
         if length > INLINE_DATA_BYTES_MAX:
             flags |= BLOB
             tail = self._bear_blob(data)
@@ -549,6 +554,10 @@ class Tree:
             Change(DATA, path, self.index, stat, data, record[STAT_AT:STAT_END], old, acl)
         )
         return (stat,)
+
+    def _too_large(self, path: str, length: int) -> TooLargeError:
+        most = self.bounds.value_bytes
+        return TooLargeError(f"{length} bytes for {path}; at most {most} are allowed")
 
     def _bear_blob(self, data: bytes) -> bytes:
         """Store data apart; returns its key."""
@@ -585,7 +594,7 @@ class Tree:
         session = self.session
         row = self.sessions.get(session)
         assert row is not None, "an ephemeral's session is open"
-        if row.ephemerals >= self.ephemerals_max:
+        if self.bounds is LEVEL_1 and row.ephemerals >= self.ephemerals_max:
             raise LimitError(f"session {session:#x} has {row.ephemerals} ephemeral nodes, the most")
         self._count(session, 1)
         self._put_new(self.ephemerals, U64.pack(session) + key, raw)

@@ -31,17 +31,22 @@ _new: Final = tuple.__new__
 _unpackb: Final = msgpack.unpackb
 
 
-def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
-    """Apply payloads start … stop − 1 of a slice; returns where it stopped: at ``stop``, or at the
-    first payload that is no simple write. All of them belong to one block of the journal. Raises
-    CorruptionError for one that does not decode."""
-    tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
-    operations: dict[int, Callable[..., tuple[Any, ...]]] = {
+def operations_of(tree: Tree) -> dict[int, Callable[..., tuple[Any, ...]]]:
+    """The single writes, by opcode."""
+    return {
         SET: tree.set,
         requests.CREATE: tree.create,
         requests.DELETE: tree.delete,
         requests.SET_ACL: tree.set_acl,
     }
+
+
+def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
+    """Apply payloads start … stop − 1 of a slice; returns where it stopped: at ``stop``, or at the
+    first payload that is no simple write. All of them belong to one block of the journal. Raises
+    CorruptionError for one that does not decode."""
+    tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
+    operations = operations_of(tree)
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
     answer, keep = run.batch.results.append, run.journal.rows.append
     payloads, first, stamp, kept_stamp = piece.payloads, piece.first, b"", b""
@@ -68,7 +73,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
         )
         tree.session, tree.who = session, who
         if fields[2] != current or seq != last + 1 or seq - known > most:
-            _apply_unusual(run, fields, operations[kind])
+            apply_write(run, fields, operations[kind])
             tree.row = changes
             continue
         detail, code = None, 0
@@ -110,8 +115,8 @@ def _takes_steps(tree: Tree, fields: list[Any], operations: Container[int]) -> b
     return fields[0] not in operations
 
 
-def _apply_unusual(run: Run, fields: list[Any], operation: Callable[..., tuple[Any, ...]]) -> None:
-    """A write that is not simply the session's next: refused, repeated, or not sequenced."""
+def apply_write(run: Run, fields: list[Any], operation: Callable[..., tuple[Any, ...]]) -> None:
+    """The general path: for a write that is refused, repeated, not sequenced or sent in parts."""
     kind, session, generation, seq, acked, _, *arguments = fields
     run.tree.row = []
     refused = None

@@ -12,6 +12,8 @@ from coord.model import acl as acls
 from coord.model.acl import Acl
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
+from coord.model.limits import SHORT_NAME_BYTES_MAX
+from coord.model.null_data import NULL_DATA
 from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
 from coord.store.apply.retention import floor_of
@@ -35,6 +37,7 @@ from coord.store.tables.schema import (
     PathKeys,
     children_range,
     missing,
+    name_key,
     open_tables,
     successor,
     unseal,
@@ -45,6 +48,7 @@ from coord.store.tables.write_behind import LiveView, PinnedView, WriteBehind
 from coord.store.tables.znode_record import (
     BLOB,
     FLAGS_AT,
+    NULL,
     PATH_AT,
     STAT_AT,
     STAT_END,
@@ -126,6 +130,8 @@ class TreeReader:
         """
         raw = path.encode()
         parent, _, name = raw.rpartition(b"/")
+        if len(name) > SHORT_NAME_BYTES_MAX:
+            name = name_key(name)
         key = (self._prefixes.get(parent) or self._keys.prefix(parent)) + name
         record = self._recent.get(key)
         is_recent = record is not None
@@ -335,6 +341,8 @@ class TreeReader:
 
     def _data(self, record: bytes) -> bytes:
         flags, acl_length, length = _shape_of(record, FLAGS_AT)
+        if flags & NULL:
+            return NULL_DATA
         tail = record[PATH_AT + length + acl_length + (TTL_FIELDS.size if flags & TTL else 0) :]
         return self.blob(tail) if flags & BLOB else tail
 
@@ -357,6 +365,8 @@ class TreeReader:
             if crc32(record[CRC_BYTES:], crc32(key)) != crc:
                 verify("nodes", key, record)
             name = key[skip:]
+            if len(name) > SHORT_NAME_BYTES_MAX:
+                name = record[PATH_AT : PATH_AT + length].rpartition(b"/")[2]
             if length == expected + len(name) and record.startswith(stem, PATH_AT):
                 yield name.decode(), record
 

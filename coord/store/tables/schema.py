@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from coord.model.errors import CorruptionError
+from coord.model.limits import SHORT_NAME_BYTES_MAX
 from coord.model.paths import REMEMBERED_MAX
 from coord.store.engine.kv import Environment, Table
 
@@ -35,6 +36,8 @@ _CRC: Final = struct.Struct(">I")
 _BLOB: Final = struct.Struct(">QH")
 
 HASH_BYTES: Final = 16
+_LONG_NAME_KEPT: Final = 470
+"""With its hash this is longer than any short name, and still fits the key of a grave."""
 GRAVE_NODE: Final = b"n"
 GRAVE_BLOB: Final = b"b"
 
@@ -134,7 +137,20 @@ class PathKeys:
     def key(self, path: bytes) -> bytes:
         """Key of the node at an absolute path."""
         cut = path.rfind(b"/")
-        return self.prefix(path[:cut]) + path[cut + 1 :]
+        return self.prefix(path[:cut]) + name_key(path[cut + 1 :])
+
+
+def name_key(name: bytes) -> bytes:
+    """What follows the parent's hash in a key. Children are listed in this order, which is that of
+    their names unless a long name shares its first 470 bytes with another."""
+    if len(name) <= SHORT_NAME_BYTES_MAX:
+        return name
+    return name[:_LONG_NAME_KEPT] + blake2b(name, digest_size=HASH_BYTES).digest()
+
+
+def listing_order(name: str) -> bytes:
+    """The sort key of a name among its siblings."""
+    return name_key(name.encode())
 
 
 def parent_hash(parent: bytes) -> bytes:
@@ -144,7 +160,7 @@ def parent_hash(parent: bytes) -> bytes:
 
 def children_range(prefix: bytes, after: bytes = b"") -> tuple[bytes, bytes | None]:
     """Half-open range of the keys of the children sorted behind ``after``."""
-    start = prefix + after + b"\x00" if after else prefix + _FIRST_NAME
+    start = prefix + name_key(after) + b"\x00" if after else prefix + _FIRST_NAME
     return start, successor(prefix)
 
 

@@ -4,7 +4,7 @@ offset  bytes
 0       4      CRC-32 of key ‖ the remaining bytes
 4       68     Stat, as every reply carries it
 72      8      revision of the last change that history recorded (data or ACL)
-80      1      flags: BLOB, TTL, CONTAINER
+80      1      flags: BLOB, TTL, CONTAINER, NULL
 81      2      length of the ACL
 83      2      length of the path
 85             path, ACL (msgpack; empty: world:anyone may do everything),
@@ -22,11 +22,13 @@ import msgpack
 from coord.model import acl as acls
 from coord.model.acl import Acl
 from coord.model.errors import InvalidAclError
-from coord.model.limits import ACL_ENTRIES_MAX
+from coord.model.features import LEVEL_2, Bounds
 
 BLOB: Final = 1
 TTL: Final = 2
 CONTAINER: Final = 4
+NULL: Final = 8
+"""The data is empty, and null to ZooKeeper clients."""
 
 NODE: Final = struct.Struct(">IqqqqiiiQiiqQBHH")
 """crc, the eleven fields of Stat, changed, flags, ACL length, path length."""
@@ -120,7 +122,7 @@ def packed_acl_of(record: bytes) -> bytes:
     return record[node.acl_at : node.ttl_at]
 
 
-def pack_acl(entries: Any) -> bytes:
+def pack_acl(entries: Any, bounds: Bounds = LEVEL_2) -> bytes:
     """The stored form of an ACL as it came in a command: duplicates removed, open ones empty.
     ``acl.unpack`` is the inverse.
 
@@ -132,11 +134,11 @@ def pack_acl(entries: Any) -> bytes:
         return b""
     if isinstance(entries, str):
         raise InvalidAclError(entries)
-    if not isinstance(entries, list | tuple) or not 0 < len(entries) <= ACL_ENTRIES_MAX:
-        raise InvalidAclError(f"an ACL has 1 to {ACL_ENTRIES_MAX} entries")
+    if not isinstance(entries, list | tuple) or not 0 < len(entries) <= bounds.acl_entries:
+        raise InvalidAclError(f"an ACL has 1 to {bounds.acl_entries} entries")
     kept: dict[tuple[int, str, str], None] = {}
     for entry in entries:
-        if not _is_entry(entry):
+        if not _is_entry(entry, bounds):
             raise InvalidAclError(f"not an ACL entry (permissions, scheme, id): {entry!r}")
         kept[entry[0], entry[1], entry[2]] = None
     packed: bytes = msgpack.packb(list(kept))
@@ -145,12 +147,12 @@ def pack_acl(entries: Any) -> bytes:
     return b"" if list(kept) == [tuple(_OPEN_WIRE[0])] else packed
 
 
-def _is_entry(entry: Any) -> bool:
+def _is_entry(entry: Any, bounds: Bounds) -> bool:
     return (
         isinstance(entry, list | tuple)
         and len(entry) == 3
         and isinstance(entry[0], int)
-        and 0 <= entry[0] <= acls.ALL
+        and entry[0] in bounds.permissions
         and isinstance(entry[1], str)
         and isinstance(entry[2], str)
         and bool(entry[1])

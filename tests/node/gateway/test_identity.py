@@ -128,8 +128,8 @@ def test_doubles_go_and_order_stays() -> None:
 
 
 def test_what_auth_stands_for_counts() -> None:
-    """A few bytes for each permission and the names of sixteen users make an ACL of many."""
-    who = [("digest", f"user{number}:hash") for number in range(16)]
+    """A few bytes for each permission and the names of many users make an ACL of many."""
+    who = [("digest", f"user{number}:hash") for number in range(ACL_ENTRIES_MAX // 16)]
     acl = tuple(Acl(perms, "auth", "") for perms in range(1, 18))
 
     assert len(resolve_acl(acl[:16], who)) == ACL_ENTRIES_MAX

@@ -208,9 +208,9 @@ def test_the_answers_to_several_reads_are_bounded(single: Single) -> None:
     peer = zoo(single)
     peer.ok(create("/a", bytes(900_000)))
 
-    assert peer.call(multi_read(*[get("/a")] * 4)).err == 0
-    assert peer.call(multi_read(*[get("/a")] * 5)).err == -8
-    assert peer.call(multi_read(*[get("/")] * 1_001)).err == -8
+    assert peer.call(multi_read(*[get("/a")] * 37)).err == 0
+    assert peer.call(multi_read(*[get("/a")] * 38)).err == -8
+    assert peer.call(multi_read(*[get("/")] * 65_537)).err == -8
 
 
 def test_a_session_finds_its_own_ephemeral_nodes(single: Single) -> None:

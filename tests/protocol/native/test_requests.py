@@ -132,8 +132,8 @@ def test_the_open_acl_is_the_shared_value() -> None:
         (rq.CREATE, ["/a/../b"], BadArgumentsError),
         (rq.CREATE, ["/a\x00b"], BadArgumentsError),
         (rq.CREATE, [b"/a"], BadArgumentsError),
-        (rq.CREATE, ["/" + "n" * 481], BadArgumentsError),
-        (rq.CREATE, ["/" + "n" * 470, b"", None, 2], BadArgumentsError),
+        (rq.CREATE, ["/" + "n" * 65_535], BadArgumentsError),
+        (rq.CREATE, ["/" + "n" * 65_524, b"", None, 2], BadArgumentsError),
         (rq.CREATE, ["/a", "text"], BadArgumentsError),
         (rq.CREATE, ["/a", bytes(DATA_BYTES_MAX + 1)], TooLargeError),
         (rq.CREATE, ["/a", b"", []], InvalidAclError),
@@ -199,7 +199,7 @@ def test_broken_writes(op: int, arguments: list[Any], error: type[RequestError])
         (rq.GET, ["/a", False, 0, 0], BadArgumentsError),
         (rq.EXISTS, [3], BadArgumentsError),
         (rq.CHILDREN, ["/", False, 0, 5], BadArgumentsError),
-        (rq.CHILDREN, ["/", False, 0, "é" * 241], BadArgumentsError),
+        (rq.CHILDREN, ["/", False, 0, "é" * 32_768], BadArgumentsError),
         (rq.CHILDREN, ["/", False, 0, "", 10_001], BadArgumentsError),
         (rq.CHILDREN, ["/", False, 0, "", 0, -1], BadArgumentsError),
         (rq.PING, [0], BadArgumentsError),
@@ -244,5 +244,5 @@ def test_sequence_numbers(numbers: list[Any]) -> None:
 
 
 def test_the_longest_sequential_name_leaves_room_for_its_suffix() -> None:
-    """A sequential name of 469 bytes is taken: with sign and ten digits it fills 480."""
-    assert decode_write(rq.CREATE, "/" + "n" * 469, b"", None, 2)
+    """A sequential name of 65,523 bytes is taken: sign and ten digits fill the longest path."""
+    assert decode_write(rq.CREATE, "/" + "n" * 65_523, b"", None, 2)

@@ -280,7 +280,7 @@ DONE = i32(-1) + flag(1) + i32(-1)
 
 
 def test_multi_results() -> None:
-    """Each result under the header of its kind; of creates, only container and TTL have a Stat."""
+    """Each result under the header of its kind; only a plain create has no Stat."""
     operations = [
         (1, jute.create_record("/a")),
         (15, jute.create_record("/b", flags=3)),
@@ -304,7 +304,7 @@ def test_multi_results() -> None:
         rq.Check("/g", 0),
     ))  # fmt: skip
     assert reader.rest == b"".join([
-        result(1), text("/a"), result(1), text("/b7"), result(15), text("/c"), STAT,
+        result(1), text("/a"), result(15), text("/b7"), STAT, result(15), text("/c"), STAT,
         result(15), text("/d"), STAT, result(2), result(5), STAT, result(13), DONE,
     ])  # fmt: skip
 

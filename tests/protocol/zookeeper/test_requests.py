@@ -19,7 +19,7 @@ from coord.model.errors import (
     TooLargeError,
     UnimplementedError,
 )
-from coord.model.limits import NAME_BYTES_MAX, TTL_MS_MAX, TXN_OPERATIONS_MAX
+from coord.model.limits import MULTI_OPERATIONS_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX
 from coord.protocol.zookeeper import server as zookeeper
 from coord.protocol.zookeeper.requests import decode
 from coord.protocol.zookeeper.server import ZooKeeperCodec
@@ -33,7 +33,7 @@ LONG_NAME = "n" * (NAME_BYTES_MAX + 1)
 
 def decoded(operation: int, *fields: bytes) -> Any:
     """What one request is decoded to."""
-    codec = ZooKeeperCodec()
+    codec = ZooKeeperCodec(REQUEST_BYTES_MAX)
     codec.feed(jute.handshake())
     ((token, item, seq, acked),) = codec.feed(jute.request(5, operation, *fields))
     assert (token & 0xFFFF_FFFF, seq, acked) == (5, 0, 0)
@@ -104,11 +104,11 @@ PLAIN_PATHS = ["/", "/a", "/a/b c", "/.a", "/a-0000000001", "/" + "n" * 160, "/"
 @pytest.mark.parametrize(
     ("operation", "fields", "lengths"),
     [
-        (3, flag(1), range(1, 161)),
-        (4, flag(0), range(1, 161)),
-        (5, buffer(b"") + i32(-1), range(2, 470)),
-        (1, buffer(b"x") + jute.acl(jute.OPEN) + i32(0), range(2, 470)),
-        (15, buffer(b"") + jute.acl(jute.OPEN) + i32(3), range(1, 469)),
+        (3, flag(1), range(1, 10_000)),
+        (4, flag(0), range(1, 10_000)),
+        (5, buffer(b"") + i32(-1), range(2, 513)),
+        (1, buffer(b"x") + jute.acl(jute.OPEN) + i32(0), range(2, 513)),
+        (15, buffer(b"") + jute.acl(jute.OPEN) + i32(3), range(1, 512)),
     ],
 )
 def test_what_goes_the_short_way(
@@ -141,14 +141,14 @@ def test_paths_beyond_what_is_remembered(monkeypatch: pytest.MonkeyPatch) -> Non
 
 @pytest.mark.parametrize("flags", range(5))
 @pytest.mark.parametrize(
-    ("operation", "modes"), [(1, [0, 1, 2, 3, 0]), (15, [0, 1, 2, 3, 0]), (19, [4, 4, 2, 2, 4])]
+    ("operation", "modes"), [(1, [0, 1, 2, 3, 0]), (15, [0, 1, 2, 3, 0]), (19, [4, 4, 7, 7, 4])]
 )
 def test_mode_of_each_opcode_and_flag(operation: int, modes: list[int], flags: int) -> None:
-    """Outside a multi only createContainer makes a container. Inside one the flags decide."""
+    """Outside a multi only createContainer makes a container. Inside one the flag does too."""
     record = jute.create_record("/a", b"", flags)
     assert decoded(operation, record) == rq.Create("/a", b"", OPEN, modes[flags], 0)
     in_multi = decoded(14, jute.multi_record((operation, record)))
-    assert in_multi == rq.Multi((rq.Create("/a", b"", OPEN, flags, 0),))
+    assert in_multi == rq.Multi((rq.Create("/a", b"", OPEN, 4 if flags == 4 else modes[flags], 0),))
 
 
 def test_old_forms() -> None:
@@ -230,11 +230,12 @@ def test_bytes_that_are_no_text(operation: int, kind: type[Any]) -> None:
     assert found.path == "/a\ufffd"
 
 
-@pytest.mark.parametrize(("operation", "_kind"), READS)
-@pytest.mark.parametrize("raw", [LONG_NAME.encode(), b"\xff" * 200, "é".encode() * 241])
-def test_names_too_long_to_look_up(operation: int, _kind: type[Any], raw: bytes) -> None:
-    """No node has such a name, and the store cannot even be asked."""
-    assert isinstance(decoded(operation, buffer(b"/a/" + raw), flag(0)), NoNodeError)
+@pytest.mark.parametrize(("operation", "kind"), READS)
+@pytest.mark.parametrize("raw", [b"n" * 4_000, b"\xff" * 200, "é".encode() * 241])
+def test_long_names_are_looked_up(operation: int, kind: type[Any], raw: bytes) -> None:
+    """A name of any length has a key, so the tree decides whether it exists."""
+    found = decoded(operation, buffer(b"/a/" + raw), flag(0))
+    assert (type(found), found.path) == (kind, "/a/" + raw.decode(errors="replace"))
 
 
 @pytest.mark.parametrize("operation", [2, 3, 4, 6, 8, 9, 12, 104])
@@ -268,10 +269,8 @@ def test_delete_looks_for_a_parent_only() -> None:
     """Without a slash, or with NUL: −8. Otherwise invalid: there is no such node."""
     for path in ("", "a", "/a\0"):
         assert isinstance(decoded(2, text(path), i32(0)), BadArgumentsError)
-    for path in ("a/b", "/a/", "//", "/"):
+    for path in ("a/b", "/a/", "//", "/", f"/{LONG_NAME}", f"/{LONG_NAME}/b"):
         assert decoded(2, text(path), i32(0)) == rq.Delete(path, 0)
-    for path in (f"/{LONG_NAME}", f"/{LONG_NAME}/b"):
-        assert isinstance(decoded(2, text(path), i32(0)), NoNodeError)
 
 
 # --- create: which error comes first --------------------------------------------------------------
@@ -293,19 +292,30 @@ def test_create_at_an_invalid_path(path: str, parent: str) -> None:
     found = decoded(1, jute.create_record(path, b"data", 1, entries))
     assert isinstance(found, rq.Create)
     assert found.path.rpartition("/")[0] == parent
-    assert len(found.path.rpartition("/")[2]) > NAME_BYTES_MAX
+    assert found.path.rpartition("/")[2] == rq.INVALID_NAME
     assert found[1:] == (b"", (Acl(1, "world", "anyone"),), 0, 0)
 
 
-def test_create_with_a_name_too_long() -> None:
-    """−8 after the parent's errors; with a number behind it, a shorter name is too long already."""
-    for name, flags in ((LONG_NAME, 0), ("n" * (NAME_BYTES_MAX - 10), 2)):
-        found = decoded(1, jute.create_record(f"/a/{name}", b"", flags))
-        assert found.path == f"/a/{LONG_NAME.replace('n', 'x')}"
-    for name, flags in (("n" * NAME_BYTES_MAX, 0), ("n" * (NAME_BYTES_MAX - 11), 2)):
-        found = decoded(1, jute.create_record(f"/a/{name}", b"", flags))
-        assert found.path == f"/a/{name}"
-    assert isinstance(decoded(1, jute.create_record(f"/{LONG_NAME}/b")), NoNodeError)
+def test_create_with_a_name_that_cannot_be_stored() -> None:
+    """−8 after the parent's errors. A character above U+FFFF is refused in the new name only."""
+    for name in (LONG_NAME, "report-\U0001f4c8"):
+        assert decoded(1, jute.create_record(f"/a/{name}")).path == f"/a/{rq.INVALID_NAME}"
+    for path in ("/" + "n" * NAME_BYTES_MAX, "/\U0001f4c8/child"):
+        assert decoded(1, jute.create_record(path)).path == path
+
+
+def test_a_long_multi_is_decoded_in_slices() -> None:
+    """Requests before and after it keep their places, also those that arrive meanwhile."""
+    multi = jute.request(2, 14, jute.multi_record(*[(13, text("/") + i32(-1))] * 5_000))
+    first, last = (jute.request(xid, 4, text("/a"), flag(0)) for xid in (1, 3))
+    whole, sliced = ZooKeeperCodec(), ZooKeeperCodec(in_slices=True)
+    expected = whole.feed(jute.handshake() + first + multi + last)
+    slices = [sliced.feed(jute.handshake() + first + multi + last[:5]), sliced.feed(last[5:])]
+    while sliced.is_busy:
+        slices.append(sliced.feed(b""))
+
+    assert len(slices) > 10
+    assert [item for items in slices for item in items] == expected
 
 
 @pytest.mark.parametrize("flags", [-1, 7, 2**31 - 1])
@@ -354,7 +364,6 @@ def test_modes_of_another_operation(operation: int, flags: int) -> None:
         ((5, text("/a/") + buffer(b"") + i32(0)), -8),
         ((5, text(None) + buffer(b"") + i32(0)), -8),
         ((13, text("//") + i32(0)), -8),
-        ((2, text("/" + LONG_NAME) + i32(0)), -101),
     ],
 )
 def test_refused_inside_a_multi(operation: tuple[int, bytes], code: int) -> None:
@@ -366,8 +375,8 @@ def test_refused_inside_a_multi(operation: tuple[int, bytes], code: int) -> None
 
 
 def test_flags_decide_inside_a_multi() -> None:
-    """Whichever create it is; only a time to live needs its own."""
-    for kind in (1, 15, 19):
+    """For create and create2; only a time to live needs its own opcode."""
+    for kind in (1, 15):
         for flags in range(5):
             record = jute.multi_record((kind, jute.create_record("/a", b"", flags)))
             assert decoded(14, record).operations == (rq.Create("/a", b"", OPEN, flags, 0),)
@@ -407,9 +416,9 @@ def test_what_spoils_a_multi_read(operation: tuple[int, bytes]) -> None:
 def test_as_many_operations_as_allowed() -> None:
     """One more is refused, without decoding what follows."""
     operation = (13, text("/") + i32(-1))
-    found = decoded(14, jute.multi_record(*[operation] * TXN_OPERATIONS_MAX))
-    assert len(found.operations) == TXN_OPERATIONS_MAX
-    record = jute.multi_record(*[operation] * TXN_OPERATIONS_MAX, (13, b""))
+    found = decoded(14, jute.multi_record(*[operation] * MULTI_OPERATIONS_MAX))
+    assert len(found.operations) == MULTI_OPERATIONS_MAX
+    record = jute.multi_record(*[operation] * MULTI_OPERATIONS_MAX, (13, b""))
     assert isinstance(decoded(14, record), TooLargeError)
 
 

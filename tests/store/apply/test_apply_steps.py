@@ -19,9 +19,9 @@ from coord.model.errors import (
     NewerFormatError,
     StorageError,
 )
+from coord.model.features import LEVEL_1_EPHEMERALS_MAX
 from coord.model.limits import (
     DIGEST_SAMPLE_ENTRIES,
-    EPHEMERALS_PER_SESSION_MAX,
     RESULTS_AFTER_END_MS,
 )
 from coord.model.znode import CreateMode
@@ -167,7 +167,7 @@ def test_the_end_of_a_session_with_all_its_ephemerals_pauses(log: Log) -> None:
     """10,000 deletes of one entry, one revision, nothing left."""
     session = log.open_session()
     create = requests.Create("/e", b"", OPEN, int(CreateMode.EPHEMERAL_SEQUENTIAL), 0)
-    count = EPHEMERALS_PER_SESSION_MAX
+    count = LEVEL_1_EPHEMERALS_MAX
     per_entry = 1_000
     for seq in range(1, count // per_entry + 1):
         multi = requests.Multi((create,) * per_entry)

@@ -8,10 +8,9 @@ import pytest
 from coord.model import errors
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import TransactionError
+from coord.model.features import LEVEL_1
 from coord.model.limits import (
-    ACL_ENTRIES_MAX,
     TXN_BYTES_MAX,
-    TXN_HISTORY_BYTES_MAX,
     TXN_OPERATIONS_MAX,
 )
 from coord.model.requests import (
@@ -225,7 +224,9 @@ def _command_with(operations: list[list[object]]) -> bytes:
 
 def test_a_short_transaction_leaves_no_gigabytes_of_history(log: Log) -> None:
     """A node with a large ACL, written a thousand times, would be kept a thousand times."""
-    others = (Acl(ALL, "digest", f"{who:03}:" + "x" * 240) for who in range(ACL_ENTRIES_MAX - 1))
+    others = (
+        Acl(ALL, "digest", f"{who:03}:" + "x" * 240) for who in range(LEVEL_1.acl_entries - 1)
+    )
     acl = (*OPEN, *others)
     log.multi(Create("/a", b"", acl, 0, 0))
     before = contents(log.env)
@@ -233,6 +234,6 @@ def test_a_short_transaction_leaves_no_gigabytes_of_history(log: Log) -> None:
     assert refused.code == TransactionError.code
     codes = refused.body[1]
     failed = codes.index(errors.TooLargeError.code)
-    assert failed * 2 * 240 * ACL_ENTRIES_MAX < TXN_HISTORY_BYTES_MAX
+    assert failed * 2 * 240 * LEVEL_1.acl_entries < LEVEL_1.txn_history_bytes
     assert contents(log.env)["nodes"] == before["nodes"]
     assert log.multi(*[Set("/a", b"", -1)] * failed).code == 0

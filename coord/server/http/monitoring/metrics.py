@@ -246,6 +246,8 @@ def _labelled(facts: Facts, http: Mapping[tuple[str, int], int]) -> Iterator[Met
         ["operation"],
         _by_operation(traffic.slow),
     )
+    hits = [([name], count) for name, count in sorted(traffic.limits.counts.items())]
+    yield _counter_family("limit_hits", "Requests refused by a limit", ["limit"], hits)
     timed = sorted((operation_of(kind), it) for kind, it in traffic.by_kind.items())
     yield _histogram_family(
         "operation_seconds",

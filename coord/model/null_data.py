@@ -1,0 +1,14 @@
+"""ZooKeeper's null data. It is an empty value to all code that does not test for its identity."""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+class _NullData(bytes):
+    """CPython shares one plain empty ``bytes`` object, so a distinct one needs a subclass."""
+
+    __slots__ = ()
+
+
+NULL_DATA: Final[bytes] = _NullData()

@@ -1,0 +1,56 @@
+"""Counts and logs the requests that a limit has refused."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model.errors import OK, CoordError, LimitError, TooLargeError, TransactionError
+
+if TYPE_CHECKING:
+    from coord.node.gateway.connection import Connection
+    from coord.node.ports import Clock
+
+log = logging.getLogger(__name__)
+
+SILENCE_MS: Final = 10_000
+"""Each limit is logged at most this often."""
+LOGGED_CHARS_MAX: Final = 300
+_CODES: Final = frozenset({TooLargeError.code, LimitError.code})
+REFUSED_EARLIER: Final = "limit exceeded: "
+"""Starts the message of a write that the gateway has already counted."""
+
+
+class LimitHits:
+    """``counts``: refusals on this server, by the name of the limit."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.counts: dict[str, int] = {}
+        self._clock = clock
+        self._logged_ms: dict[str, int] = {}
+
+    def refused(self, conn: Connection, error: CoordError) -> None:
+        """Record an error if a limit caused it."""
+        if error.limit or error.code in _CODES:
+            self._record(conn, error.limit or "other", str(error))
+
+    def applied(self, conn: Connection, code: int, body: tuple[Any, ...]) -> None:
+        """Record the result of a failed write if a limit of apply caused it."""
+        if code == TransactionError.code:
+            code = next(each for each in body[1] if each != OK)
+        if code in _CODES and REFUSED_EARLIER not in body[0]:
+            self._record(conn, "write_size" if code == TooLargeError.code else "other", body[0])
+
+    def _record(self, conn: Connection, limit: str, why: str) -> None:
+        self.counts[limit] = self.counts.get(limit, 0) + 1
+        now_ms = self._clock.monotonic_ms()
+        if now_ms - self._logged_ms.get(limit, now_ms - SILENCE_MS) >= SILENCE_MS:
+            self._logged_ms[limit] = now_ms
+            fields = {
+                "limit": limit,
+                "why": why[:LOGGED_CHARS_MAX],
+                "session": f"{conn.session:#x}",
+                "address": conn.address,
+                "count": self.counts[limit],
+            }
+            log.warning("a request exceeded a limit", extra=fields)

@@ -1,0 +1,81 @@
+"""Collects the parts of a write that is too large for one log entry.
+
+Parts wait in the ``facts`` table, so snapshots and restarts keep them. Only a session's next write
+can have parts there. They are deleted when they are joined, when another write's first part
+arrives, or when the session ends.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Generator
+from typing import Any, Final
+
+import msgpack
+
+from coord.model import requests
+from coord.model.errors import SequenceGapError
+from coord.store.apply.batch import Run, obstacle
+from coord.store.tables.schema import CRC_BYTES
+
+_KEY: Final = struct.Struct(">6sQH")
+_WRITE: Final = struct.Struct(">QQ")
+"""Generation and seq, in front of each part."""
+
+
+def keep_part(run: Run, session: int, generation: int, seq: int, number: int, part: bytes) -> None:
+    """Store a part if it is the next one missing. A resent or stray part has no effect."""
+    row = run.sessions.get(session)
+    if row is None or (row.generation, row.last_seq + 1) != (generation, seq):
+        return
+    write = _WRITE.pack(generation, seq)
+    if _has(run, session, number, write):
+        return
+    if number == 0:
+        drop_parts(run, session)
+    elif not _has(run, session, number - 1, write):
+        return
+    run.put("facts", _key(session, number), write + part)
+
+
+def join_parts(
+    run: Run, session: int, generation: int, seq: int, count: int
+) -> Generator[None, None, list[Any] | None]:
+    """The fields of the whole write. None if it cannot be applied; its result is then reported."""
+    row = run.sessions.get(session)
+    # The write's own acknowledgement is in its parts, and is checked when it is applied.
+    refused = obstacle(row, generation, seq, seq - 1, run.limits.writes_in_flight)
+    if refused is None and not _has(run, session, count - 1, _WRITE.pack(generation, seq)):
+        refused = SequenceGapError.code, (f"parts of write {seq} are missing",)
+    if refused is not None:
+        run.answer(requests.MULTI, session, generation, seq, *refused)
+        return None
+    parts: list[memoryview] = []
+    for number in range(count):
+        record = run.others("facts").load(_key(session, number))
+        assert record is not None, "parts are stored in order"
+        parts.append(memoryview(record)[CRC_BYTES + _WRITE.size :])
+        run.drop("facts", _key(session, number))
+        yield
+    whole = b"".join(parts)
+    yield
+    fields: list[Any] = msgpack.unpackb(whole)
+    yield
+    return fields
+
+
+def drop_parts(run: Run, session: int) -> None:
+    """Delete the parts of a write that was never completed."""
+    number = 0
+    while run.others("facts").load(_key(session, number)) is not None:
+        run.drop("facts", _key(session, number))
+        number += 1
+
+
+def _has(run: Run, session: int, number: int, write: bytes) -> bool:
+    record = run.others("facts").load(_key(session, number))
+    return record is not None and record.startswith(write, CRC_BYTES)
+
+
+def _key(session: int, number: int) -> bytes:
+    return _KEY.pack(b"parts/", session, number)
