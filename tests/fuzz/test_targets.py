@@ -66,6 +66,7 @@ def _descriptor_with(field, value):
 
 
 FINDINGS = {
+    "list as an error code": ("native-client", FRAMED + msgpack.packb([-4, 4, 9, [], "gone"])),
     "list as a map key": ("peer", FRAMED + b"\x81\x90\x01"),
     "changes are no list": ("redo", _redo_with(changes=7)),
     "incomplete change": ("redo", _redo_with(changes=["log", b"key"])),

@@ -9,6 +9,7 @@ import msgpack
 from coord.model import requests
 from coord.model.acl import OPEN
 from coord.model.commands import KIND_OF
+from coord.model.decoding import checked_fields
 from coord.model.error_text import describe
 from coord.model.errors import (
     BadArgumentsError,
@@ -203,7 +204,7 @@ def _message(fields: Any) -> Incoming:
     if kind == NOTICE:
         return NoticePush(revision, *body[:2])
     if kind == CANCELLED:
-        return CancelledPush(second, revision, *body[:2])
+        return CancelledPush(second, revision, *checked_fields(body[:2], int, str, signed=True))
     raise ProtocolError(f"the server sent a message of unknown kind {kind}")
 
 
