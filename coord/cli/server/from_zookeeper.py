@@ -167,6 +167,7 @@ def _write(target: Path, text: str) -> None:
     if os.path.lexists(target):
         raise ConfigError(f"{target} already exists: remove it, or choose another --output")
     try:
+        target.parent.mkdir(parents=True, exist_ok=True)
         replace_file(target, text.encode(), mode=0o644)
     except OSError as error:
         raise ConfigError(f"cannot write {target}: {error.strerror}") from error

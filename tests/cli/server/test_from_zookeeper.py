@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-import subprocess
 import sys
 import tomllib
 
@@ -51,9 +51,9 @@ def translated(text, *flags):
 def test_an_ensemble_is_translated(tmp_path):
     """The file loads, and keeps the addresses and session timeouts that clients rely on."""
     directory = str(tmp_path / 'a "b"\\\n\x7fé')
-    result = run(ENSEMBLE + "initLimit=10\nmystery=1\n", "--dir", directory, "-o", "coord.toml")
+    result = run(ENSEMBLE + "initLimit=10\nmystery=1\n", "--dir", directory, "-o", "etc/coord.toml")
 
-    assert tomllib.loads((tmp_path / "coord.toml").read_text()) == {
+    assert tomllib.loads((tmp_path / "etc/coord.toml").read_text()) == {
         "node": {
             "id": 2, "dir": directory, "client": "0.0.0.0:2181", "peer": "b.example:2888",
             "http": "0.0.0.0:8080", "http_names": ["b.example"],
@@ -63,7 +63,7 @@ def test_an_ensemble_is_translated(tmp_path):
         "peers": {"insecure": True},
         "sessions": {"timeout_ms_min": 4_000, "timeout_ms_max": 40_000},
     }  # fmt: skip
-    assert load({}, {}, tmp_path / "coord.toml").node.id == 2
+    assert load({}, {}, tmp_path / "etc/coord.toml").node.id == 2
     omitted = [line.split(": ")[1] for line in result.stderr.splitlines() if "not carried" in line]
     assert omitted == ["dataDir", "initLimit", "mystery"]
 
@@ -210,7 +210,8 @@ async def test_the_files_start_a_cluster(tmp_path, monkeypatch):
         own = f"clientPortAddress=127.0.0.1\nclientPort={node.address[1]}\n"
         admin = f"admin.serverPort={free_port()}\n"
         run(lines + own + admin, f"--id={n}", f"--dir={node.directory}", f"-o{n}.toml")
-    subprocess.run([*command, "1.toml", "--check"], check=True, capture_output=True)  # noqa: ASYNC221
+    check = await asyncio.create_subprocess_exec(*command, "1.toml", "--check")
+    assert await check.wait() == 0
     try:
         cluster.start()
         wanted = [f";{node.client}" for node in cluster.nodes.values()]
