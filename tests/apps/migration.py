@@ -1,0 +1,132 @@
+"""Move a running Patroni cluster from ZooKeeper to coord, by docs/operations/migrate.md."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+from tests.apps.harness import owners, repeat_for, running, say, wait_for
+from tests.apps.patroni import LOCK, RETRY_TIMEOUT_S, TTL_S, database
+from tests.differential.servers import JAR
+from tests.integration.processes import HOST, four_letter_word, free_port, is_serving
+
+COORD = (sys.executable, "-m", "coord")
+ZOOKEEPER = (
+    "java", "-Xmx96m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", JAR,
+    "org.apache.zookeeper.server.quorum.QuorumPeerMain",
+)  # fmt: skip
+
+
+class Host:
+    """The files and the one server process of a ZooKeeper host."""
+
+    def __init__(self, directory, number):
+        self.home = directory / f"host-{number}"
+        self.data, self.zoo_cfg = self.home / "zookeeper", self.home / "zoo.cfg"
+        self.config = self.home / "coord.toml"
+        self.port = free_port()
+        self.address = f"{HOST}:{self.port}"
+        self.line = f"server.{number}={HOST}:{free_port()}:{free_port()}\n"
+        self.process = None
+        self.data.mkdir(parents=True)
+        (self.data / "myid").write_text(f"{number}\n")
+
+    def start_zookeeper(self, stack, hosts):
+        """Start it with the timeouts of ZooKeeper's sample configuration."""
+        self.zoo_cfg.write_text(
+            f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={self.data}\n"
+            f"clientPort={self.port}\nclientPortAddress={HOST}\nadmin.enableServer=false\n"
+            + "".join(host.line for host in hosts)
+        )
+        log = self.home / "zookeeper.log"
+        self.process = stack.enter_context(running([*ZOOKEEPER, self.zoo_cfg], log))
+
+    def start_coord(self, stack):
+        """Start it from the translated configuration."""
+        command = [*COORD, "serve", "--config", self.config]
+        self.process = stack.enter_context(running(command, self.home / "coord.log"))
+
+    def stop(self):
+        """Stop the server as a service manager would."""
+        self.process.terminate()
+        self.process.wait()
+
+    def has_mode(self, *modes):
+        """Whether ``srvr`` reports one of these modes."""
+        reply = four_letter_word(self.address, b"srvr")
+        return any(f"Mode: {mode}" in reply for mode in modes)
+
+
+def _run(*command):
+    subprocess.run(command, check=True, stdin=subprocess.DEVNULL)
+
+
+@contextmanager
+def _writing(db):
+    """Insert rows in the background. A failed insert is raised at the end."""
+    done = threading.Event()
+
+    def write():
+        while not done.wait(0.5):
+            db.write()
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            yield
+        finally:
+            done.set()
+        writer.result()
+
+
+def _cut_over(stack, hosts, leader):
+    began = time.monotonic()
+    for host in sorted(hosts, key=lambda host: host is leader):
+        host.stop()
+    _run(*COORD, "import", "zookeeper-files", leader.data, "--config", leader.config)
+    # As long as a large import takes. Unless paused, Patroni would now demote the primary.
+    threading.Event().wait(began + 2 * RETRY_TIMEOUT_S - time.monotonic())
+    for host in sorted(hosts, key=lambda host: host is not leader):
+        host.start_coord(stack)
+    wait_for("coord", partial(is_serving, leader.address))
+    say(f"coord serves, {time.monotonic() - began:.0f} s after ZooKeeper began to stop")
+
+
+def move_patroni(directory, program):
+    """The primary keeps its session, its lock and its clients, and Patroni's file is unchanged."""
+    hosts = [Host(directory, number) for number in (1, 2, 3)]
+    addresses = ",".join(host.address for host in hosts)
+    with ExitStack() as stack:
+        for host in hosts:
+            host.start_zookeeper(stack, hosts)
+        wait_for("ZooKeeper", lambda: all(is_serving(host.address) for host in hosts))
+        with database(directory, program, addresses) as db:
+            patronictl = (program.with_name("patronictl"), "-c", db.primary.home / "patroni.yml")
+            holder = owners(addresses, LOCK)
+            for host in hosts:
+                files = (host.zoo_cfg, "-o", host.config, "--dir", host.home / "coord")
+                _run(*COORD, "config", "from-zookeeper", *files)
+            (leader,) = (host for host in hosts if host.has_mode("leader"))
+            source = (leader.data, "--config", leader.config)
+            _run(*COORD, "import", "zookeeper-files", *source, "--dry-run")
+
+            with _writing(db):
+                _run(*patronictl, "pause", "--wait")
+                _cut_over(stack, hosts, leader)
+                wait_for("voters", lambda: all(it.has_mode("leader", "follower") for it in hosts))
+                _run(*COORD, "member", "list", "--hosts", addresses)
+                _run(*patronictl, "list")
+                _run(*patronictl, "resume", "--wait")
+                repeat_for(TTL_S + 10, db.primary.status)
+            assert owners(addresses, LOCK) == holder, "the primary lost its session"
+            db.check_no_failover()
+
+            next(host for host in hosts if host.has_mode("leader")).process.kill()
+            say("killed coord's leader")
+            repeat_for(5, db.write)
+            db.check_failover_works()
