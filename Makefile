@@ -21,6 +21,9 @@
 #   make jepsen-campaign  every workload and fault on 3 and 5 servers; takes hours, resumable
 #   make http-api         test the HTTP API against its OpenAPI description (EXAMPLES=100)
 #   make zk-differential  compare random sequences with a real ZooKeeper (SEQUENCES=2000 SEED=)
+#   make stress           every kind of request up to its limit, beside small writes; needs an idle
+#                         machine (STRESS='--scale 0.1')
+#   make apps             Patroni and SolrCloud through a leader kill (APPS='solr --solr PATH')
 #   make fuzz             fuzz the decoders, five minutes each (FUZZ='sasl --seconds 30')
 #   make compose-test     fault tests on the docker-compose.yml cluster
 #
@@ -76,7 +79,7 @@ INSTALL := $(BIN)/python -m pip install --quiet
 .PHONY: help docs run test test-long test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
-	image base-image demo-image compose-test demo fuzz
+	image base-image demo-image compose-test demo fuzz stress apps
 
 help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
@@ -223,6 +226,12 @@ jepsen-campaign: $(VENV)/.has-test
 	@$(BIN)/python -m jepsen_lite matrix --campaign --nodes 3,5 --time 60 --ok 500 --again 1 \
 	  --rate 300 --parallel $(WORKERS) \
 	  --ledger jepsen-runs/campaign.jsonl
+
+stress: $(VENV)/.has-test
+	@$(BIN)/python -m tests.stress $(STRESS)
+
+apps: $(VENV)/.has-test
+	@$(BIN)/python -m tests.apps $(APPS)
 
 fuzz: $(VENV)/.has-fuzzer
 	@$(BIN)/python -m tests.fuzz $(FUZZ)
