@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -29,6 +31,8 @@ class MemberView:
     """It votes once it has caught up."""
     error: str = ""
     """Why the node that answered cannot connect to it."""
+    lag: int | None = None
+    """Entries that it lacks. Only a leader knows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +111,7 @@ def _member(fields: dict[str, Any]) -> MemberView:
         bool(fields.get("reachable", True)),
         role == "joining",
         str(fields.get("error", "")),
+        fields.get("lag"),
     )
 
 
@@ -152,8 +157,12 @@ def require_one_cluster(views: Sequence[NodeView]) -> None:
         raise ConfigError("\n  ".join([found.headline, *found.reasons, *found.advice]))
 
 
-def diagnose(views: Sequence[NodeView]) -> Diagnosis:
-    """What the answers mean together."""
+def diagnose(views: Sequence[NodeView], *, believe_links: bool = False) -> Diagnosis:
+    """What the answers mean together.
+
+    ``believe_links``: also count members that only their peers can reach. Commands that remove
+    data or members need an answer from each.
+    """
     up = [view for view in views if view.is_up]
     if not up:
         return _nobody(views)
@@ -163,9 +172,12 @@ def diagnose(views: Sequence[NodeView]) -> Diagnosis:
     voters = [member.id for member in members if member.voter]
     # One that knows no members has lost its disk: it is not the voter whose id it has.
     voting = [view for view in up if view.id in voters and view.members]
-    leader = _leader(voting) if len(voting) > len(voters) // 2 else 0
-    if leader:
-        return _led(up, leader, members)
+    leader = _leader(voting) if voting else 0
+    hidden = _hidden(views, voting, leader) if believe_links else set()
+    present = hidden.union(view.id for view in voting).intersection(voters)
+    majority = len(voters) // 2 + 1
+    if leader and (len(voting) >= majority or (len(present) >= majority and leader in present)):
+        return _led(up, leader, members, hidden)
     waiting = [view for view in up if view.waiting]
     if waiting and not voters:
         return _waiting(waiting)
@@ -179,6 +191,24 @@ def _leader(voting: Sequence[NodeView]) -> int:
     leader = next((view.leader for view in voting if view.term == newest and view.leader), 0)
     denied = any(view.id == leader and view.role != "leader" for view in voting)
     return 0 if denied else leader
+
+
+def _hidden(views: Sequence[NodeView], voting: Sequence[NodeView], leader: int) -> set[int]:
+    """Members that did not answer us but are connected to the leader or one of its followers.
+
+    Their advertised addresses often work only inside a container network. If one refused our
+    connection, it is probably down, and only the leader is believed.
+    """
+    refused = {view.address for view in views if view.error == os.strerror(errno.ECONNREFUSED)}
+    witnesses = [view for view in voting if view.id == leader] or voting
+    linked = {
+        member.id
+        for view in witnesses
+        if leader and view.leader == leader
+        for member in view.members
+        if member.reachable and (member.lag is not None or member.client not in refused)
+    }
+    return linked - {view.id for view in views}
 
 
 def _nobody(views: Sequence[NodeView]) -> Diagnosis:
@@ -214,7 +244,9 @@ def _several_clusters(up: Sequence[NodeView]) -> Diagnosis:
     )
 
 
-def _led(answered: Sequence[NodeView], leader: int, members: Sequence[MemberView]) -> Diagnosis:
+def _led(
+    answered: Sequence[NodeView], leader: int, members: Sequence[MemberView], hidden: set[int]
+) -> Diagnosis:
     ids = {member.id for member in members}
     up = [view for view in answered if view.id in ids]
     # One that knows members without being one was removed; the others wait to be added.
@@ -224,7 +256,11 @@ def _led(answered: Sequence[NodeView], leader: int, members: Sequence[MemberView
     headline = f"healthy, led by server {leader}"
     if reasons:
         headline = f"serving, led by server {leader}, with alarms"
-    down = sorted(ids - {view.id for view in up})
+    if hidden:
+        headline = headline.replace("healthy", "serving")
+        reasons.append(f"{_nodes(sorted(hidden))}: connected to the cluster, but no answer here")
+        advice.append("to check every server, list addresses that work from here in --hosts")
+    down = sorted(ids - hidden - {view.id for view in up})
     if down:
         headline = f"serving, led by server {leader}, with members missing"
         reasons.append(f"{_nodes(down)} cannot be reached from here")
@@ -284,9 +320,9 @@ def _waiting(waiting: Sequence[NodeView]) -> Diagnosis:
         serving=False,
         healthy=False,
         leader=0,
-        headline="the cluster has not been bootstrapped yet",
+        headline="the servers are waiting to form or join a cluster",
         reasons=tuple(f"server {view.id}: {view.waiting}" for view in waiting),
-        advice=("to bootstrap, start all initial members with empty data directories",),
+        advice=("a new cluster starts once all of its initial members are running",),
     )
 
 

@@ -59,7 +59,7 @@ def status_command(target: Target) -> None:
     """
     answers = context.run(gather(target, requests.STATUS))
     views = sorted(map(NodeView.of, answers), key=lambda view: view.id or sys.maxsize)
-    found = diagnosis.diagnose(views)
+    found = diagnosis.diagnose(views, believe_links=True)
     warnings = tls_report.warnings(views, time.time())
     if target.as_json:
         output.json_line({**_as_json(answers, found), "warnings": warnings})

@@ -197,7 +197,7 @@ def test_cluster_that_was_never_founded() -> None:
     waiting = "server 3 has not been heard"
     found = diagnose([_up(1, members=[], why_no_leader=waiting), _down(2)])
 
-    assert found.headline == "the cluster has not been bootstrapped yet"
+    assert found.headline == "the servers are waiting to form or join a cluster"
     assert f"server 1: {waiting}" in found.reasons
 
 
@@ -228,3 +228,19 @@ def test_unknown_and_missing_keys_are_harmless() -> None:
     assert view.id == 1
     assert view.members == ()
     assert view.alarms == ()
+
+
+@pytest.mark.parametrize("leader", [1, 2])
+def test_names_that_resolve_only_inside_the_cluster(leader: int) -> None:
+    """The server that answers is believed about its peers, whether it leads or follows."""
+    unresolved = [_down(k, "Name or service not known") for k in (2, 3)]
+
+    def seen(*cut_off: int) -> Diagnosis:
+        return diagnose([_up(1, leader=leader, cut_off=cut_off), *unresolved], believe_links=True)
+
+    assert seen().serving
+    assert seen().headline == f"serving, led by server {leader}"
+    assert not any(word in _text(seen()) for word in ("restore", "start", "quorum"))
+    assert "start server 3" in _text(seen(3))
+    assert not seen(2, 3).serving
+    assert not diagnose([_up(1, leader=2), _down(2), _down(3)], believe_links=True).serving
