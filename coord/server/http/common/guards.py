@@ -21,6 +21,7 @@ HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Cache-Control": "no-store",
+    "X-Accel-Buffering": "no",  # Otherwise nginx holds back the events of a stream.
 }
 """No foreign scripts, no frames, no guessing of types, no copies left behind."""
 
@@ -58,13 +59,19 @@ def why_foreign(request: web.Request) -> str | None:
 
     Browsers say so (Fetch Metadata, and Origin with every change); other programs say nothing.
     """
-    if request.headers.get("Sec-Fetch-Site", "none") not in {"none", "same-origin"}:
+    site = request.headers.get("Sec-Fetch-Site", "none")
+    if site == "same-origin":
+        return None  # Only the browser can know this if a proxy has replaced the Host header.
+    if site != "none":
         return "cross-site requests are not allowed"
     origin = request.headers.get("Origin")
     if origin is not None and request.method not in _SAFE:
         scheme, _, host = origin.partition("://")
         if scheme not in {"http", "https"} or host.lower() != request.host.lower():
-            return f"cross-origin request from {origin[:200]} is not allowed"
+            return (
+                f"cross-origin request from {origin[:200]} is not allowed; a proxy must pass on"
+                " the Host header with its port"
+            )
     return None
 
 
