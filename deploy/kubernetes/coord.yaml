@@ -89,7 +89,9 @@ spec:
     matchLabels: {app.kubernetes.io/name: coord}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: coord}
+      # The alerts select job="coord". The usual pod scrape configuration copies pod labels; in a
+      # PodMonitor, set `jobLabel: job`.
+      labels: {app.kubernetes.io/name: coord, job: coord}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "2381"
@@ -130,6 +132,9 @@ spec:
           args:
             - >-
               if [ -e /etc/coord/tls/tls.crt ]; then export COORD_TLS_DIR=/etc/coord/tls; fi;
+              for name in coord "$HOSTNAME.coord-peers"; do
+              for suffix in "" ".$NAMESPACE" ".$NAMESPACE.svc" ".$NAMESPACE.svc.$CLUSTER_DOMAIN"; do
+              export COORD_NODE_HTTP_NAMES="$COORD_NODE_HTTP_NAMES,$name$suffix"; done; done;
               exec coord serve --json-logs --id "$((${HOSTNAME##*-} + 1))"
               --advertise-peer "$HOSTNAME.coord-peers:2281"
               --advertise-client "$HOSTNAME.coord-peers:2181"
@@ -139,8 +144,16 @@ spec:
                 1=coord-0.coord-peers:2281/coord-0.coord-peers:2181/coord-0.coord-peers:2381,
                 2=coord-1.coord-peers:2281/coord-1.coord-peers:2181/coord-1.coord-peers:2381,
                 3=coord-2.coord-peers:2281/coord-2.coord-peers:2181/coord-2.coord-peers:2381
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: CLUSTER_DOMAIN
+              value: cluster.local
+            # Add an Ingress's name here. The command adds the Service's and the pod's DNS names.
             - name: COORD_NODE_HTTP_NAMES
-              value: coord,coord-0.coord-peers,coord-1.coord-peers,coord-2.coord-peers
+              value: coord-peers
+            # The 10Gi volume also holds history, the log and snapshots. Raise both together.
+            - name: COORD_STORAGE_QUOTA_BYTES
+              value: 1GiB
             # Has no effect while TLS is required.
             - name: COORD_PEERS_INSECURE
               value: "true"
