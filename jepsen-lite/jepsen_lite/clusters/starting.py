@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -52,6 +53,11 @@ def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset(
     if settings.planted:
         _require_server_bug(settings.planted)
     if kind is not None:
+        if not all(map(find_spec, ("lmdb", "click"))):
+            raise ClusterError(
+                "starting coord servers needs the extra 'server'; in your coord checkout, run:"
+                " pip install '.[server]'"
+            )
         return kind(
             home.resolve(),
             count,
