@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -44,7 +45,7 @@ def replace_file(path: Path, data: bytes, *, mode: int, dir_fd: int | None = Non
 
     try:
         with open(temporary, "xb", opener=opener) as file:
-            if old is not None:
+            if sys.platform != "win32" and old is not None:
                 with contextlib.suppress(OSError):
                     os.fchown(file.fileno(), -1, old.st_gid)
                     os.fchown(file.fileno(), old.st_uid, -1)

@@ -30,7 +30,7 @@ class Notifier:
             return
         with (
             contextlib.suppress(OSError),
-            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as out,
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as out,
         ):
             out.sendto("\n".join(lines).encode(), self._address)
 

@@ -107,6 +107,7 @@ EXTRA_OF_MODULE: Final = {
     "rich": "cli",
     "uvloop": "server",
 }
+POSIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "termios"})
 
 
 class Root(click.Group):
@@ -190,6 +191,8 @@ class MissingExtraError(click.ClickException):
 
 def _missing_extra(command: str, error: ModuleNotFoundError) -> MissingExtraError:
     """Say which extra to install; a missing module of our own is a fault and stays one."""
+    if error.name in POSIX_MODULES:
+        return MissingExtraError(f"'coord {command}' needs Linux or macOS; on Windows, use WSL")
     extra = EXTRA_OF_MODULE.get((error.name or "").partition(".")[0])
     if extra is None:
         raise error

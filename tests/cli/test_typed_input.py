@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -68,3 +69,10 @@ def test_transaction_encodings():
 def test_version_flag():
     """It prints what the command prints."""
     assert _run("--version").output == _run("version").output != ""
+
+
+def test_a_posix_command_on_windows(monkeypatch):
+    """It names the platforms instead of printing a traceback."""
+    missing = ModuleNotFoundError(name="fcntl")
+    monkeypatch.setattr("coord.cli.root.importlib", Mock(import_module=Mock(side_effect=missing)))
+    assert "'coord lock' needs Linux or macOS" in _run("lock", "/a", "true").output

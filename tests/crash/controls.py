@@ -58,7 +58,7 @@ CONTROLS: Final[dict[str, Control]] = {
     ),
     "snapshot-not-synced": Control(
         "coord.store.recovery.snapshot_file",
-        "    os.fdatasync(file.fileno())\n",
+        "    sync_data(file.fileno())\n",
         "",
         is_recorded=True,
         workload="log_cuts",

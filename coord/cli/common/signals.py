@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Final
 
 STOP_SIGNALS: Final = tuple(
@@ -38,13 +38,18 @@ def signals(wanted: Iterable[signal.Signals] = STOP_SIGNALS) -> Iterator[Signals
     loop = asyncio.get_running_loop()
     arrived = Signals()
     held = tuple(number for number in wanted if not _is_nohup(number))
-    for number in held:
-        loop.add_signal_handler(number, arrived.arrive, int(number))
-    try:
-        yield arrived
-    finally:
+    with ExitStack() as handlers:
         for number in held:
-            loop.remove_signal_handler(number)
+            try:
+                loop.add_signal_handler(number, arrived.arrive, int(number))
+            except NotImplementedError:  # Windows
+                old = signal.signal(
+                    number, lambda n, _: loop.call_soon_threadsafe(arrived.arrive, n)
+                )
+                handlers.callback(signal.signal, number, old)
+            else:
+                handlers.callback(loop.remove_signal_handler, number)
+        yield arrived
 
 
 async def interrupted() -> int:

@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from coord.store.engine.durability import sync_all
+
 SUSPECT_FILE: Final = "suspect"
 _READ_BYTES: Final = 4096
 _SIGNAL: Final = "Fatal Python error: "
@@ -44,7 +46,7 @@ class Suspicion:
         with suppress(OSError), self.path.open("wb") as file:
             file.write(reason.replace("\n", " ").encode() + b"\n")
             file.flush()
-            os.fsync(file.fileno())
+            sync_all(file.fileno())
 
     def clear(self) -> None:
         """The log was examined and the tree built anew, if there was a reason to."""

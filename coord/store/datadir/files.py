@@ -21,6 +21,7 @@ from typing import Final
 
 from coord.model.errors import CoordError, CorruptionError, StorageError
 from coord.raft.types import SnapshotMeta
+from coord.store.engine.durability import sync_all
 from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.lmdb_kv import (
     DATA_FILE,
@@ -109,7 +110,7 @@ class DirectoryTrees:
                     source.copy_image(file.fileno())
                 finally:
                     source.close()
-                os.fsync(file.fileno())
+                sync_all(file.fileno())
             sync_directory(fresh)
             fresh.rename(place)
             sync_directory(self._directory)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import os
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
 from coord.model.errors import StorageError
 from coord.raft.types import NodeId
+from coord.store.engine.durability import sync_all
 from coord.store.engine.lmdb_kv import sync_directory
 
 FILE_NAME: Final = "former-cluster.json"
@@ -62,7 +62,7 @@ def write(directory: Path, former: FormerCluster) -> None:
             with draft.open("w", encoding="utf-8") as file:
                 json.dump(asdict(former), file)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_all(file.fileno())
             draft.replace(path)
         sync_directory(directory)
     except OSError as error:

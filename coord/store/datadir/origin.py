@@ -19,6 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from coord.store.engine.durability import sync_all
+
 ORIGIN_FILE: Final = "origin"
 _GET_GENERATION: Final = 0x80087601
 """FS_IOC_GETVERSION. Unlike inode numbers, it is not reused: a directory that is removed and copied
@@ -44,7 +46,7 @@ def claim(directory: Path) -> None:
     with suppress(OSError), (directory / ORIGIN_FILE).open("wb") as file:
         file.write(_name_of(file.fileno()))
         file.flush()
-        os.fsync(file.fileno())
+        sync_all(file.fileno())
 
 
 def _look(directory: Path) -> tuple[bytes, bytes]:

@@ -22,6 +22,7 @@ import msgpack
 from coord.model.decoding import checked_fields, first_value_bytes, unpack
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
 from coord.raft.types import SnapshotMeta
+from coord.store.engine.durability import sync_data
 from coord.store.tables.tree_metadata import TreeFacts
 
 SNAPSHOT_FORMAT: Final = 1
@@ -147,7 +148,7 @@ def write_snapshot(path: Path, image: BinaryIO, facts: TreeFacts) -> None:
 def _write_durably(file: BinaryIO, data: bytes) -> None:
     file.write(data)
     file.flush()
-    os.fdatasync(file.fileno())
+    sync_data(file.fileno())
 
 
 def open_sealed(name: str, data: bytes) -> tuple[bytes, TreeFacts, bytes]:

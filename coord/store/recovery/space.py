@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from coord.model.limits import MIB
+from coord.store.engine.durability import allocate
 
 RESERVE_FILE: Final = "reserve"
 _LOOK_EVERY_CALLS: Final = 256
@@ -46,7 +47,7 @@ class ReserveFile:
         """Allocate it; without success if the disk has no room or the process no descriptor."""
         try:
             with self._path.open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, self.size)
+                allocate(file.fileno(), self.size)
             self.held = True
         except OSError:
             self.give_up()
