@@ -19,6 +19,7 @@ from coord.model.errors import CoordError, OperationTimeoutError
 
 if TYPE_CHECKING:
     import ssl
+    from pathlib import Path
 
     from coord_client import Client
 
@@ -42,6 +43,7 @@ class Target:
     """Whether to keep connecting instead of failing after ``timeout_s``."""
     session: bool = True
     tls: ssl.SSLContext | None = None
+    auth_file: Path | None = None
 
 
 Opener = Callable[[Target], AbstractAsyncContextManager["Client"]]
@@ -102,8 +104,9 @@ def data_options(function: Callable[..., None]) -> Callable[..., None]:
     @credentials.auth_options
     @functools.wraps(function)
     def wrapper(target: Target, *args: Any, **kwargs: Any) -> None:
-        found = credentials.credentials_of(kwargs.pop("auth_file"), kwargs.pop("auth_user"))
-        function(replace(target, auth=found), *args, **kwargs)
+        file = kwargs.pop("auth_file")
+        found = credentials.credentials_of(file, kwargs.pop("auth_user"))
+        function(replace(target, auth=found, auth_file=file), *args, **kwargs)
 
     return wrapper
 
