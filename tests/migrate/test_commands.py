@@ -11,7 +11,7 @@ import pytest
 
 from coord.migrate.install import session_password
 from coord.migrate.transactions import CONTAINER_OWNER, TTL_OWNER
-from coord.model.limits import DATA_BYTES_MAX, NAME_BYTES_MAX
+from coord.model.limits import NAME_BYTES_MAX, VALUE_BYTES_MAX
 from tests.integration.processes import HOST, free_port, initial_members
 from tests.migrate.conftest import Target, coord, dump, kazoo
 from tests.migrate.files import SESSION, create, log, node, snapshot
@@ -28,12 +28,12 @@ def source(tmp_path, *nodes, sessions=()):
 def test_everything_that_cannot_be_stored_is_named(tmp_path, target):
     """Nothing is dropped or altered: the import fails until the znodes are excluded."""
     long_name = "/bad/" + "n" * (NAME_BYTES_MAX + 1)
-    nodes = node(long_name), node("/bad/null", None), node("/bad/big", bytes(DATA_BYTES_MAX + 1))
+    nodes = node(long_name), node("/bad/big", bytes(VALUE_BYTES_MAX + 1))
     directory = source(tmp_path, node("/bad"), *nodes, node("/bad/no-acl", acl=5))
 
     refused = coord("import", "zookeeper-files", directory, *target.flags, code=1)
 
-    for path in (long_name, "/bad/null", "/bad/big", "/bad/no-acl"):
+    for path in (long_name, "/bad/big", "/bad/no-acl"):
         assert f"{path}: " in refused.stderr
     assert target.is_empty
     done = coord(
@@ -134,6 +134,22 @@ def test_sessions_containers_and_ttls_go_on(tmp_path, target):
     )
     with kazoo(target.client) as client:
         assert sorted(client.get_children("/")) == ["fresh", "last", "unused", "zookeeper"]
+
+
+@pytest.mark.integration
+@pytest.mark.needs("kazoo")
+def test_large_values_and_long_timeouts_are_kept(tmp_path, target):
+    """They come from a ZooKeeper whose jute.maxbuffer and maxSessionTimeout were raised."""
+    value = bytes(range(256)) * 12_000
+    directory = source(tmp_path, node("/big", value), sessions=[(SESSION, 120_000)])
+    raised = ["--set", "sessions.timeout_ms_max=120000"]
+    coord("import", "zookeeper-files", directory, *target.flags, *raised)
+    target.serve()
+
+    with kazoo(target.client) as client:
+        assert client.get("/big")[0] == value
+    story = coord("why-session", SESSION, "--hosts", target.client, "--json")
+    assert json.loads(story.stdout)["timeout_ms"] == 120_000
 
 
 @pytest.mark.integration

@@ -98,6 +98,8 @@ def churn(client, rounds, seed):
 def fill(client, hosts):
     """A tree with every kind of znode, and a quota."""
     client.create("/app/static", b"text " * 9_000, makepath=True)
+    client.create("/app/null", None)
+    client.create(f"/app/{'long' * 1_000}/child", makepath=True)
     limits = b"count=-1,bytes=-1=;countHardLimit=2"
     client.create("/zookeeper/quota/limited/zookeeper_limits", limits, makepath=True)
     client.create("/zookeeper/quota/limited/zookeeper_stats", b"count=0,bytes=0")
@@ -151,6 +153,7 @@ def test_files_give_the_tree_that_zookeeper_served(zookeeper, target, compressio
         assert reconnected.wait(30)
         assert client.client_id == session
         assert dump(client) == before
+        assert client.get("/app/null")[0] is None
         assert client.set("/app", b"later").mzxid > last_zxid
         with pytest.raises(QuotaExceededError):
             client.create("/limited/two")

@@ -18,9 +18,9 @@ from typing import Final, cast
 from coord.model import acl as acls
 from coord.model import commands
 from coord.model.accounts import Accounts
-from coord.model.errors import BadArgumentsError, InvalidAclError, StorageError, TooLargeError
+from coord.model.errors import InvalidAclError, StorageError, TooLargeError
 from coord.model.features import FEATURE_LEVEL
-from coord.model.limits import DATA_BYTES_MAX, INLINE_DATA_BYTES_MAX, MIB
+from coord.model.limits import INLINE_DATA_BYTES_MAX, MIB, VALUE_BYTES_MAX
 from coord.model.paths import QUOTA, check_path
 from coord.model.znode import Stat
 from coord.raft.types import Incarnation, Member, MemberRole, Membership
@@ -124,22 +124,22 @@ class Loader:
     ) -> None:
         """Add a znode. Raises RequestError if the tree cannot hold it unchanged."""
         check_path(path)
+        flags = records.CONTAINER if is_container else records.TTL if ttl_ms else 0
         if data is None:
-            raise BadArgumentsError("its data is null, which coord cannot store")
-        if len(data) > DATA_BYTES_MAX:
-            raise TooLargeError(f"it has {len(data)} bytes; at most {DATA_BYTES_MAX} are allowed")
+            data, flags = b"", flags | records.NULL
+        if len(data) > VALUE_BYTES_MAX:
+            raise TooLargeError(f"it has {len(data)} bytes; at most {VALUE_BYTES_MAX} are allowed")
         raw, packed_acl, tables = path.encode(), _packed_acl(acl), self._tables
         key = self._keys.key(raw)
-        flags = records.CONTAINER if is_container else records.TTL if ttl_ms else 0
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= records.BLOB
             self._blobs += 1
             blob = blob_key(*divmod(self._blobs, 2**16))  # far below the first revision
             self._put(tables.blobs, blob, data)
             data = blob
+        # Log time starts at the wall clock, so the part of a TTL that has passed counts.
+        touched_ms = min(max(stat.mtime_ms, 0), self._wall_ms) if ttl_ms else 0
         if ttl_ms:
-            # Log time starts at the wall clock, so the time that has passed counts.
-            touched_ms = min(max(stat.mtime_ms, 0), self._wall_ms)
             data = records.TTL_FIELDS.pack(ttl_ms, touched_ms) + data
         head = records.NODE.pack(0, *stat, stat.mzxid, flags, len(packed_acl), len(raw))
         record = head + raw + packed_acl + data
