@@ -32,7 +32,7 @@ def require_local(directory: Path, mounts: Path = MOUNTS) -> None:
     if kind is not None and is_remote(kind):
         raise StorageError(
             f"{directory}: is on {kind}, where fsync and locks are unreliable; use a local "
-            "disk or set allow_remote_file_system"
+            "disk or set storage.allow_any_filesystem"
         )
 
 

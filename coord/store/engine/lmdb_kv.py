@@ -25,6 +25,7 @@ import lmdb.verify
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import MAP_BYTES
+from coord.store.engine.durability import sync_all
 from coord.store.engine.kv import ReadTxn, Table, WriteTxn
 from coord.store.engine.worker import outcome_of
 
@@ -315,7 +316,7 @@ def sync_directory(directory: Path) -> None:
     """Make the names in a directory durable (a rename is not before this)."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        sync_all(fd)
     finally:
         os.close(fd)
 
@@ -324,7 +325,7 @@ def sync_file(file: Path) -> None:
     """Make a file's content durable."""
     fd = os.open(file, os.O_RDONLY)
     try:
-        os.fsync(fd)
+        sync_all(fd)
     finally:
         os.close(fd)
 
