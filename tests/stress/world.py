@@ -165,6 +165,8 @@ def running_cluster(directory, count, *, profile):
     environment = {
         "COORD_LIMITS_CONNECTIONS_MAX": "12000",
         "COORD_LIMITS_CONNECTIONS_PER_ADDRESS_MAX": "12000",
+        "COORD_TREE_REAP_INTERVAL_MS": "1000",
+        "COORD_ZOOKEEPER_REQUEST_BYTES_MAX": "20MiB",
         "STRESS_PROFILE": "1" if profile else "",
     }
     try:
