@@ -284,6 +284,8 @@ def _failing_at(method, failing_path, error):
         return await original(path, level=level)
 
     setattr(client, method, read)
+    if method == "get" and error is NoAuthError:  # An ACL hides the Stat with the value.
+        client.exists = read
     return client
 
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -19,35 +19,69 @@ from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 
 if TYPE_CHECKING:
-    from coord_client import Client, Node
-
-T = TypeVar("T")
+    from coord_client import Client
 
 READS_AT_ONCE: Final = 64
 """Requests in flight while a subtree is read: enough to hide the round trip, not a burst."""
 
 
-async def _node(client: Client, path: str, level: ReadLevel) -> Node | None:
-    """The node, or None if it went while the listing was read."""
+@dataclass(slots=True)
+class Branch:
+    """A znode in the output. ``stat`` is None if permission to read it was denied.
+
+    ``data`` is also None on the way to a role's grant. ``hidden`` counts the children beyond the
+    depth limit.
+    """
+
+    path: str
+    stat: Stat | None = None
+    data: bytes | None = None
+    children: list[Branch] = field(default_factory=list)
+    hidden: int = 0
+
+    @property
+    def child_count(self) -> int:
+        """0 for an unreadable znode."""
+        return self.stat.num_children if self.stat else 0
+
+
+async def _read(client: Client, path: str, level: ReadLevel) -> Branch:
     try:
-        return await client.get(path, level=level)
+        node = await client.get(path, level=level)
+    except NoAuthError:
+        # A user can read the Stat, but not the value, of the ancestors of its grants.
+        stat = await client.exists(path, level=level)
+        if stat is None:
+            raise
+        return Branch(path, stat)
+    return Branch(path, node.stat, node.data)
+
+
+async def _read_child(client: Client, path: str, level: ReadLevel) -> Branch | None:
+    """None if the znode was deleted after it was listed."""
+    try:
+        return await _read(client, path, level)
+    except NoAuthError:
+        return Branch(path)
     except NoNodeError:
         return None
 
 
-async def _read_each(
-    read: Callable[[Client, str, ReadLevel], Awaitable[T | None]],
-    client: Client,
-    parent: str,
-    names: list[str],
-    level: ReadLevel,
-) -> list[T]:
-    found: list[T] = []
+async def _read_children(client: Client, parent: str, level: ReadLevel) -> list[Branch]:
+    names = await client.children(parent, level=level)
+    found: list[Branch] = []
     for start in range(0, len(names), READS_AT_ONCE):
         batch = [paths.join(parent, name) for name in names[start : start + READS_AT_ONCE]]
-        results = await asyncio.gather(*(read(client, path, level) for path in batch))
+        results = await asyncio.gather(*(_read_child(client, path, level) for path in batch))
         found += [result for result in results if result is not None]
     return found
+
+
+def _raise_if_denied(branches: list[Branch]) -> None:
+    denied = [branch.path for branch in branches if branch.stat is None]
+    if denied:
+        others = f" and {len(denied) - 1} more" if len(denied) > 1 else ""
+        raise NoAuthError(f"permission denied: cannot read {denied[0]}{others}")
 
 
 def _colour_of(stat: Stat) -> str | None:
@@ -69,89 +103,61 @@ def _colour_of(stat: Stat) -> str | None:
 @context.data_options
 def ls_command(target: Target, path: str, detailed: bool, level: ReadLevel) -> None:
     """List the children of the znode at PATH, by name."""
-
-    async def read(client: Client) -> tuple[list[str], list[Node]]:
-        names = await client.children(path, level=level)
-        if not detailed:
-            return names, []
-        return names, await _read_each(_node, client, path, names, level)
-
-    names, nodes = reading.call(target, level, read)
     if not detailed:
-        for name in names:
+        for name in reading.call(target, level, lambda client: client.children(path, level=level)):
             if target.as_json:
                 output.json_line({"path": paths.join(path, name)})
             else:
                 output.echo(name)
         return
+    branches = reading.call(target, level, lambda client: _read_children(client, path, level))
     if target.as_json:
-        for node in nodes:
-            output.json_line(_as_json(node))
-        return
+        for branch in branches:
+            output.json_line(_as_json(branch))
+    else:
+        _table(branches).show()
+    _raise_if_denied(branches)
+
+
+def _table(branches: list[Branch]) -> output.Table:
     table = output.Table(("name", "version", "bytes", "children", "modified (UTC)", "owner"))
-    for node in nodes:
-        stat = node.stat
+    for branch in branches:
+        name, stat = paths.name_of(branch.path), branch.stat
+        if stat is None:
+            table.add(output.Cell(name, output.BAD), "-", "-", "-", "permission denied", "")
+            continue
         table.add(
-            output.Cell(paths.name_of(node.path), _colour_of(stat)),
+            output.Cell(name, _colour_of(stat)),
             stat.version,
             stat.data_length,
             stat.num_children,
             output.moment(stat.mtime_ms),
             output.session_name(stat.ephemeral_owner),
         )
-    table.show()
+    return table
 
 
-def _as_json(node: Node) -> dict[str, Any]:
-    return {
-        "path": node.path,
-        **output.data_fields("value", node.data),
-        "stat": output.stat_fields(node.stat),
-    }
+def _as_json(branch: Branch) -> dict[str, Any]:
+    if branch.stat is None:
+        return {"path": branch.path, "error": "NoAuth"}
+    value = {} if branch.data is None else output.data_fields("value", branch.data)
+    return {"path": branch.path, **value, "stat": output.stat_fields(branch.stat)}
 
 
-@dataclass(slots=True)
-class Branch:
-    """A znode in the output. ``node`` is None if permission to read it was denied.
-
-    ``hidden`` counts the children beyond the depth limit.
-    """
-
-    path: str
-    node: Node | None
-    children: list[Branch] = field(default_factory=list)
-    hidden: int = 0
-
-    @property
-    def child_count(self) -> int:
-        """0 for an unreadable znode."""
-        return self.node.stat.num_children if self.node else 0
-
-
-async def _branch(client: Client, path: str, level: ReadLevel) -> Branch | None:
-    try:
-        node = await _node(client, path, level)
-    except NoAuthError:
-        return Branch(path, None)
-    return None if node is None else Branch(path, node)
-
-
-async def _grow(client: Client, root: Node, depth: int, level: ReadLevel) -> Branch:
+async def _grow(client: Client, path: str, depth: int, level: ReadLevel) -> Branch:
     """Read a subtree level by level, so that each level costs a few round trips."""
-    trunk = Branch(root.path, root)
+    trunk = await _read(client, path, level)
     tips = [trunk]
     while tips and depth > 0:
         parents = [branch for branch in tips if branch.child_count]
         tips = []
         for parent in parents:
             try:
-                names = await client.children(parent.path, level=level)
+                parent.children = await _read_children(client, parent.path, level)
             except NoAuthError:  # The ACL changed after the znode was read.
-                parent.node = None
-                continue
+                parent.stat = parent.data = None
             except NoNodeError:
                 continue
-            parent.children = await _read_each(_branch, client, parent.path, names, level)
             tips += parent.children
         depth -= 1
     for branch in tips:
@@ -172,12 +178,11 @@ def drawing(branch: Branch, *, values: bool) -> Iterator[str]:
 
 
 def _label(branch: Branch, *, values: bool) -> str:
-    node = branch.node
-    if node is None:
+    if branch.stat is None:
         return output.styled(f"{paths.name_of(branch.path)} [permission denied]", output.BAD)
-    text = output.styled(paths.name_of(node.path) or node.path, _colour_of(node.stat))
-    if values and node.data:
-        text += output.styled(f" = {output.shown(node.data)}", output.QUIET)
+    text = output.styled(paths.name_of(branch.path) or branch.path, _colour_of(branch.stat))
+    if values and branch.data:
+        text += output.styled(f" = {output.shown(branch.data)}", output.QUIET)
     if branch.hidden:
         text += output.styled(f" (+{branch.hidden})", output.QUIET)
     return text
@@ -210,26 +215,16 @@ def tree_command(target: Target, path: str, depth: int, values: bool, level: Rea
     The subtree is read in several requests, so it is not a consistent snapshot. Descendants that
     you cannot read are marked, and the exit code is then 1.
     """
-
-    async def read(client: Client) -> Branch:
-        return await _grow(client, await client.get(path, level=level), depth, level)
-
-    trunk = reading.call(target, level, read)
+    trunk = reading.call(target, level, lambda client: _grow(client, path, depth, level))
     branches = list(_walk(trunk))
     if target.as_json:
         for branch in branches:
-            if branch.node is None:
-                output.json_line({"path": branch.path, "error": "NoAuth"})
-            else:
-                output.json_line(_as_json(branch.node))
+            output.json_line(_as_json(branch))
     else:
-        value = output.shown(trunk.node.data) if values and trunk.node else ""
+        value = output.shown(trunk.data) if values and trunk.data is not None else ""
         output.echo(f"{path} {value}" if value else path)
         for line in drawing(trunk, values=values):
             click.echo(line)
         count = len(branches) - 1
         click.echo(f"{count} znode{'' if count == 1 else 's'}")
-    denied = [branch.path for branch in branches if branch.node is None]
-    if denied:
-        others = f" and {len(denied) - 1} more" if len(denied) > 1 else ""
-        raise NoAuthError(f"permission denied: cannot read {denied[0]}{others}")
+    _raise_if_denied(branches)

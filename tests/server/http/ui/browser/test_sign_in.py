@@ -32,6 +32,7 @@ def test_a_user_sees_its_part_of_the_tree_until_it_is_deleted(chromium, tmp_path
             page.get_by_label("Password").fill("secret")
             page.keyboard.press("Enter")
             page.get_by_role("tree").get_by_text("granted").wait_for()
+            page.get_by_text("only to paths below this znode").wait_for()
             assert page.get_by_text("withheld").count() == 0
 
             root.call(lambda it: it.admin.delete_user("ann"))

@@ -89,13 +89,23 @@ export class NodePane {
       this.problem = null;
     } catch (problem) {
       if (cancel.signal.aborted) return;
+      const isAncestor = problem.status === 403 && (await this.isListable(cancel.signal));
+      if (cancel.signal.aborted) return;
       this.node = null;
-      this.problem = problem;
+      this.problem = Object.assign(problem, { isAncestor });
     }
     this.rest = REST_TIMES * (performance.now() - began);
     this.loadedAt = performance.now();
     this.drawHead();
     this.drawBody();
+  }
+
+  /** A user can list, but not read, the ancestors of the paths that its roles grant. */
+  isListable(signal) {
+    return get(`/v1/children${escaped(this.path)}`, readQuery({ limit: 1, stats: false }), signal).then(
+      () => true,
+      () => false,
+    );
   }
 
   /** A node that changes all the time is read for a part of the time, however large it is. */
@@ -247,6 +257,8 @@ export class NodePane {
   }
 
   missing() {
+    if (this.problem.isAncestor)
+      return empty("Your roles grant access only to paths below this znode.", "Select one in the tree.");
     if (!this.problem.isMissing) return problemBox(this.problem, () => this.load());
     const isPast = app.asOf !== null;
     return empty(
