@@ -113,6 +113,7 @@ class Connector:
         """The host of the current or last connection."""
         self.failures: dict[Host, str] = {}
         """Why each host could not be used, last time it was tried."""
+        session.describe_failures = self.describe_failures
 
     def start(self) -> None:
         """Begin to dial, on the running loop."""
@@ -242,6 +243,9 @@ class Connector:
     def _failed(self, host: Host, why: str) -> None:
         log.debug("could not connect to %s: %s", host, why)
         self.failures[host] = why
+        if self._session.login_refusal:
+            # Retrying is right, because a server that lags may not know the credential yet.
+            self._warn(f"cannot reconnect, still trying: {self._session.login_refusal}")
         self._rotation.failed()
 
     def _dialling_ended(self, task: asyncio.Task[None]) -> None:
@@ -270,6 +274,7 @@ class Connector:
         if not self._is_proven and self._session.is_attached:
             self._is_proven = True
             self._rotation.succeeded()
+            self.failures.clear()
         self._after_input()
 
     def link_lost(self, link: Link, why: str) -> None:

@@ -106,6 +106,10 @@ class Session:
         self.drop_reason: str | None = None
         self.on_denied: Callable[[errors.CoordError], None] | None = None
         """Told when a server refuses the session because the client has not logged in."""
+        self.describe_failures: Callable[[], str] | None = None
+        """Says why the hosts could not be used, for the message of a timeout."""
+        self.login_refusal = ""
+        """Why a credential that worked before was refused, until the next attach."""
         self.attaches = 0
         """Counts successful attaches: a change tells the driver to renew its watches."""
         self.cluster = ""
@@ -444,6 +448,8 @@ class Session:
                     self.on_denied(reply.error())
                 self._session_refused(reply)
         elif self._credentials.is_about(reply) and (refusal := self._credentials.judged(reply)):
+            if isinstance(refusal, errors.AuthFailedError):
+                self.login_refusal = str(refusal)
             self._drop(f"the server refused the session: {refusal}")
 
     def _attached(self, reply: Reply, now_ms: int) -> None:
@@ -457,7 +463,7 @@ class Session:
             # Callers detect a lost session by its id. This one owns nothing and will time out.
             self._drop("the new cluster issued the id of an earlier session")
             return
-        self._met_stray = False
+        self._met_stray, self.login_refusal = False, ""
         self.session_id, self._secret, self.generation = session_id, secret, generation
         self.timeout_ms, self.info = timeout_ms, info
         drift_ppm = max(self._settings.drift_ppm, info.get("drift_ppm", 0))
@@ -605,6 +611,8 @@ class Session:
     def _sweep(self, now_ms: int) -> None:
         """Fail what is overdue; what remains gives the next deadline."""
         why = "the server is not responding" if self.is_attached else "no server could be reached"
+        if not self.is_attached and self.describe_failures is not None:
+            why += f" ({self.describe_failures()})"
         if self._returned:
             why = "the cluster is temporarily refusing requests"
         nearest = NEVER_MS

@@ -80,6 +80,9 @@ class Link(asyncio.Protocol):
             if data.startswith(TLS_REQUIRED):
                 self.abort(SERVER_REQUIRES_TLS)
                 return
+            if data.startswith(b"HTTP/"):
+                self.abort("protocol error: this is an HTTP port, not the server's client port")
+                return
         self._connector.received(self, data)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -93,6 +93,13 @@ async def serving(directory, **settings):
             await asyncio.sleep(0)
 
 
+async def test_an_http_port_is_named():
+    """Its reply would otherwise be read as a frame of a gigabyte."""
+    caller = Caller()
+    caller.link.data_received(b"HTTP/1.0 400 Bad Request\r\n")
+    assert "this is an HTTP port" in await caller.events.get()
+
+
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 async def test_large_messages_and_the_subject_arrive(pki, version):
     """Also under the strict verification that Python 3.13 uses by default."""
