@@ -25,6 +25,9 @@ TEXT_BYTES_MAX: Final = 1_024
 """A password, a granted path, a certificate subject or a description."""
 _TTL_MS_MAX: Final = 100 * 365 * 86_400_000
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
+_ATTRIBUTE: Final = r"(?:CN|C|DC|L|O|OU|ST|STREET|UID|[0-9.]+)=(?! )(?:\\.|[^,+=\\])*(?<![^\\] )"
+_SUBJECT: Final = re.compile(rf"{_ATTRIBUTE}(?:[,+]{_ATTRIBUTE})*")
+"""Subjects are compared as text, so another spelling, such as openssl's, would never match."""
 
 
 class Change(NamedTuple):
@@ -121,8 +124,11 @@ def _updated(accounts: Accounts, name: str, user: User, change: Change) -> User:
         user = user._replace(sasl=())
     if arguments.get("certificate") is not None:
         subject = _printable(arguments, "certificate")
-        if subject and "=" not in subject:
-            raise BadArgumentsError("certificate must be a subject such as CN=alice")
+        if subject and not _SUBJECT.fullmatch(subject):
+            raise BadArgumentsError(
+                "certificate must be a subject in RFC 2253 form, such as CN=alice or"
+                " CN=alice,O=Example, without spaces around ',' and '='"
+            )
         if accounts.subjects.get(subject, name) != name:
             raise NodeExistsError(f"{subject} belongs to user {accounts.subjects[subject]}")
         user = user._replace(certificate=subject)

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from coord.cli.common import credentials, exits
 from coord.cli.root import root
-from coord.model.errors import ConfigError
+from coord.model.errors import ConfigError, OperationTimeoutError
 from coord_client import connect
 from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 
@@ -37,6 +37,59 @@ def ready(hosts, **options):
             await wait_level_2(client)
 
     asyncio.run(wait())
+
+
+def test_listings_show_the_way_to_a_grant(coord_cluster):
+    """Without the values of ancestors. Only a znode that its ACL hides is an error."""
+    host = next(iter(coord_cluster.servers.values()))
+    ready(host)
+    admin = {"COORD_HOSTS": host}
+    for path in ("/teams", "/teams/blue", "/teams/blue/a", "/teams/red", "/other"):
+        run("create", path, "v", **admin)
+    run("role", "add", "blue", "--read", "/teams/blue", **admin)
+    run("user", "add", "ann", "--role", "blue", "--no-password", **admin)
+    ann = {**admin, "COORD_AUTH": run("token", "create", "ann", **admin).stdout}
+
+    assert run("tree", "--values", **ann).stdout.splitlines() == [
+        "/",
+        "└── teams",
+        "    └── blue = v",
+        "        └── a = v",
+        "3 znodes",
+    ]
+    listed = json.loads(run("ls", "-l", "--json", **ann).stdout)
+    assert (listed["path"], set(listed)) == ("/teams", {"path", "stat"})
+    assert "no role" in run("tree", "/other", code=exits.REFUSED, **ann).stderr
+    run("acl", "set", "/teams/blue/a", "sasl:bob:cdrwa", **admin)
+    denied = run("ls", "-l", "/teams/blue", code=exits.REFUSED, **ann)
+    assert denied.stdout.splitlines()[1].split() == ["a", "-", "-", "-", "permission", "denied"]
+
+
+def test_a_subject_that_could_never_match_is_refused(coord_cluster):
+    """Such as the forms that openssl prints."""
+    host = next(iter(coord_cluster.servers.values()))
+    ready(host)
+    add = ("user", "add", "--hosts", host, "--certificate")
+    for wrong in ("a", "CN = a", "CN=a, O=b", "CN=a ,O=b", "/CN=a", "subject=CN=a", "cn=a"):
+        assert "RFC 2253" in run(*add, wrong, "ann", code=exits.REFUSED).stderr
+    for number, right in enumerate(("CN=Ann Lee,O=A\\, B", "CN=\\ é\\ +UID=1", "1.2.3=#1601")):
+        run(*add, right, f"user{number}")
+
+
+async def test_a_client_reports_that_its_token_was_revoked(coord_cluster, caplog):
+    """It keeps reconnecting, which would otherwise look like an idle watch or an outage."""
+    host = next(iter(coord_cluster.servers.values()))
+    async with connect(host) as operator:
+        await wait_level_2(operator)
+        await operator.admin.add_user("ann", roles=["admin"])
+        token = await operator.admin.create_token("ann")
+        async with connect(host, auth=[("token", token)]) as ann:
+            await operator.admin.revoke_token(token.split("_")[1])
+            while "still trying: the token credential was refused" not in caplog.text:
+                await asyncio.sleep(0.01)
+            with pytest.raises(OperationTimeoutError, match="token credential was refused"):
+                await ann.get("/", timeout_s=0.05)
+    assert token not in caplog.text
 
 
 def test_an_operator_sets_up_and_revokes_a_user(coord_cluster):
