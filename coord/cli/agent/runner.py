@@ -84,7 +84,10 @@ async def _supervise(client: Client, task: Task, report: Report, arrived: Signal
 
 def export_connection(target: context.Target) -> None:
     """Make ``target`` the cluster of the commands that tasks created from now on run."""
-    _ = CONNECTION_VARIABLES.set({"COORD_HOSTS": target.hosts, **tls.environment_of(target.tls)})
+    variables = {"COORD_HOSTS": target.hosts, **tls.environment_of(target.tls)}
+    if target.auth_file is not None and target.auth_file.is_file():  # A pipe can be read only once.
+        variables["COORD_AUTH_FILE"] = str(target.auth_file.absolute())
+    _ = CONNECTION_VARIABLES.set(variables)
 
 
 @contextlib.contextmanager
