@@ -7,6 +7,7 @@ one event loop iteration are sent in one socket write.
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
 from typing import Final, Protocol
@@ -53,7 +54,7 @@ def boot_clock_ms() -> int:
 def _find_boot_clock() -> Callable[[], int]:
     for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"):  # the latter counts sleep on macOS
         number = getattr(time, name, None)
-        if number is not None:
+        if sys.platform != "win32" and number is not None:
             return lambda: time.clock_gettime_ns(number)
     return time.monotonic_ns
 
