@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from coord.model.errors import StorageError
+from coord.store.engine.durability import sync_all, sync_data
 from coord.store.log.redo_records import blocks_bytes
 
 REDO_FILE: Final = "redo"
@@ -41,7 +42,7 @@ class RedoFile:
         size = 2 * self.half_bytes
         if os.pwrite(self._fd, bytes(size), 0) != size:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        os.fsync(self._fd)
+        sync_all(self._fd)
 
     @property
     def position(self) -> int:
@@ -59,7 +60,7 @@ class RedoFile:
         try:
             written = os.pwrite(self._fd, record, self._at)
             if written == len(record):
-                os.fdatasync(self._fd)
+                sync_data(self._fd)
         except OSError as error:
             raise StorageError(f"{self.path}: commit failed: {error.strerror}") from error
         if written != len(record):
