@@ -111,9 +111,7 @@ class Raft:
         """The newest appended one, in force. Invariant: ``configurations[-1]``."""
         self.membership_changed = False
 
-        self.role = Role.FOLLOWER
-        self.is_leader = False
-        """Invariant: ``role is Role.LEADER``. A field, because nearly every step reads it."""
+        self.role, self.is_leader = Role.FOLLOWER, False  # Invariant: they change together.
         self.leader: NodeId = NO_NODE
         """Leader of ``term`` as far as known. Invariant: at most one per term."""
         self.votes: dict[NodeId, bool] = {}
