@@ -29,11 +29,13 @@ from coord.app.parts import Parts
 from coord.app.scrub import Scrubber
 from coord.app.supervision import Notifier, parent_has_ended
 from coord.app.takeover import Takeover
+from coord.app.waiting import WaitingResponder
 from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
 from coord.node.peers.bootstrap import Bootstrapper, Found, Join, Wait, hello_after
 from coord.server.listener import ClientListener
 from coord.store.datadir import former_cluster
+from coord.store.engine.file_system import kind_of
 from coord.store.engine.lmdb_kv import damage_of
 from coord.tls.acceptor import PENDING_MAX
 
@@ -92,6 +94,8 @@ def run(
             log.warning(
                 "peers are not authenticated: any host that can reach the peer port can change data"
             )
+        if kind_of(config.node.dir) in {"tmpfs", "ramfs"}:
+            log.warning("the data directory is in memory: restarting the host erases it")
         audit = sockets.enter_context(wiring.open_audit(config))
         suspicion = sockets.enter_context(fatal_signals.remembered(config.node.dir))
         application = Application(
@@ -155,6 +159,7 @@ class Application:
         self._audit = audit
         self._tls = tls
         self._acceptors = tls.acceptors if tls else {}
+        self._waiting = WaitingResponder(config.node.id, self._acceptors)
         self._reloading: asyncio.Task[None] | None = None
         self._config = config
         self._parts = parts
@@ -201,13 +206,14 @@ class Application:
         transport = wiring.make_transport(config, hello, self._parts, self._fatal, self._tls)
         self._start_reloading(loop)
         decision = None
-        if store.is_empty():
-            decision = await self._found_or_join(store, transport, peer)
-        else:
-            # A joining server trusts the membership in a hello only with its applied index.
-            transport.position = lambda: store.machine.applied_index
-            await _listening(transport.listen(peer), config.node.peer, "peer")
-            await self._take_over(transport)
+        async with self._waiting.answering(client, http):
+            if store.is_empty():
+                decision = await self._found_or_join(store, transport, peer)
+            else:
+                # A joining server trusts the membership in a hello only with its applied index.
+                transport.position = lambda: store.machine.applied_index
+                await _listening(transport.listen(peer), config.node.peer, "peer")
+                await self._take_over(transport)
         if self._stop_asked.is_set():
             transport.close()
             store.close(clean=True)
@@ -334,6 +340,7 @@ class Application:
             node.driver.tick()
 
     def _on_waiting(self, wait: Wait) -> None:
+        self._waiting.reason = wait.reason
         self._notifier.tell(f"STATUS={wait.reason}")
         log.log(logging.ERROR if wait.alarm else logging.INFO, "%s", wait.reason)
 

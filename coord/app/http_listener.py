@@ -7,6 +7,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from coord.app import binding, words
+from coord.config.loader import http_names
 
 if TYPE_CHECKING:
     import socket
@@ -39,7 +40,8 @@ async def start(
     from coord.server.http.monitoring.plaintext import require_tls  # noqa: PLC0415 - as above
 
     acceptor = tls.acceptors.get("http") if tls else None
-    names = tls.http_names if tls and acceptor else config.node.http_names
+    names = tls.http_names if tls and acceptor else set()
+    names.update(http_names(config))
     guards = [require_tls(acceptor.failures)] if acceptor and config.tls.http == "required" else []
     collector = words.make_collector(config, node, clients)
     listener = HttpDoor(node, names, config.node.http_trusted, guards, collector)

@@ -62,6 +62,16 @@ def describe(config: Config) -> list[tuple[str, str, str]]:
     ]
 
 
+def http_names(config: Config) -> set[str]:
+    """The names accepted in a Host header: ``node.http_names`` and this server's own."""
+    node = config.node
+    addresses = [node.http, node.advertise_client, node.advertise_peer]
+    for member in config.cluster.initial:
+        if member.id == node.id:
+            addresses += [member.peer, member.client, member.http]
+    return {*node.http_names, *(each.rpartition(":")[0].lower() for each in addresses if each)}
+
+
 def tls_files(config: Config) -> TlsFiles:
     """The server's certificate files. Raises ConfigError."""
     tls = config.tls

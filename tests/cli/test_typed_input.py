@@ -13,6 +13,7 @@ from coord import config
 from coord.cli.common.arguments import PATH, DurationType
 from coord.cli.data.txn_syntax import parse_line
 from coord.cli.root import root
+from coord.config.loader import http_names
 from coord.model.errors import BadArgumentsError
 
 
@@ -76,3 +77,15 @@ def test_a_posix_command_on_windows(monkeypatch):
     missing = ModuleNotFoundError(name="fcntl")
     monkeypatch.setattr("coord.cli.root.importlib", Mock(import_module=Mock(side_effect=missing)))
     assert "'coord lock' needs Linux or macOS" in _run("lock", "/a", "true").output
+
+
+def test_a_server_accepts_its_own_name(tmp_path):
+    """The name under which it is listed needs no entry in node.http_names; a peer's name does."""
+    settings = {
+        "node.id": 1,
+        "node.dir": str(tmp_path),
+        "cluster.initial": "1=127.0.0.1:1/127.0.0.1:2/One.example:3,2=127.0.0.1:4/two.example:5",
+    }
+    names = http_names(config.load({key: (it, key) for key, it in settings.items()}, {}, None))
+    assert "one.example" in names
+    assert "two.example" not in names

@@ -1,0 +1,127 @@
+"""Answer health probes and status requests while the server waits for its cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import coord
+from coord.app import binding
+from coord.model.errors import ProtocolError
+from coord.model.requests import STATUS, Admin, Auth
+from coord.protocol.native.server import NativeCodec
+
+if TYPE_CHECKING:
+    from coord.tls.acceptor import Acceptor
+
+QUIET_S: Final = 2.0
+"""An ordinary start is over by then, and early clients are refused as usual."""
+CONNECTION_S: Final = 5.0
+CONNECTIONS_MAX: Final = 256
+_READ_BYTES: Final = 16_384
+
+_Answer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+
+
+class WaitingResponder:
+    """Says why the server is not serving yet. It closes the connection on any other request."""
+
+    def __init__(self, node_id: int, acceptors: Mapping[str, Acceptor]) -> None:
+        self.reason = "starting"
+        self._node_id = node_id
+        self._acceptors = acceptors
+        self._servers: list[asyncio.Server] = []
+        self._open = 0
+
+    @contextlib.asynccontextmanager
+    async def answering(
+        self, client: socket.socket, http: socket.socket | None, quiet_s: float = QUIET_S
+    ) -> AsyncIterator[None]:
+        """Borrow the bound sockets for the block. Raises ConfigError at its end."""
+        starting = asyncio.create_task(self._start(client, http, quiet_s))
+        try:
+            yield
+        finally:
+            starting.cancel()
+            await asyncio.wait([starting])
+            for server in self._servers:
+                server.close()
+        if not starting.cancelled():
+            starting.result()
+
+    async def _start(
+        self, client: socket.socket, http: socket.socket | None, quiet_s: float
+    ) -> None:
+        await asyncio.sleep(quiet_s)
+        for name, sock, answer in (("client", client, self._native), ("http", http, self._http)):
+            if sock is None:
+                continue
+            accept: Callable[[], Any] = partial(self._protocol, answer)
+            if name in self._acceptors:
+                accept = self._acceptors[name].wrap(accept)
+            try:
+                # A duplicate, because closing a server closes its socket.
+                server = await asyncio.get_running_loop().create_server(accept, sock=sock.dup())
+            except OSError as error:
+                host, port = sock.getsockname()[:2]
+                raise binding.explained(error, f"{host}:{port}", name) from error
+            self._servers.append(server)
+
+    def _protocol(self, answer: _Answer) -> asyncio.Protocol:
+        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            self._open += 1
+            try:
+                with contextlib.suppress(
+                    OSError, EOFError, ProtocolError, asyncio.LimitOverrunError
+                ):
+                    if self._open <= CONNECTIONS_MAX:
+                        await asyncio.wait_for(answer(reader, writer), CONNECTION_S)
+            finally:
+                self._open -= 1
+                writer.close()
+
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(_READ_BYTES), serve)
+
+    async def _native(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        codec = NativeCodec()
+        while data := await reader.read(_READ_BYTES):
+            for xid, request, _, _ in codec.feed(data):
+                if isinstance(request, Admin) and request.op == STATUS:
+                    writer.write(codec.reply(xid, 0, (self._status(),)))
+                    return
+                if not isinstance(request, Auth):
+                    return
+                # `coord status` logs in first. This grants nothing: the status is all there is.
+                writer.write(codec.reply(xid, 0, ()))
+            await writer.drain()
+
+    def _status(self) -> dict[str, Any]:
+        counts = ("leader", "term", "commit", "applied", "applied_term", "sessions", "watches")
+        return {
+            "node": self._node_id,
+            "version": coord.__version__,
+            "cluster": "",
+            "role": "waiting",
+            "why_no_leader": self.reason,
+            "members": [],
+            **dict.fromkeys(counts, 0),
+        }
+
+    async def _http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        method, _, target = (await reader.readuntil(b"\r\n\r\n")).partition(b" ")
+        if target.startswith((b"/livez ", b"/livez?")):
+            status, fields = "200 OK", {"alive": True, "waiting": self.reason}
+        else:
+            check = {"check": "quorum", "ok": False, "says": self.reason}
+            status, fields = "503 Service Unavailable", {"ready": False, "checks": [check]}
+        body = json.dumps(fields).encode()
+        head = (
+            f"HTTP/1.1 {status}\r\nContent-Type: application/json\r\nCache-Control: no-store\r\n"
+            f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+        )
+        writer.write(head.encode() + (b"" if method == b"HEAD" else body))
