@@ -26,12 +26,33 @@ const REASONS = {
 export class SessionsView extends PollingView {
   constructor() {
     super("Sessions", 2000);
+    this.cursors = []; // The session after which each further page starts.
+  }
+
+  turn(cursors) {
+    this.cursors = cursors;
+    this.element.querySelector(".tall")?.scrollTo(0, 0);
+    this.refresh();
+  }
+
+  pager({ more, next }) {
+    const { cursors } = this;
+    if (!more && !cursors.length) return null;
+    const button = (label, isEnabled, to) =>
+      h("button.small", { type: "button", disabled: !isEnabled, onclick: () => this.turn(to) }, label);
+    return h(
+      "p.empty.small",
+      {},
+      button("Previous", cursors.length > 0, cursors.slice(0, -1)),
+      ` Page ${cursors.length + 1} `,
+      button("Next", more, [...cursors, next]),
+    );
   }
 
   async ask({ path }) {
     const chosen = path.slice(1);
     const [open, ended, one] = await Promise.all([
-      get("/v1/sessions", { limit: PAGE }),
+      get("/v1/sessions", { limit: PAGE, after: this.cursors.at(-1) ?? 0 }),
       get("/v1/sessions/ended", { limit: PAGE }),
       chosen
         ? get(`/v1/sessions/${encodeURIComponent(chosen)}`).catch((problem) => ({ problem, name: chosen }))
@@ -50,13 +71,13 @@ export class SessionsView extends PollingView {
         h(
           "span.muted",
           {},
-          `${count(open.total)} open, ${count(ended.sessions.length)} ended in the last ten minutes`,
+          `${count(open.total)} open, ${count(ended.sessions.length)}${ended.sessions.length < PAGE ? "" : " or more"} ended in the last ten minutes`,
         ),
       ),
       h(
         "div.columns.is-wide-first",
         {},
-        h("div.stack", {}, openPanel(open, chosen), endedPanel(ended, chosen)),
+        h("div.stack", {}, openPanel(open, chosen, this.pager(open)), endedPanel(ended, chosen)),
         one
           ? detail(one)
           : panel(
@@ -75,7 +96,7 @@ const goTo = (session) => () => {
   location.hash = address("sessions", `/${sessionName(session)}`);
 };
 
-function openPanel({ sessions, total, more }, chosen) {
+function openPanel({ sessions }, chosen, pager) {
   const headings = [
     ["Session"],
     ["Client"],
@@ -99,10 +120,7 @@ function openPanel({ sessions, total, more }, chosen) {
   const body = rows.length ? table("Open sessions", headings, rows) : empty("No session is open.");
   return panel(
     "Open",
-    [
-      h("div.tall", {}, body),
-      more ? h("p.empty.small", {}, `Showing the first ${count(sessions.length)} of ${count(total)}.`) : null,
-    ],
+    [h("div.tall", {}, body), pager],
     h("span.muted.small", {}, "here: attached to this server"),
   );
 }
