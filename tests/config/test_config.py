@@ -292,7 +292,7 @@ def test_a_missing_value_names_the_ways_to_give_it() -> None:
         ("node.http_names", [5], "must be a non-empty string"),
         ("node.http_trusted", "10.0.0.0/8,x", "'x' is not a network"),
         ("node.http", "nowhere", "port"),
-        ("zookeeper.request_bytes_max", "2MiB", "between 1KiB and 1280KiB"),
+        ("zookeeper.request_bytes_max", "33MiB", "between 1KiB and 32MiB"),
         ("zookeeper.super_digest_file", 7, "must be a non-empty string"),
         ("zookeeper.super_digest_file", "~nosuch/x", "unknown home directory"),
         ("node.dir", "~nosuch/x", "unknown home directory"),
