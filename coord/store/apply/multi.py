@@ -71,9 +71,10 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
             results.append((OK, *result))
         except RequestError as error:
             failure = error
-            break
         finally:
             tree.measured = None
+        if failure is not None:
+            break  # mypyc cannot compile a break inside try/finally.
         if not len(results) % STEP_OPERATIONS:
             yield
     _watch(tree, None)
