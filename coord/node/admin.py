@@ -59,7 +59,7 @@ HISTORY_BYTES_MAX: Final = LISTING_FRAME_BYTES_MAX // 2
 """Of values; the change that goes beyond is the answer's last."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
-(whether members that are not named stay)."""
+(whether members that are not named stay), and optionally ``addresses`` ([[id, peer, client]])."""
 LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER})
 FOR_OPERATORS: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL})
 """They change the cluster, or show data whatever its ACLs say."""
@@ -267,7 +267,7 @@ class Admin:
     def _do_member_change(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         del conn
         if arguments["action"] == RECONFIGURE:
-            return [self._keeper.reconfigure(*_reconfiguration(arguments))]
+            return [self._keeper.reconfigure(*_reconfiguration(arguments), _addresses(arguments))]
         action, node = _text(arguments, "action"), _integer(arguments, "id")
         before = tolerance(self._driver.raft.membership)
         after = tolerance(self._keeper.change(action, node))
@@ -449,6 +449,15 @@ def _text(arguments: dict[str, Any], name: str) -> str:
     if type(text) is not str:
         raise BadArgumentsError(f"{name} must be a string")
     return text
+
+
+def _addresses(arguments: dict[str, Any]) -> dict[int, tuple[str, str]]:
+    rows = arguments.get("addresses", [])
+    if type(rows) is not list or not all(
+        type(it) is list and list(map(type, it)) == [int, str, str] for it in rows
+    ):
+        raise BadArgumentsError("addresses must be a list of [id, peer, client]")
+    return {node: (peer, client) for node, peer, client in rows}
 
 
 def _reconfiguration(arguments: dict[str, Any]) -> tuple[dict[int, bool], list[int], bool]:

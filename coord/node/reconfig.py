@@ -1,8 +1,7 @@
 """Serves ZooKeeper's reconfig request, if enabled, and replies once the change is applied locally.
 
-Servers are identified by id. Addresses in the request are ignored in favour of those that each
-server advertises. As with ``coord member add``, a server must contact the cluster before it can be
-added.
+Servers are identified by id. The addresses in the request stand only until a server has started and
+advertises its own.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from coord.model.errors import (
     CoordError,
     ReconfigDisabledError,
 )
+from coord.model.networks import is_everywhere
 from coord.model.paths import CONFIG
 from coord.node.admin import RECONFIGURE
 from coord.node.gateway.connection import Pause, Phase
@@ -38,10 +38,12 @@ PARTICIPANT: Final = "participant"
 OBSERVER: Final = "observer"
 _IN_FORCE_MS_MAX: Final = 10_000
 _LOOK_MS: Final = 50
-_HOST: Final = r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)"
+_CLIENT_PORT: Final = "2181"
+_HOST: Final = r"(?:\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)"
 _SERVER: Final = re.compile(
-    rf"server\.(?P<id>[0-9]{{1,9}})={_HOST}:[0-9]{{1,5}}:[0-9]{{1,5}}"
-    rf"(:(?P<role>{PARTICIPANT}|{OBSERVER}))?(;({_HOST}:)?[0-9]{{1,5}})?"
+    rf"server\.(?P<id>[0-9]{{1,9}})=(?P<host>{_HOST}):(?P<port>[0-9]{{1,5}}):[0-9]{{1,5}}"
+    rf"(:(?P<role>{PARTICIPANT}|{OBSERVER}))?"
+    rf"(;((?P<client_host>{_HOST}):)?(?P<client_port>[0-9]{{1,5}}))?"
 )
 _VERSION: Final = re.compile(rb"^version=([0-9a-f]+)$", re.MULTILINE)
 
@@ -147,22 +149,34 @@ def wanted(request: rq.Reconfig) -> dict[str, Any]:
     return _arguments(joining, leaving, keep=True)
 
 
-def _arguments(joining: list[list[Any]], leaving: list[int], *, keep: bool) -> dict[str, Any]:
-    return {"action": RECONFIGURE, "joining": joining, "leaving": leaving, "keep": keep}
+def _arguments(servers: list[re.Match[str]], leaving: list[int], *, keep: bool) -> dict[str, Any]:
+    return {
+        "action": RECONFIGURE,
+        "joining": [[int(it["id"]), it["role"] != OBSERVER] for it in servers],
+        "addresses": [[int(it["id"]), f"{it['host']}:{it['port']}", _client(it)] for it in servers],
+        "leaving": leaving,
+        "keep": keep,
+    }
+
+
+def _client(server: re.Match[str]) -> str:
+    port = server["client_port"] or _CLIENT_PORT
+    named = f"{server['client_host'] or '0.0.0.0'}:{port}"  # noqa: S104 (ZooKeeper's default)
+    return f"{server['host']}:{port}" if is_everywhere(named) else named
 
 
 def _split(text: str) -> list[str]:
     return [part.strip() for part in re.split(r"[,\n]", text) if part.strip()]
 
 
-def _servers(text: str) -> list[list[Any]]:
-    """[[id, whether it votes]] of lines as /zookeeper/config has them."""
+def _servers(text: str) -> list[re.Match[str]]:
+    """Parse lines as /zookeeper/config has them."""
     found = []
     for line in _split(text):
         match = _SERVER.fullmatch(line)
         if match is None:
             raise BadArgumentsError(f"{line[:80]!r} is not server.ID=HOST:PORT:PORT[:ROLE];PORT")
-        found.append([int(match["id"]), match["role"] != OBSERVER])
+        found.append(match)
     return found
 
 

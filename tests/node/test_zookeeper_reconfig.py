@@ -117,6 +117,29 @@ def test_a_member_that_lost_its_disk_is_replaced_after_a_change_of_others() -> N
     assert [(it.id, it.incarnation) for it in raft.proposed[1].members[2:]] == [(3, 99), (4, 44)]
 
 
+@pytest.mark.parametrize(
+    ("line", "role", "client"),
+    [
+        ("server.4=h:1:2:observer;3", MemberRole.LEARNER, "h:3"),
+        ("server.4=h:1:2;0.0.0.0:3", MemberRole.JOINING, "h:3"),
+        ("server.4=h:1:2:observer;c:3", MemberRole.LEARNER, "c:3"),
+    ],
+)
+def test_a_server_can_be_added_before_it_starts(line: str, role: MemberRole, client: str) -> None:
+    """It cannot vote yet, and takes its place when it introduces itself."""
+    raft, keeping = keeper()
+    arguments = wanted(rq.Reconfig(line, "", "", -1))
+    addresses = {node: (peer, client) for node, peer, client in arguments["addresses"]}
+    keeping.reconfigure(dict(arguments["joining"]), [], True, addresses)
+    (raft.membership,) = raft.proposed
+    assert raft.membership.members[-1] == Member(NodeId(4), Incarnation(0), role, "h:1", client)
+    keeping.introduced(NodeId(4), hello(44))
+    keeping.upkeep()
+
+    joined = raft.proposed[-1].members[-1]
+    assert (joined.incarnation, joined.role) == (44, role)
+
+
 def test_who_is_not_named_leaves_if_all_are() -> None:
     """A whole list replaces the members."""
     raft, keeping = keeper()
@@ -202,7 +225,7 @@ def test_a_change_under_way_is_told(single: Single, monkeypatch: pytest.MonkeyPa
     ("request_", "err"),
     [
         (reconfig(ONE, version=99), -103),
-        (reconfig("server.9=h:1:2;3"), -8),
+        (reconfig("server.9=0.0.0.0:1:2;3"), -8),
         (reconfig(leaving="1"), -8),
         (reconfig(), -8),
     ],

@@ -11,7 +11,7 @@ If the same incarnation advertises different addresses, only its addresses are u
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import BadArgumentsError, MembershipError
 from coord.model.networks import is_everywhere
@@ -21,6 +21,10 @@ from coord.store.apply.published_members import can_dial
 
 if TYPE_CHECKING:
     from coord.node.core.driver import Driver
+
+AWAITED: Final = Incarnation(0)
+ADDRESS_CHARS_MAX: Final = 260
+"""The longest host name and a port."""
 
 
 class MembershipKeeper:
@@ -150,17 +154,26 @@ class MembershipKeeper:
             )
         return candidate
 
-    def reconfigure(self, joining: dict[int, bool], leaving: list[int], keep: bool) -> list[int]:
+    def reconfigure(
+        self,
+        joining: dict[int, bool],
+        leaving: list[int],
+        keep: bool,
+        addresses: dict[int, tuple[str, str]] | None = None,
+    ) -> list[int]:
         """Propose, as one change, that some leave and that others join as voters (True) or
         learners; members not named stay if ``keep`` says so. Returns the ids of all members then.
 
+        ``addresses``: (peer, client) of joining servers, used for those that are not running yet.
         Raises BadArgumentsError, or MembershipError if it is not possible now.
         """
         before = self._driver.raft.membership
         known = {int(member.id): member for member in before.members}
         after = {node: it for node, it in known.items() if keep and node not in leaving}
         for node, votes in joining.items():
-            after[node] = self._joined(node, known.get(node), votes=votes)
+            after[node] = self._joined(
+                node, known.get(node), (addresses or {}).get(node), votes=votes
+            )
         if not any(member.role is MemberRole.VOTER for member in after.values()):
             raise BadArgumentsError("at least one current voter must remain")
         ids = sorted(after)
@@ -169,14 +182,12 @@ class MembershipKeeper:
             self._propose(change)
         return ids
 
-    def _joined(self, node: int, known: Member | None, *, votes: bool) -> Member:
+    def _joined(
+        self, node: int, known: Member | None, addresses: tuple[str, str] | None, *, votes: bool
+    ) -> Member:
         """The member as it then is; one that is to vote does so once it has caught up."""
         if known is None:
-            candidate = self._introduced(NodeId(node))
-            if candidate is None:
-                raise BadArgumentsError(
-                    f"server {node} has not contacted the leader; start it first"
-                )
+            candidate = self._introduced(NodeId(node)) or _awaited(node, addresses)
             return replace(candidate, role=MemberRole.JOINING) if votes else candidate
         if votes and known.role is MemberRole.LEARNER:
             return replace(known, role=MemberRole.JOINING)
@@ -200,6 +211,19 @@ class MembershipKeeper:
             candidate = self._candidates.get(member.id)
             if candidate is not None and candidate.incarnation == member.incarnation:
                 del self._candidates[member.id]  # others with a member's id replace it later
+
+
+def _awaited(node: int, addresses: tuple[str, str] | None) -> Member:
+    """A learner that is not running yet. No data directory has its incarnation, so the server that
+    starts with its id replaces it, as after the loss of a disk."""
+    if addresses is None:
+        raise BadArgumentsError(f"server {node} has not contacted the leader; start it first")
+    peer, client = addresses
+    if node < 1 or not all(len(it) <= ADDRESS_CHARS_MAX and can_dial(it) for it in addresses):
+        raise BadArgumentsError(
+            f"server {node} needs a positive id and addresses that can be dialled"
+        )
+    return Member(NodeId(node), AWAITED, MemberRole.LEARNER, peer=peer, client=client)
 
 
 def tolerance(membership: Membership) -> tuple[int, int, int]:
