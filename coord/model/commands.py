@@ -37,6 +37,7 @@ EDIT_ACCOUNTS: Final = 307
 WRITE_PART: Final = 308
 JOIN_PARTS: Final = 309
 
+KIND_OF: Final = requests.KIND_OF
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
 
 
@@ -157,16 +158,3 @@ def decode(payload: bytes) -> tuple[int, int, list[Any]]:
     except (ValueError, struct.error, msgpack.UnpackException) as error:
         raise CorruptionError(f"a committed entry does not decode: {error}") from error
     return wall_ms, log_ms, fields
-
-
-KIND_OF: Final[dict[type, int]] = {
-    requests.Create: requests.CREATE,
-    requests.Delete: requests.DELETE,
-    requests.Set: requests.SET,
-    requests.SetAcl: requests.SET_ACL,
-    requests.Multi: requests.MULTI,
-    requests.Check: requests.CHECK,
-    requests.Compare: requests.COMPARE,
-    requests.Guard: requests.GUARD,
-    requests.Refuse: requests.REFUSE,
-}

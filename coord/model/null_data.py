@@ -10,5 +10,9 @@ class _NullData(bytes):
 
     __slots__ = ()
 
+    def __reduce__(self) -> str:
+        """Copies keep the identity."""
+        return "NULL_DATA"
+
 
 NULL_DATA: Final[bytes] = _NullData()

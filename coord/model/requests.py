@@ -373,3 +373,16 @@ Request = (
     | Connect
     | Admin
 )
+
+KIND_OF: Final[dict[type, int]] = {
+    Create: CREATE,
+    Delete: DELETE,
+    Set: SET,
+    SetAcl: SET_ACL,
+    Multi: MULTI,
+    Check: CHECK,
+    Compare: COMPARE,
+    Guard: GUARD,
+    Refuse: REFUSE,
+}
+"""The opcode of each write and of each operation of a transaction."""

@@ -16,6 +16,7 @@ from tests.compat.releases import CURRENT, HERE
 from tests.compat.servers import Server
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
+LONG_NAME = "/" + "n" * 1_000
 
 
 @contextlib.asynccontextmanager
@@ -56,7 +57,7 @@ async def test_released_program_runs(released_source, released, tmp_path):
 async def test_rolling_upgrade(released_source, tmp_path):
     """Under load, replicas stay equal and sessions stay open under leaders of either version.
 
-    Users are refused until the last old server has gone, and then it cannot come back.
+    Users and long names are refused until the last old server has gone, and then it cannot come back.
     """
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Server(tmp_path / f"data-{n}", n)) for n in (1, 2, 3)]
@@ -127,6 +128,8 @@ async def _assert_users_are_refused(server):
     async with server.superuser() as client:
         with pytest.raises(errors.UnimplementedError, match=r"need feature level 2.*upgrade"):
             await client.admin.add_role("readers")
+        with pytest.raises(errors.BadArgumentsError, match=r"feature level 2.*upgrade"):
+            await client.set(LONG_NAME, b"")
         assert (await client.admin.status())["feature_level"] == 1
 
 
@@ -134,6 +137,7 @@ async def _assert_users_work(servers):
     async with asyncio.timeout(60), servers[0].superuser() as client:
         while (await client.admin.status())["feature_level"] < 2:
             await client.sync()
+        assert await client.create(LONG_NAME)
         await client.admin.add_role("readers")
         await client.admin.grant("readers", "read", "/before")
         await client.admin.add_user("ann", password="compat", roles=["readers"])

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from tests.differential.compare import Difference, Side, compare
 from tests.differential.player import Player
 from tests.differential.sequences import sequences
-from tests.differential.servers import Coord, ZooKeeper
+from tests.differential.servers import IS_38, Coord, ZooKeeper
 from tests.differential.steps import Sequence, dumps, loads
 from tests.differential.table import Table
 
@@ -34,7 +34,7 @@ def both_servers(directory: Path) -> Iterator[tuple[Side, Side]]:
     """A ZooKeeper and a coord node, running."""
     with ZooKeeper(directory / "zookeeper") as zookeeper, Coord(directory / "coord") as coord:
         sides = (
-            Side(zookeeper.name, Player(zookeeper.address, checks_read_of_exists=False), True),
+            Side(zookeeper.name, Player(zookeeper.address, checks_read_of_exists=not IS_38), IS_38),
             Side(coord.name, Player(coord.address), False),
         )
         yield sides

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from tests.differential.sequences import OPEN, digest
+from tests.differential.servers import IS_38
 from tests.differential.steps import ROOT, Sequence, Step
 
 _CREATES: Final = {"create": 0, "create2": 1, "createContainer": 4, "createTTL": 5}
@@ -40,7 +41,7 @@ def _creation(name: str) -> list[tuple[str, dict[str, Any]]]:
         (name, _node("~/closed/a", flags)),
         (name, _node("~/ephemeral/a", flags)),
         (name, _node("~/a", flags, [[31, "nobody", ""]])),
-        (name, _node("~/a", 99)),
+        (name, _node("~/a", 99) if IS_38 else _node("~/open/..", flags)),
         (name, _node(f"~/made-by-{name}", flags)),
     ]
 

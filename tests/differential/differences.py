@@ -1,4 +1,4 @@
-"""Every known difference from ZooKeeper 3.8.0: what is written, and how it shows on both sides.
+"""Every known difference from ZooKeeper: what is written, and how it shows on both sides.
 
 Sequences are drawn so that they avoid these (``sequences.py``), or their outcomes are brought to
 one form (``normal.py``). Here each is provoked on its own. A difference that has gone, on either
@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from tests.differential import provocations
 from tests.differential.provocations import Address
+from tests.differential.servers import IS_38
 from tests.differential.steps import ROOT
 
 
@@ -33,6 +34,17 @@ class Difference(NamedTuple):
     measure: Callable[[Address], Any]
     zookeeper_38: Any
     coord: Any
+    zookeeper_39: Any = None
+    """Given only where it is neither 3.8's outcome nor, for a rule of 3.9, coord's."""
+
+    @property
+    def zookeeper(self) -> Any:
+        """The outcome on the ZooKeeper that is being compared."""
+        if IS_38:
+            return self.zookeeper_38
+        if self.zookeeper_39 is not None:
+            return self.zookeeper_39
+        return self.coord if self.rule.startswith("3.9") else self.zookeeper_38
 
 
 DIFFERENCES: Final = (
@@ -86,18 +98,27 @@ DIFFERENCES: Final = (
         coord=[-6, True],
     ),
     Difference(
-        "null data",
-        "coord: a node's data is bytes; null is stored as none",
-        provocations.null_data,
-        zookeeper_38=None,
-        coord=b"",
+        "create2 in a multi",
+        "3.9: its result has a Stat",
+        provocations.create2_in_multi,
+        zookeeper_38=1,
+        coord=15,
     ),
     Difference(
-        "permissions outside 0 to 31",
-        "coord: refused; ZooKeeper keeps bits that mean nothing",
-        provocations.odd_permissions,
-        zookeeper_38=[0, 0, 0],
-        coord=[-114, -114, -114],
+        "an unknown create flag in a multi",
+        "as in 3.8, it fails its own operation; 3.9 fails the multi as a whole",
+        provocations.unknown_flag_in_multi,
+        zookeeper_38=[0, -8],
+        coord=[0, -8],
+        zookeeper_39=[-5, None],
+    ),
+    Difference(
+        "createContainer with a persistent flag in a multi",
+        "as in 3.8, the flag decides and the znode is kept; 3.9 creates a container",
+        provocations.container_opcode_in_multi,
+        zookeeper_38=1,
+        coord=1,
+        zookeeper_39=15,
     ),
     Difference(
         "an ACL's null identity",
@@ -108,7 +129,7 @@ DIFFERENCES: Final = (
     ),
     Difference(
         "addresses of version 6 in ACLs",
-        "coord: accepted in the scheme ip",
+        "3.9: accepted in the scheme ip",
         provocations.address_of_version_6,
         zookeeper_38=-114,
         coord=0,
@@ -121,13 +142,6 @@ DIFFERENCES: Final = (
         coord=1,
     ),
     Difference(
-        "long names",
-        "coord: a name has at most 480 bytes",
-        provocations.long_names,
-        zookeeper_38=[0, 0],
-        coord=[0, -8],
-    ),
-    Difference(
         "re-arming on what may not be read",
         "coord: setWatches tells only those who may read; ZooKeeper tells that the node exists",
         provocations.rearmed_unreadable,
@@ -136,7 +150,7 @@ DIFFERENCES: Final = (
     ),
     Difference(
         "a TTL mode without a TTL behind a part of a multi that fails",
-        "coord: a part that cannot be read spoils the multi (−5) wherever it stands",
+        "3.9: a part that cannot be read spoils the multi (−5) wherever it stands",
         provocations.late_malformed_part,
         zookeeper_38=[-101, -2],
         coord=-5,

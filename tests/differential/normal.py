@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from tests.differential.jute import AclEntry, Stat
 from tests.differential.player import Outcome, Play
+from tests.differential.servers import IS_38
 from tests.differential.steps import CONNECTION_STEPS, ROOT, WRITES, Step, contract
 from tests.differential.wire import Event, Handshake, Reply
 
@@ -90,9 +91,6 @@ def _plain(value: Any, play: Play, ranks: dict[int, int]) -> Any:
             return _stat(value, play, ranks)
         case [AclEntry(), *_]:
             return _acl(value)
-        case [data, Stat() as stat] if data is None or isinstance(data, bytes):
-            # Null data is ZooKeeper's own; elsewhere it is empty (``differences.py``).
-            return [data or b"", _plain(stat, play, ranks)]
         case list():
             return [_plain(each, play, ranks) for each in value]
         case _:
@@ -130,9 +128,16 @@ def _own(step: Step, body: Any) -> Any:
         return body
     if "operations" in step.args and len(body) == len(step.args["operations"]):
         parts = zip(step.args["operations"], body, strict=True)
-        return [[*part[:2], _own(Step(0, *operation), part[2])] for operation, part in parts]
+        return [_part(Step(0, *operation), *part) for operation, part in parts]
     path = step.args.get("path", ROOT)
     return body if path is None or path.startswith(ROOT) else OUTSIDE
+
+
+def _part(step: Step, kind: int, error: int, body: Any) -> list[Any]:
+    """One result of a multi. 3.8 answers an ordinary create2 like a create (``differences.py``)."""
+    if IS_38 and step.name == "create2" and kind == 15 and step.args["flags"] < 4:
+        kind, body = 1, body[0]
+    return [kind, error, _own(step, body)]
 
 
 # --- zxids --------------------------------------------------------------------------------------

@@ -101,24 +101,24 @@ def check_alone(address: Address) -> Any:
         return [reply.err, wire.is_hung_up()]
 
 
-# --- coord differs from ZooKeeper -----------------------------------------------------------------
+def create2_in_multi(address: Address) -> Any:
+    """The kind of its result."""
+    return _result_kind(address, "create2")
 
 
-def null_data(address: Address) -> Any:
-    """What a node made with null data holds."""
-    create = Step(0, "create", _node("~/a") | {"data": None})
-    play = _played(address, create, Step(0, "getData", {"path": "~/a"}))
-    reply = play.outcomes[1].reply
+def container_opcode_in_multi(address: Address) -> Any:
+    """The kind of its result."""
+    return _result_kind(address, "createContainer")
+
+
+def _result_kind(address: Address, name: str) -> Any:
+    step = Step(0, "multi", {"operations": [[name, _node("~/a")]]})
+    reply = _played(address, step).outcomes[0].reply
     assert reply is not None
-    return reply.body[0]
+    return reply.body[0][0]
 
 
-def odd_permissions(address: Address) -> Any:
-    """The errors of permissions beyond the five that exist."""
-    acls = [[[perms, "world", "anyone"]] for perms in (32, 63, -1)]
-    return _errors(
-        address, *(Step(0, "create", _node(f"~/{i}", acl)) for i, acl in enumerate(acls))
-    )
+# --- coord differs from ZooKeeper -----------------------------------------------------------------
 
 
 def null_identity(address: Address) -> Any:
@@ -138,12 +138,6 @@ def auth_and_itself(address: Address) -> Any:
     reply = _played(address, _AS_ANN, create, ask).outcomes[-1].reply
     assert reply is not None
     return len(reply.body[0])
-
-
-def long_names(address: Address) -> Any:
-    """The errors of a name of 480 bytes and of one more."""
-    names = ["n" * 480, "n" * 481]
-    return _errors(address, *(Step(0, "create", _node(f"~/{name}")) for name in names))
 
 
 def rearmed_unreadable(address: Address) -> Any:
@@ -172,6 +166,14 @@ def null_paths(address: Address) -> Any:
         Step(0, "addWatch", {"path": None, "mode": 0}),
     ]
     return _errors(address, *steps)
+
+
+def unknown_flag_in_multi(address: Address) -> Any:
+    """The multi's error, and its part's."""
+    step = Step(0, "multi", {"operations": [["create", _node("~/a", flags=99)]]})
+    reply = _played(address, step).outcomes[0].reply
+    assert reply is not None
+    return [reply.err, reply.body and reply.body[0][1]]
 
 
 def null_path_in_multi(address: Address) -> Any:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 from tests.differential.operations import Args
+from tests.differential.servers import IS_38
 from tests.differential.steps import ROOT, SESSIONS, Sequence, Step
 from tests.differential.world import World
 
@@ -31,12 +32,11 @@ def digest(user: str, password: str) -> str:
 
 # --- vocabulary ---------------------------------------------------------------------------------
 
-NAME_MAX: Final = 469
-"""Leaves room for the digits of a sequential name within coord's 480 bytes."""
-_NAMES: Final = ["a", "b", "ü", "p", "n" * NAME_MAX]
+_NAMES: Final = ["a", "b", "ü", "p", "n" * 475, "n" * 2_000]
+"""A sequence number takes the shorter of the long names past the 480 bytes that a key holds."""
 _BAD_PATHS: Final = [
     "", "a", "a/b", "//", "~/", "~//a", "~/./a", "~/a/..", "~/a/", "~/x\0y", "~/x\x01y", "~/x\x7f",
-    "~/none/a", "~/a/none/b", None, None, None,
+    "~/\U0001f4c8", "~/none/a", "~/a/none/b", None, None, None,
 ]  # fmt: skip
 _RESERVED: Final = ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"]
 _DATA: Final = ["", "x", "some data", "\x00\xff", "long" * 500, None]
@@ -190,7 +190,7 @@ class _Drawing:
             return str(self._one(free))
         if self._world.ephemerals() and self.often(40):
             return f"{self._one(self._world.ephemerals())}/a"
-        room = [p for p in self._world.nodes if p != ROOT and len(p.rpartition("/")[2]) <= NAME_MAX]
+        room = [p for p in self._world.nodes if p != ROOT]
         return self._any_path(room, 50)
 
     def _acl(self, path: str | None) -> list[Any] | None:
@@ -235,6 +235,8 @@ class _Drawing:
             args = ARGUMENTS[name](self, session)
             if name != "createTTL" and args.get("flags") in {5, 6}:
                 args["flags"] = 9  # what a TTL mode without a TTL spoils differs
+            if not IS_38 and args.get("flags", 0) not in range(7):
+                args["flags"] = 4  # 3.9 fails the whole multi
             if name in {"setData", "check"} and args["path"] is None:
                 args["path"] = "a"  # and so does what a null path spoils
             operations.append([name, args])

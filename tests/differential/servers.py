@@ -7,6 +7,7 @@ here is about durability. Both know the same super user, who cleans up.
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import subprocess
 import time
@@ -25,9 +26,13 @@ from tests.integration.processes import (
 )
 
 JAR: Final = Path("/usr/share/java/zookeeper.jar")
+CLASSPATH: Final = os.environ.get("COORD_ZK_CLASSPATH") or str(JAR)
+"""Debian has ZooKeeper 3.8.0. Any other version must be 3.9 or later."""
+IS_38: Final = not os.environ.get("COORD_ZK_CLASSPATH")
 SUPER_USER: Final = "super"
 SUPER_PASSWORD: Final = "differential"
 SUPER_DIGEST: Final = digest_id(SUPER_USER, SUPER_PASSWORD)
+REQUEST_BYTES_MAX: Final = 0xFFFFF
 NO_REAPING_MS: Final = 3_600_000
 """Long enough that no znode is reaped while a sequence runs."""
 
@@ -40,7 +45,7 @@ log4j.appender.C.layout=org.apache.log4j.PatternLayout
 
 def is_zookeeper_installed() -> bool:
     """Whether Debian's package and a Java to run it are there."""
-    return JAR.exists() and shutil.which("java") is not None
+    return (JAR.exists() or not IS_38) and shutil.which("java") is not None
 
 
 class Server(Protocol):
@@ -64,7 +69,13 @@ class Server(Protocol):
 class ZooKeeper:
     """One standalone ZooKeeper."""
 
-    def __init__(self, directory: Path, reap_interval_ms: int = NO_REAPING_MS) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        reap_interval_ms: int = NO_REAPING_MS,
+        request_bytes_max: int = REQUEST_BYTES_MAX,
+    ) -> None:
+        self._request_bytes_max = request_bytes_max
         self.name = "zookeeper"
         self._reap_interval_ms = reap_interval_ms
         self.address = (HOST, free_port())
@@ -106,9 +117,10 @@ class ZooKeeper:
         return [
             "java", "-Xms64m", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
             "-Dzookeeper.forceSync=no", "-Dzookeeper.snapCount=1000000",
+            f"-Djute.maxbuffer={self._request_bytes_max}", "-Dzookeeper.extendedTypesEnabled=true",
             f"-Dznode.container.checkIntervalMs={self._reap_interval_ms}",
             f"-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER_DIGEST}",
-            "-cp", f"{self._directory}:{JAR}",
+            "-cp", f"{self._directory}:{CLASSPATH}",
             "org.apache.zookeeper.server.quorum.QuorumPeerMain",
             str(self._directory / "zoo.cfg"),
         ]  # fmt: skip
@@ -124,7 +136,13 @@ class ZooKeeper:
 class Coord:
     """One ``coord serve`` whose cluster is itself."""
 
-    def __init__(self, directory: Path, reap_interval_ms: int = NO_REAPING_MS) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        reap_interval_ms: int = NO_REAPING_MS,
+        request_bytes_max: int = REQUEST_BYTES_MAX,
+    ) -> None:
+        self._request_bytes_max = request_bytes_max
         self.name = "coord"
         self._reap_interval_ms = reap_interval_ms
         self._directory = directory
@@ -137,6 +155,8 @@ class Coord:
             initial_members([self._node]),
             "--set",
             f"tree.reap_interval_ms={self._reap_interval_ms}",
+            "--set",
+            f"zookeeper.request_bytes_max={self._request_bytes_max}",
             environment={"COORD_ZOOKEEPER_SUPER_DIGEST": SUPER_DIGEST},
         )
         self._node.wait_ready()

@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from tests.differential.jute import Stat
-from tests.differential.servers import Coord, ZooKeeper
+from tests.differential.servers import IS_38, Coord, ZooKeeper
 from tests.differential.wire import Wire
 
 pytestmark = [
@@ -82,6 +82,17 @@ def _observe(address):
     return seen
 
 
+def _differs(stage, place, name, _ttl_ms, flags):
+    """The observations that ``differences.py`` covers."""
+    if place == "alone":
+        return False
+    if IS_38:
+        return (stage, name) == ("reply", "create2") and flags in range(4)
+    if name == "createContainer" and flags in range(4):
+        return True
+    return stage == "reply" and flags not in range(7)
+
+
 def test_every_opcode_with_every_flag(tmp_path):
     """Both servers reply alike, and coord never deletes a znode that ZooKeeper keeps."""
     with ZooKeeper(tmp_path / "zookeeper", reap_interval_ms=100) as server:
@@ -91,8 +102,6 @@ def test_every_opcode_with_every_flag(tmp_path):
 
     assert seen["/alone-create2-4", "emptied"] == ["n"]
     assert seen["/alone-createContainer-4", "emptied"] == []
-    assert {key: (expected[key], seen[key]) for key in seen if seen[key] != expected[key]} == {
-        # coord has no sequential container, and keeps the znode.
-        ("/alone-createContainer-2", "emptied"): ([], ["n0000000000"]),
-        ("/alone-createContainer-3", "emptied"): ([], ["n0000000000"]),
-    }
+    assert seen["/alone-createContainer-2", "emptied"] == []
+    compared = [key for key in seen if not _differs(key[1], *CASES[key[0]])]
+    assert {key: (expected[key], seen[key]) for key in compared if seen[key] != expected[key]} == {}

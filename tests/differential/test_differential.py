@@ -61,19 +61,16 @@ def test_corners_reach_every_cell(sides: tuple[Side, Side]) -> None:
 def test_known_differences_are_as_written(sides: tuple[Side, Side], difference: Difference) -> None:
     """Each rule shows on both sides; one that no longer does leaves the table."""
     zookeeper, coord = (side.player.address for side in sides)
-    if difference.zookeeper_38 is not UNTRIED:
-        assert difference.measure(zookeeper) == difference.zookeeper_38, "no longer a difference"
+    if difference.zookeeper is not UNTRIED:
+        assert difference.measure(zookeeper) == difference.zookeeper, "no longer a difference"
     assert difference.measure(coord) == difference.coord, difference.rule
 
 
 def test_the_comparison_sees_what_differs(sides: tuple[Side, Side]) -> None:
     """A known difference, played as if it were none, is found: the tests above can fail."""
     sequence = (
-        Step(0, "addWatch", {"path": "~", "mode": 0}),
-        Step(0, "getData", {"path": "~", "watch": True}),
-        Step(0, "setData", {"path": "~", "data": "x", "version": -1}),
-        Step(0, "setData", {"path": "~", "data": "y", "version": -1}),
+        Step(0, "create", {"path": "~/a", "data": "", "acl": [[31, "world", None]], "flags": 0}),
     )
     _, difference = compare(sequence, *sides)
     assert difference is not None
-    assert "before differ" in difference.text
+    assert "err differ" in difference.text

@@ -36,6 +36,7 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.events import Change, ChangeKind
+from coord.model.null_data import NULL_DATA
 from coord.model.znode import CreateMode, Stat
 
 Body = tuple[Any, ...]
@@ -160,6 +161,7 @@ class ReferenceModel:
             commands.EXPIRE_SESSION: self._expire,
             commands.END_ALL_SESSIONS: self._end_all,
             commands.REAP_NODE: self._reap,
+            commands.RAISE_FEATURE_LEVEL: lambda _, __, level: (0, 0, 0, 0, (level,)),
         }
         outcome: tuple[int, int, int, int, Body]
         if kind in handlers:
@@ -290,9 +292,11 @@ class ReferenceModel:
 
     # -- operations -------------------------------------------------------------------------------
 
-    def create(self, path: str, data: bytes, acl: Any, mode: int, ttl_ms: int) -> Body:
+    def create(self, path: str, data: bytes | None, acl: Any, mode: int, ttl_ms: int) -> Body:
         """Create a node."""
-        kind = CreateMode(mode)
+        data = NULL_DATA if data is None else data
+        is_container = mode in (CreateMode.CONTAINER, requests.SEQUENTIAL_CONTAINER)
+        kind = CreateMode(2 if mode == requests.SEQUENTIAL_CONTAINER else mode)
         if kind.has_ttl and ttl_ms <= 0:
             raise BadArgumentsError
         entries = self._acl(acl)
@@ -314,7 +318,7 @@ class ReferenceModel:
             entries,
             owner=self.session if kind.is_ephemeral else 0,
             ttl_ms=ttl_ms if kind.has_ttl else 0,
-            container=kind is CreateMode.CONTAINER,
+            container=is_container,
             czxid=self.index,
             mzxid=self.index,
             pzxid=self.index,
@@ -358,8 +362,9 @@ class ReferenceModel:
         self._changed(ChangeKind.DELETED, path, None, node)
         self._charge(path, -1, -len(node.data))
 
-    def write(self, path: str, data: bytes, version: int) -> Body:
+    def write(self, path: str, data: bytes | None, version: int) -> Body:
         """Replace a node's data."""
+        data = NULL_DATA if data is None else data
         node = self._find(path)
         self._require(node, "write")
         added = len(data) - len(node.data)

@@ -117,6 +117,32 @@ async def transactions(world, root, size):
         await gather(*(it.call(*own) for it, own in zip(sessions, work, strict=True)))
 
 
+@case(500, 20_000)
+async def long_multi(world, root, size):
+    """One multi each of SIZE creates, sets and deletes, under a recursive watch."""
+    writer, watcher = await world.sessions(2)
+    await writer.call(zk.create(root))
+    await watcher.call(zk.add_watch(root, 1))
+    kinds = (zk.create, lambda path: zk.put(path, b"x"), zk.delete)
+    work = [zk.multi(*map(kind, _paths(root, size))) for kind in kinds]
+    async with world.measured():
+        await gather(writer.call(*work), watcher.wait_events(3 * size))
+
+
+@case(400_000, limits.VALUE_BYTES_MAX)
+async def large_value(world, root, size):
+    """Each server in turn takes four values of SIZE bytes, which a native client watches."""
+    sessions = [(await world.sessions(1, node))[0] for node in world.nodes]
+    await sessions[0].call(zk.create(root))
+    client, write = await world.client(), zk.put(root, os.urandom(size))
+    async with world.measured(), client.watch(root, values=True) as stream:
+        receiving = asyncio.create_task(_receive(stream, 4 * len(sessions)))
+        for session in sessions:
+            await session.call(*[write, zk.get(root)] * 4)
+        await receiving
+        assert len((await client.get(root)).data) == size
+
+
 @case(10, limits.TXN_OPERATIONS_MAX)
 async def multi_read(world, root, size):
     """Twenty clients pipeline multiReads of SIZE values and of SIZE child lists."""
@@ -198,7 +224,7 @@ async def watched_value(world, root, size):
         await gather(*(_receive(stream, 1) for stream in streams))
 
 
-@case(1_000, limits.WATCHES_PER_CONNECTION_MAX)
+@case(1_000, 500_000)
 async def set_watches(world, root, size):
     """Three clients restore SIZE watches each, and disconnect."""
     sessions, paths = await world.sessions(3), _paths(root, size)
@@ -229,7 +255,7 @@ async def expiring(world, root, size):
     """SIZE znodes reach their time to live together."""
     client = await world.client()
     await client.create(root)
-    paths, mode = _paths(root, size), CreateMode.PERSISTENT_WITH_TTL
+    paths, mode = _paths(root, size), CreateMode.PERSISTENT_TTL
     async with world.measured():
         for at in range(0, size, 200):
             await gather(*(client.create(it, mode=mode, ttl_s=2) for it in paths[at : at + 200]))

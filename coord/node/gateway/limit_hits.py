@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from coord.model.errors import OK, CoordError, LimitError, TooLargeError, TransactionError
 
 if TYPE_CHECKING:
-    from coord.node.gateway.connection import Connection
     from coord.node.ports import Clock
 
 log = logging.getLogger(__name__)
@@ -21,6 +20,13 @@ REFUSED_EARLIER: Final = "limit exceeded: "
 """Starts the message of a write that the gateway has already counted."""
 
 
+class Client(Protocol):
+    """The connection whose request was refused."""
+
+    session: int
+    address: str
+
+
 class LimitHits:
     """``counts``: refusals on this server, by the name of the limit."""
 
@@ -29,19 +35,19 @@ class LimitHits:
         self._clock = clock
         self._logged_ms: dict[str, int] = {}
 
-    def refused(self, conn: Connection, error: CoordError) -> None:
+    def refused(self, conn: Client, error: CoordError) -> None:
         """Record an error if a limit caused it."""
         if error.limit or error.code in _CODES:
             self._record(conn, error.limit or "other", str(error))
 
-    def applied(self, conn: Connection, code: int, body: tuple[Any, ...]) -> None:
+    def applied(self, conn: Client, code: int, body: tuple[Any, ...]) -> None:
         """Record the result of a failed write if a limit of apply caused it."""
         if code == TransactionError.code:
             code = next(each for each in body[1] if each != OK)
         if code in _CODES and REFUSED_EARLIER not in body[0]:
             self._record(conn, "write_size" if code == TooLargeError.code else "other", body[0])
 
-    def _record(self, conn: Connection, limit: str, why: str) -> None:
+    def _record(self, conn: Client, limit: str, why: str) -> None:
         self.counts[limit] = self.counts.get(limit, 0) + 1
         now_ms = self._clock.monotonic_ms()
         if now_ms - self._logged_ms.get(limit, now_ms - SILENCE_MS) >= SILENCE_MS:

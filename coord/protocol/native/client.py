@@ -8,8 +8,6 @@ import msgpack
 
 from coord.model import requests
 from coord.model.acl import OPEN
-from coord.model.commands import KIND_OF
-from coord.model.decoding import checked_fields
 from coord.model.error_text import describe
 from coord.model.errors import (
     BadArgumentsError,
@@ -21,6 +19,7 @@ from coord.model.errors import (
 )
 from coord.model.events import Change
 from coord.model.limits import FRAME_BYTES_MAX
+from coord.model.requests import KIND_OF
 from coord.protocol.framing import FrameSplitter, frame
 from coord.protocol.native.server import CANCELLED, EVENTS, NOTICE, ONE_SHOT
 from coord.protocol.sniff import HELLO, VERSION
@@ -204,7 +203,9 @@ def _message(fields: Any) -> Incoming:
     if kind == NOTICE:
         return NoticePush(revision, *body[:2])
     if kind == CANCELLED:
-        return CancelledPush(second, revision, *checked_fields(body[:2], int, str, signed=True))
+        if [type(field) for field in body[:2]] != [int, str]:
+            raise ProtocolError("the server sent a cancellation without a code and a message")
+        return CancelledPush(second, revision, *body[:2])
     raise ProtocolError(f"the server sent a message of unknown kind {kind}")
 
 

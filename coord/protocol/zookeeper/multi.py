@@ -92,8 +92,8 @@ def _or_refuse(read: Callable[..., rq.Operation], *arguments: Any) -> rq.Operati
 
 
 def _create(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
-    """As in ZooKeeper 3.9, a container flag makes a container whatever the opcode is, and only a
-    plain create of an ordinary znode returns no Stat."""
+    """The flags decide what is created, whichever of the four opcodes it has; a TTL needs its own.
+    As in ZooKeeper 3.9, create2 and the container and TTL modes return a Stat."""
     record = CreateRecord(body, has_ttl=kind == CREATE_TTL)
     if record.path is None:
         raise ProtocolError("expected a path, got null")
@@ -103,14 +103,14 @@ def _create(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
         return rq.Refuse(error.code, str(error)), rq.CREATE
     if mode.has_ttl and kind != CREATE_TTL:
         raise ProtocolError("a TTL mode requires the createTTL operation")
-    has_stat = kind != rq.CREATE or mode is CreateMode.CONTAINER
-    return _or_refuse(_judged, kind, record, mode), CREATE2 if has_stat else rq.CREATE
+    has_stat = kind == CREATE2 or mode.has_ttl or mode is CreateMode.CONTAINER
+    return _or_refuse(_judged, record, mode), CREATE2 if has_stat else rq.CREATE
 
 
-def _judged(kind: int, record: CreateRecord, mode: CreateMode) -> rq.Create:
+def _judged(record: CreateRecord, mode: CreateMode) -> rq.Create:
     if mode.has_ttl:
         require_ttl(mode, record.ttl_ms)
-    return record.container(mode) if kind == CREATE_CONTAINER else record.request(mode)
+    return record.request(mode)
 
 
 def _read(kind: int, body: Body) -> tuple[rq.Get | rq.Children, int]:

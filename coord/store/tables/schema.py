@@ -88,8 +88,10 @@ def seal(key: bytes, body: bytes) -> bytes:
 
 def unseal(table: str, key: bytes, record: bytes) -> bytes:
     """The body of a record. Raises CorruptionError if the checksum does not match."""
-    verify(table, key, record)
-    return record[CRC_BYTES:]
+    body = record[CRC_BYTES:]  # A value can have 16 MiB, so it is copied only once.
+    if not record.startswith(_CRC.pack(crc32(body, crc32(key)))):
+        verify(table, key, record)
+    return body
 
 
 def verify(table: str, key: bytes, record: bytes) -> int:

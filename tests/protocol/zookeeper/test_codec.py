@@ -280,7 +280,7 @@ DONE = i32(-1) + flag(1) + i32(-1)
 
 
 def test_multi_results() -> None:
-    """Each result under the header of its kind; only a plain create has no Stat."""
+    """Each result under the header of its kind; create2, container and TTL have a Stat."""
     operations = [
         (1, jute.create_record("/a")),
         (15, jute.create_record("/b", flags=3)),

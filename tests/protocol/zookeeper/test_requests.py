@@ -144,11 +144,11 @@ def test_paths_beyond_what_is_remembered(monkeypatch: pytest.MonkeyPatch) -> Non
     ("operation", "modes"), [(1, [0, 1, 2, 3, 0]), (15, [0, 1, 2, 3, 0]), (19, [4, 4, 7, 7, 4])]
 )
 def test_mode_of_each_opcode_and_flag(operation: int, modes: list[int], flags: int) -> None:
-    """Outside a multi only createContainer makes a container. Inside one the flag does too."""
+    """Outside a multi only createContainer makes a container. Inside one the flags decide."""
     record = jute.create_record("/a", b"", flags)
     assert decoded(operation, record) == rq.Create("/a", b"", OPEN, modes[flags], 0)
     in_multi = decoded(14, jute.multi_record((operation, record)))
-    assert in_multi == rq.Multi((rq.Create("/a", b"", OPEN, 4 if flags == 4 else modes[flags], 0),))
+    assert in_multi == rq.Multi((rq.Create("/a", b"", OPEN, flags, 0),))
 
 
 def test_old_forms() -> None:
@@ -375,8 +375,8 @@ def test_refused_inside_a_multi(operation: tuple[int, bytes], code: int) -> None
 
 
 def test_flags_decide_inside_a_multi() -> None:
-    """For create and create2; only a time to live needs its own opcode."""
-    for kind in (1, 15):
+    """Whichever create it is; only a time to live needs its own."""
+    for kind in (1, 15, 19):
         for flags in range(5):
             record = jute.multi_record((kind, jute.create_record("/a", b"", flags)))
             assert decoded(14, record).operations == (rq.Create("/a", b"", OPEN, flags, 0),)

@@ -23,6 +23,7 @@ from coord.model import commands, requests
 from coord.model.acl import OPEN
 from coord.model.commands import STAMP
 from coord.model.errors import StorageError, TransactionError
+from coord.model.null_data import NULL_DATA
 from coord.raft.types import EntryKind, Incarnation, LogSlice, Member, Membership, NodeId
 from coord.store.apply.applied import Applied, AppliedBatch, ApplyLimits
 from coord.store.apply.state_machine import StateMachine
@@ -31,6 +32,7 @@ from coord.store.engine.lmdb_kv import open_environment
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.query.reader import TreeReader
 from coord.store.tables.digest import digest_of
+from coord.store.tables.schema import listing_order
 from coord.store.tables.write_behind import WriteBehind
 from tests import strategies
 from tests.store.reference_model import ReferenceModel
@@ -149,7 +151,9 @@ class TreeAgainstModel(RuleBasedStateMachine):
         for pick, request, who, lag in found:
             session, generation, seq, acked = self.session(pick)
             acked = max(0, acked - lag)
-            self.append(commands.encode_write(request, session, generation, seq, acked, who))
+            self.append(
+                commands.encode_write(self.varied(request), session, generation, seq, acked, who)
+            )
 
     @rule(
         found=st.lists(
@@ -162,8 +166,14 @@ class TreeAgainstModel(RuleBasedStateMachine):
         """Transactions."""
         for pick, drawn, who in found:
             session, generation, seq, acked = self.session(pick)
-            request = requests.Multi(tuple(self.made_current(op) for op in drawn.operations))
+            request = requests.Multi(
+                tuple(self.made_current(self.varied(op)) for op in drawn.operations)
+            )
             self.append(commands.encode_write(request, session, generation, seq, acked, who))
+
+    def varied(self, operation: Any) -> Any:
+        """The operation to apply in place of a drawn one."""
+        return operation
 
     def made_current(self, operation: Any) -> Any:
         """The operation with CURRENT replaced by what the node has before the transaction."""
@@ -360,9 +370,11 @@ class TreeAgainstModel(RuleBasedStateMachine):
         assert {path: (data, stat) for path, data, stat in listed} == {
             path: (node.data, node.stat()) for path, node in model.nodes.items()
         }
+        for path, data, _ in listed:
+            assert (data is NULL_DATA) is (model.nodes[path].data is NULL_DATA)
         for path, node in model.nodes.items():
             found = reader.children(path)
-            assert found == (sorted(node.children, key=str.encode), node.stat(), False)
+            assert found == (sorted(node.children, key=listing_order), node.stat(), False)
             acl = reader.acl(path)
             assert acl is not None
             assert tuple(map(tuple, acl[0])) == node.acl
@@ -459,6 +471,24 @@ class TreeAgainstModelOnLmdb(TreeAgainstModel):
         shutil.rmtree(self.directory)
 
 
+class TreeAtLevel2(TreeAgainstModelOnLmdb):
+    """With long names, null data and sequential containers."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.append(commands.raise_feature_level(2))
+
+    def varied(self, operation: Any) -> Any:
+        """One of the two names becomes long, and some short values null."""
+        operation = operation._replace(path=operation.path.replace("é", "é" * 300))
+        if isinstance(operation, requests.Create) and operation.mode == 2:
+            operation = operation._replace(mode=requests.SEQUENTIAL_CONTAINER)
+        is_null = len(getattr(operation, "data", b"x")) in (0, 2, 4)
+        return operation._replace(data=NULL_DATA) if is_null else operation
+
+
+TestTreeAtLevel2 = pytest.mark.fuzz(TreeAtLevel2.TestCase)
+TestTreeAtLevel2.settings = settings(max_examples=15, stateful_step_count=40, deadline=None)
 TestTreeInMemory = pytest.mark.fuzz(TreeAgainstModel.TestCase)
 TestTreeInMemory.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 TestTreeOnLmdb = pytest.mark.fuzz(TreeAgainstModelOnLmdb.TestCase)

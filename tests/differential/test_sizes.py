@@ -1,0 +1,146 @@
+"""Requests at and beyond each size bound, on ZooKeeper and on coord."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import limits
+from tests.differential.jute import Stat
+from tests.differential.player import OPEN_ACL, fresh_root
+from tests.differential.servers import Coord, ZooKeeper
+from tests.differential.wire import Disconnected, Wire
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.integration,
+    pytest.mark.slow,
+    pytest.mark.needs("java", "zookeeper.jar"),
+    pytest.mark.xdist_group("differential"),
+    pytest.mark.timeout(300),
+]
+CLOSED = "closed"
+
+
+def _create(path, data="", acl=OPEN_ACL, flags=0):
+    return ["create", {"path": path, "data": data, "acl": acl, "flags": flags}]
+
+
+def _multi(operations, name="multi"):
+    return [name, {"operations": operations}]
+
+
+def _get(path):
+    return ["getData", {"path": path}]
+
+
+def _name(root, size):
+    path = f"{root}/{'n' * size}"
+    listing = ["getChildren", {"path": root}]
+    return [_create(path, "x"), _get(path), listing, ["delete", {"path": path, "version": -1}]]
+
+
+def _path(root, size):
+    return _name(root, size - len(root) - 1)
+
+
+def _value(root, size):
+    return [["setData", {"path": root, "data": "v" * size, "version": -1}], _get(root)]
+
+
+def _request(root, size):
+    return _value(root, size - len(root) - 20)
+
+
+def _creates(root, count):
+    return [_multi([_create(f"{root}/{n}") for n in range(count)]), _get(root)]
+
+
+def _checks(_root, count):
+    return [_multi([["check", {"path": "/", "version": -1}]] * count)]
+
+
+def _reads(root, count):
+    return [_multi([_get(root)] * count, "multiRead")]
+
+
+def _acl(root, count):
+    entries = [[31, "digest", f"user{n}:hash"] for n in range(count - 1)]
+    return [_create(f"{root}/a", acl=entries + OPEN_ACL), ["getACL", {"path": f"{root}/a"}]]
+
+
+def _permissions(root, bits):
+    entries = [[bits, "digest", "ann:hash"], *OPEN_ACL]
+    return [_create(f"{root}/a", acl=entries), ["getACL", {"path": f"{root}/a"}]]
+
+
+def _ephemerals(root, count):
+    return [_multi([_create(f"{root}/{n}", flags=1) for n in range(count)]), _get(root)]
+
+
+def _plain(body):
+    if isinstance(body, Stat):
+        return body._replace(czxid=0, mzxid=0, pzxid=0, ctime=0, mtime=0, owner=bool(body.owner))
+    return [_plain(each) for each in body] if isinstance(body, list) else body
+
+
+def _outcomes(address, root, requests):
+    found = []
+    with Wire(address, timeout_ms=60_000) as wire:
+        try:
+            for each in [_create(root), *requests]:
+                reply = wire.call(*each)
+                found.append((reply.err, _plain(reply.body)))
+        except Disconnected:
+            found.append((CLOSED, None))
+    return found[1:]
+
+
+def _check(addresses, load, size, zookeeper_error, coord_error):
+    root = fresh_root()
+    expected, seen = (_outcomes(address, root, load(root, size)) for address in addresses)
+    assert (expected[0][0], seen[0][0]) == (zookeeper_error, coord_error)
+    is_equal = seen == expected  # pytest's report of a difference in megabytes would take minutes.
+    assert is_equal or zookeeper_error != coord_error
+
+
+@pytest.mark.parametrize(
+    ("load", "size", "zookeeper_error", "coord_error"),
+    [
+        *((_name, size, 0, 0) for size in (480, 481, 486, 487, 4_000, 16_385)),
+        (_path, limits.PATH_BYTES_MAX, 0, 0),
+        (_path, limits.PATH_BYTES_MAX + 1, 0, -8),
+        (_request, 0xFFFFF, 0, 0),
+        (_request, 0xFFFFF + 1, CLOSED, CLOSED),
+        *((_creates, count, 0, 0) for count in (1_001, 10_000)),
+        (_checks, 58_000, 0, 0),
+        (_checks, 58_300, CLOSED, CLOSED),
+        *((_reads, count, 0, 0) for count in (1_001, 10_000)),
+        *((_acl, count, 0, 0) for count in (257, 2_000)),
+        (_acl, limits.ACL_ENTRIES_MAX + 1, 0, -114),
+        *((_permissions, bits, 0, 0) for bits in (0, 32, 63, -1)),
+        (_ephemerals, 10_001, 0, 0),
+    ],
+)
+def test_default_settings(sides, load, size, zookeeper_error, coord_error):
+    """Equal replies, except beyond the fixed limits that the manual lists."""
+    _check([side.player.address for side in sides], load, size, zookeeper_error, coord_error)
+
+
+def test_raised_request_limit(tmp_path):
+    """Values up to 16 MiB, and a multi larger than one log entry."""
+    raised = {"request_bytes_max": 17 * limits.MIB}
+    with (
+        ZooKeeper(tmp_path / "zk", **raised) as first,
+        Coord(tmp_path / "coord", **raised) as second,
+    ):
+        addresses = first.address, second.address
+        for size in (limits.MIB + 1, limits.COMMAND_BYTES_MAX, limits.VALUE_BYTES_MAX):
+            _check(addresses, _value, size, 0, 0)
+        _check(addresses, _value, limits.VALUE_BYTES_MAX + 1, 0, -8)
+        for address in addresses:
+            with Wire(address) as wire:
+                wire.send_raw((17 * limits.MIB + 1).to_bytes(4) + bytes(100))
+                assert wire.is_hung_up()
+        _check(addresses, _creates, 40_000, 0, 0)
+        _check(addresses, _checks, limits.MULTI_OPERATIONS_MAX, 0, 0)
+        _check(addresses, _checks, limits.MULTI_OPERATIONS_MAX + 1, 0, -8)

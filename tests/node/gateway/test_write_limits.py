@@ -1,0 +1,142 @@
+"""What ZooKeeper accepts is accepted from feature level 2 on, and refused clearly before."""
+
+from __future__ import annotations
+
+import logging
+import struct
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import OPEN
+from coord.model.errors import BadArgumentsError, LimitError
+from coord.model.limits import MIB, SESSION_TIMEOUT_MS_CEILING
+from tests.node.single import Peer, Single
+from tests.node.zookeeper import (
+    EPHEMERAL,
+    Request,
+    children,
+    create,
+    delete,
+    get,
+    multi,
+    multi_read,
+    put,
+    zoo,
+)
+from tests.protocol import jute
+
+STEM = "dubbo%3A" * 60
+"""480 bytes: names that start with it differ only after the part that their keys keep."""
+NULL = struct.pack(">i", -1)
+
+
+def hits(single):
+    """Refusals by limit."""
+    return single.node.gateway.traffic.limits.counts
+
+
+def test_long_names_are_listed_while_the_directory_changes():
+    """The cached list and native pages use the order of keys, which here is not that of names."""
+    single = Single(feature_level=2)
+    peer, native = zoo(single), single.client()
+    names = {STEM[:size] for size in range(468, 481)} | {f"{STEM}{n}" for n in range(300)}
+    peer.ok(multi(create("/d"), *(create(f"/d/{name}") for name in names)))
+    peer.ok(children("/d"))
+    for number in range(0, 300, 7):
+        peer.ok(multi(delete(f"/d/{STEM}{number}"), create(f"/d/{STEM}{number}-new", b"new")))
+        names ^= {f"{STEM}{number}", f"{STEM}{number}-new"}
+
+    assert sorted(native.call(rq.Children("/d", False, 1, "", 0, 0)).body[0]) == sorted(names)
+    paged, more = [""], True
+    while more:
+        page, _, more, _ = native.call(rq.Children("/d", False, 1, paged[-1], 50, 0)).body
+        paged += page
+    assert sorted(paged[1:]) == sorted(names)
+    assert native.call(rq.Get(f"/d/{STEM}7-new", False, 1)).body[0] == b"new"
+
+
+def test_a_page_of_long_names_fits_the_frame_of_a_released_client():
+    """Release 0.1.0 asks for 10,000 names at once and accepts 8 MiB."""
+    single = Single(feature_level=2)
+    peer = zoo(single)
+    peer.ok(create("/d"))
+    for number in range(210):
+        peer.ok(create(f"/d/{number:050000}"))
+
+    page, _, more, _ = single.client().call(rq.Children("/d", False, 1, "", 10_000, 0)).body
+    assert more
+    assert 4 * MIB < sum(map(len, page)) < 6 * MIB
+
+
+@pytest.mark.parametrize(("level", "expected"), [(1, bytes(4)), (2, NULL)])
+def test_null_data(level, expected):
+    """Null over ZooKeeper's protocol, empty over the native one and in a mixed cluster."""
+    single = Single(feature_level=level)
+    peer = zoo(single)
+    peer.ok(create("/a", None))
+    peer.ok(multi(create("/b", bytes(5_000)), put("/b", None)))
+
+    for path in ("/a", "/b"):
+        assert peer.ok(get(path)).body.startswith(expected)
+        assert peer.ok(multi_read(get(path))).body[9:13] == expected
+        assert single.client().call(rq.Get(path, False, 1)).body[0] == b""
+    peer.ok(put("/a", b""))
+    assert peer.ok(get("/a")).body.startswith(bytes(4))
+
+
+@pytest.mark.parametrize(("level", "is_reaped"), [(1, False), (2, True)])
+def test_sequential_container(level, is_reaped):
+    """A mixed cluster creates a persistent znode, as release 0.1.0 does."""
+    single = Single(feature_level=level)
+    peer = zoo(single)
+    peer.ok(create("/d"))
+    peer.ok(Request(19, jute.create_record("/d/c", b"", 2)))
+    peer.ok(create("/d/c0000000000/x"))
+    peer.ok(delete("/d/c0000000000/x"))
+    single.pass_ms(3_000)
+
+    assert (peer.call(get("/d/c0000000000")).err == -101) is is_reaped
+
+
+def test_a_mixed_cluster_refuses_long_names_before_the_log():
+    """Release 0.1.0 would stop at a key that LMDB cannot hold. Later writes are not held up."""
+    single = Single(feature_level=1)
+    native, path = single.client(), f"/{STEM}x"
+    for request in (rq.Create(path, b"", OPEN, 0, 0), rq.Set(path, b"", -1), rq.Delete(path, -1)):
+        reply = native.call(request)
+        assert reply.code == BadArgumentsError.code
+        assert "requires feature level 2" in reply.body[0]
+    operations = (rq.Check("/", -1), rq.Check(path, -1), rq.Check(path, -1))
+
+    assert native.call(rq.Multi(operations)).body[1] == [0, BadArgumentsError.code, -2]
+    assert native.call(rq.Create(f"/{STEM}", b"", OPEN, 0, 0)).code == 0
+    assert zoo(single).call(create(path)).err == -8
+    assert hits(single) == {"feature_level": 5}
+
+
+@pytest.mark.parametrize(("level", "granted_ms"), [(1, 240_000), (2, 3_600_000)])
+def test_long_session_timeout(level, granted_ms):
+    """A leader of release 0.1.0 cannot track a longer one."""
+    single = Single(feature_level=level, session_timeout_ms_max=SESSION_TIMEOUT_MS_CEILING)
+
+    assert Peer(single).connect(timeout_ms=3_600_000).body[3] == granted_ms
+
+
+def test_each_refusal_is_counted_and_the_first_is_logged(caplog):
+    """The operator learns which setting to raise, even if the client hides the error."""
+    limits = {"sessions_max": 1, "ephemerals_per_session_max": 2, "watches_per_connection_max": 1}
+    single = Single(feature_level=2, **limits)
+    peer = zoo(single)
+    peer.ok(create("/a", flags=EPHEMERAL))
+    peer.ok(get("/a", watch=True))
+    with caplog.at_level(logging.WARNING):
+        peer.ok(multi(create("/b", flags=EPHEMERAL), create("/c", flags=EPHEMERAL)))
+        peer.ok(create("/b", flags=EPHEMERAL))
+        assert peer.call(create("/c", flags=EPHEMERAL)).err == -127
+        assert peer.call(children("/a", watch=True)).err == -127
+        assert Peer(single).connect().code == LimitError.code
+
+    assert hits(single) == {"ephemerals": 2, "watches": 1, "sessions": 1}
+    assert [record.limit for record in caplog.records] == ["ephemerals", "watches", "sessions"]
+    assert all("limits." in record.why for record in caplog.records)

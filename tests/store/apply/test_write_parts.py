@@ -1,0 +1,88 @@
+"""A write that spans several log entries is applied once, whole, or not at all."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import commands
+from coord.model.acl import OPEN
+from coord.model.errors import SequenceGapError, SessionMovedError
+from coord.model.limits import COMMAND_BYTES_MAX, MIB
+from coord.model.requests import Create, Multi
+from coord.store.engine.memory_kv import MemoryEnvironment
+from tests.store.tree_fixtures import Log, contents
+
+VALUE = bytes(range(256)) * (3 * MIB // 256)
+CREATE = Create("/a", VALUE, OPEN, 0, 0)
+
+
+@pytest.fixture
+def log():
+    """A log at feature level 2."""
+    made = Log(MemoryEnvironment())
+    made.apply(commands.raise_feature_level(2))
+    return made
+
+
+def entries(log, session, request=CREATE):
+    """The log entries of the session's next write."""
+    generation = log.machine.sessions.get(session).generation
+    write = log.command(session, request)
+    return commands.entries_of(write, session, generation, log.seqs[session])
+
+
+def parts_left(log):
+    """Keys of the stored parts."""
+    return [key for key in contents(log.env)["facts"] if key.startswith(b"parts/")]
+
+
+@pytest.mark.parametrize("write", [CREATE, Multi((CREATE,))], ids=["single", "multi"])
+def test_parts_survive_a_restart_and_a_repeat_has_no_effect(log, write):
+    """The gateway resends all entries whenever the leader changes."""
+    session = log.open_session()
+    sent = entries(log, session, write)
+    assert max(map(len, sent)) < COMMAND_BYTES_MAX
+    log.apply_all(*sent[:3])
+    log.reopen()
+    assert log.reader.get("/a") is None
+    (first,) = log.apply_all(*sent[3:]).results
+    (again,) = log.apply_all(*sent).results
+
+    assert (first.code, again.code, again.body) == (0, 0, first.body)
+    assert log.reader.get("/a")[0] == VALUE
+    assert not parts_left(log)
+
+
+@pytest.mark.parametrize("lost", [0, 2, -2])
+def test_a_lost_part_asks_for_a_resend(log, lost):
+    """The sequence number stays unused."""
+    sent = entries(log, log.open_session())
+    (gap,) = log.apply_all(*(it for it in sent if it is not sent[lost])).results
+    assert gap.code == SequenceGapError.code
+
+    assert log.apply_all(*sent).results[0].code == 0
+    assert log.reader.get("/a")[0] == VALUE
+
+
+def test_parts_of_an_abandoned_write_are_never_mixed_in(log):
+    """After a reconnect, a ZooKeeper session uses the same sequence number for another write."""
+    session = log.open_session()
+    old = entries(log, session)
+    log.apply_all(*old[:-1])
+    log.apply(commands.attach_session(session, b"nonce", 10_000, "h:1", restart_seq=True))
+    log.seqs[session] = 0
+    sent = entries(log, session, CREATE._replace(data=VALUE[::-1]))
+    results = log.apply_all(sent[-1], *sent[:2], *old, *sent[2:]).results
+
+    assert [it.code for it in results] == [SequenceGapError.code, SessionMovedError.code, 0]
+    assert log.reader.get("/a")[0] == VALUE[::-1]
+
+
+def test_the_end_of_a_session_deletes_its_parts(log):
+    """Otherwise every interrupted write would leak its size."""
+    session = log.open_session()
+    log.apply_all(*entries(log, session)[:-1])
+    assert parts_left(log)
+    log.apply(commands.expire_session(session, 1, {}))
+
+    assert not parts_left(log)
