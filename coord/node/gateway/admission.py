@@ -15,7 +15,6 @@ from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, CoordError, NoSpaceError, OverloadedError
 from coord.model.limits import (
     KIB,
-    MIB,
     NODE_BYTES_IN_FLIGHT_MAX,
     NODE_WRITES_IN_FLIGHT_MAX,
     RESULT_BYTES_KEPT_MAX,
@@ -34,7 +33,7 @@ _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, r
 """What a transaction may consist of where space is short: a hold is released by such a one."""
 _STAT_BYTES: Final = 100
 
-WINDOW_BYTES: Final = 1 * MIB
+WINDOW_BYTES: Final = 512 * KIB
 """With this much in flight, about 20 ms of work, only light writes are accepted at once."""
 OPERATION_BYTES: Final = 512
 """What an operation counts in the window besides its size."""

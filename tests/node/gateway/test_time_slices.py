@@ -425,3 +425,20 @@ def test_heartbeats_do_not_wait_for_apply():
 
     assert writer.reply(written) is None
     assert idle.reply(ping).code == 0
+
+
+def test_a_busy_server_snapshots_without_flushing_in_one_step():
+    """The snapshot follows a flush in steps, and holds what was applied when it became due."""
+    single = Single()
+    writer, snapshots = single.client(), single.store.snapshots
+    due = writer.call(create("/a", MEGABYTE)).revision
+    snapshots.should_take = lambda: snapshots.newest() is None
+    single.store.tree.fold = None
+    for _ in range(2):
+        single.node.housekeeping.check()
+        single.run()
+        writer.call(put("/a", MEGABYTE))
+    single.store.wait_worker(10)
+    single.run()
+
+    assert snapshots.newest().index == due

@@ -488,7 +488,7 @@ def test_who_knows_pages_is_asked_to_take_them(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A list that cannot fit in a frame is refused before all of it is read."""
-    monkeypatch.setattr("coord.node.gateway.queries.REPLY_FRAME_BYTES_MAX", 100)
+    monkeypatch.setattr("coord.node.gateway.queries.LISTING_FRAME_BYTES_MAX", 100)
     monkeypatch.setattr("coord.node.gateway.listings.LISTED_AT_ONCE", 10)
     peer = single.client()
     fill(zoo(single), 300)
