@@ -30,7 +30,7 @@ class Control(NamedTuple):
 CONTROLS: Final[dict[str, Control]] = {
     "log-not-synced": Control(
         "coord.store.log.redo_file",
-        "                os.fdatasync(self._fd)",
+        "                sync_data(self._fd)",
         "                pass",
         is_recorded=True,
         workload="single_entries",
