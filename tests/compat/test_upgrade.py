@@ -57,7 +57,7 @@ async def test_released_program_runs(released_source, released, tmp_path):
 async def test_rolling_upgrade(released_source, tmp_path):
     """Under load, replicas stay equal and sessions stay open under leaders of either version.
 
-    Users and long names are refused until the last old server has gone, and then it cannot come back.
+    Users and long names are refused until the last old server has gone. It then cannot come back.
     """
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Server(tmp_path / f"data-{n}", n)) for n in (1, 2, 3)]

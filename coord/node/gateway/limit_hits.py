@@ -3,9 +3,17 @@
 from __future__ import annotations
 
 import logging
+import re
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from coord.model.errors import OK, CoordError, LimitError, TooLargeError, TransactionError
+from coord.model.errors import (
+    OK,
+    CoordError,
+    InvalidAclError,
+    LimitError,
+    TooLargeError,
+    TransactionError,
+)
 
 if TYPE_CHECKING:
     from coord.node.ports import Clock
@@ -16,6 +24,8 @@ SILENCE_MS: Final = 10_000
 """Each limit is logged at most this often."""
 LOGGED_CHARS_MAX: Final = 300
 _CODES: Final = frozenset({TooLargeError.code, LimitError.code})
+_ACL_TOO_LONG: Final = re.compile("an ACL can have at most|the ACL is longer than")
+"""A result holds only a code and a message, and the code also stands for a malformed ACL."""
 REFUSED_EARLIER: Final = "limit exceeded: "
 """Starts the message of a write that the gateway has already counted."""
 
@@ -46,6 +56,8 @@ class LimitHits:
             code = next(each for each in body[1] if each != OK)
         if code in _CODES and REFUSED_EARLIER not in body[0]:
             self._record(conn, "write_size" if code == TooLargeError.code else "other", body[0])
+        elif code == InvalidAclError.code and _ACL_TOO_LONG.search(body[0]):
+            self._record(conn, "acl", body[0])
 
     def _record(self, conn: Client, limit: str, why: str) -> None:
         self.counts[limit] = self.counts.get(limit, 0) + 1

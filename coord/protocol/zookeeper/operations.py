@@ -11,8 +11,8 @@ from typing import Final
 
 from coord.model import requests as rq
 from coord.model.acl import Acl
-from coord.model.errors import BadArgumentsError, ProtocolError
-from coord.model.limits import TTL_MS_MAX
+from coord.model.errors import BadArgumentsError, ProtocolError, TooLargeError
+from coord.model.limits import PATH_BYTES_MAX, TTL_MS_MAX
 from coord.model.paths import ROOT, check_path
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode
@@ -80,6 +80,8 @@ class CreateRecord:
         ttl_ms = self.ttl_ms if mode.has_ttl else 0
         if _is_storable(self.path, mode):
             return rq.Create(self.path, self.data, self.acl, int(mode), ttl_ms)
+        if len(self.path.encode()) > PATH_BYTES_MAX:
+            raise TooLargeError(f"a path can have at most {PATH_BYTES_MAX} bytes").at_limit("path")
         return rq.Create(f"{parent}/{rq.INVALID_NAME}", b"", self.acl, CreateMode.PERSISTENT, 0)
 
     def container(self, mode: CreateMode) -> rq.Create:

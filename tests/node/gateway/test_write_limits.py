@@ -140,3 +140,16 @@ def test_each_refusal_is_counted_and_the_first_is_logged(caplog):
     assert hits(single) == {"ephemerals": 2, "watches": 1, "sessions": 1}
     assert [record.limit for record in caplog.records] == ["ephemerals", "watches", "sessions"]
     assert all("limits." in record.why for record in caplog.records)
+
+
+def test_fixed_limits_are_counted_too():
+    """A malformed ACL has the same error code as a long one, but is not counted."""
+    single = Single(feature_level=2)
+    peer = zoo(single)
+    for count in (4_000, 5_000):
+        acl = [(31, "digest", f"user{number}:hash") for number in range(count)]
+        assert peer.call(create("/a", acl=acl)).err == -114
+    assert peer.call(create("/a", acl=[(31, "digest", "no colon")])).err == -114
+    assert peer.call(create("/" + "n" * 65_535)).err == -8
+
+    assert hits(single) == {"acl": 2, "path": 1}

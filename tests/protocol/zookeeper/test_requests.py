@@ -297,9 +297,9 @@ def test_create_at_an_invalid_path(path: str, parent: str) -> None:
 
 
 def test_create_with_a_name_that_cannot_be_stored() -> None:
-    """−8 after the parent's errors. A character above U+FFFF is refused in the new name only."""
-    for name in (LONG_NAME, "report-\U0001f4c8"):
-        assert decoded(1, jute.create_record(f"/a/{name}")).path == f"/a/{rq.INVALID_NAME}"
+    """A character above U+FFFF is refused in the new name only, after the parent's errors."""
+    assert isinstance(decoded(1, jute.create_record(f"/{LONG_NAME}")), TooLargeError)
+    assert decoded(1, jute.create_record("/a/report-\U0001f4c8")).path == f"/a/{rq.INVALID_NAME}"
     for path in ("/" + "n" * NAME_BYTES_MAX, "/\U0001f4c8/child"):
         assert decoded(1, jute.create_record(path)).path == path
 
