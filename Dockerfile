@@ -3,16 +3,19 @@
 ARG BASE=python:3.12-slim-bookworm
 
 FROM ${BASE} AS build
-WORKDIR /src
-COPY . .
+# Compiling takes a few minutes. --build-arg COORD_COMPILED=0 installs pure Python instead.
+ARG COORD_COMPILED=1
 # `make image` runs deploy/wheels.sh and sets WHEELS=build/wheels, to install offline. Other builds
 # use the sources, because wheels that are left there may be stale.
 ARG WHEELS=
+WORKDIR /src
+COPY . .
 RUN python3 -m venv /opt/coord \
- && if [ -n "$WHEELS" ]; then \
+ && if ls "$WHEELS"/coord-*.whl >/dev/null 2>&1; then \
       /opt/coord/bin/pip install --no-cache-dir --no-index --find-links "$WHEELS" 'coord[server,agent]'; \
     else \
-      /opt/coord/bin/pip install --no-cache-dir -c constraints.txt '.[server,agent]'; \
+      deploy/install-compiler.sh \
+      && PIP_CONSTRAINT=$PWD/constraints.txt /opt/coord/bin/pip install --no-cache-dir '.[server,agent]'; \
     fi \
  && /opt/coord/bin/pip uninstall --yes pip setuptools \
  && /opt/coord/bin/python -m compileall -q /opt/coord

@@ -26,6 +26,7 @@ x-build: &build
   args:
     BASE: ${COORD_BASE:-python:3.12-slim-bookworm}
     WHEELS: ${COORD_WHEELS:-}
+    COORD_COMPILED: ${COORD_COMPILED:-1}
 
 x-node: &node
   <<: *restricted

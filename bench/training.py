@@ -15,18 +15,20 @@ from typing import Final
 
 from bench import tools
 from bench.coord_servers import Coord
+from tests.integration.processes import free_port
 
-PORT: Final = 23_600
 LOADS: Final = (
     ("zookeeper", "create", 64, 1),
     ("zookeeper", "set", 16, 16),
     ("zookeeper", "mixed", 64, 1),
     ("zookeeper", "set", 1, 1),
+    ("zookeeper", "multi", 16, 1),
+    ("zookeeper", "children", 16, 1),
     ("native", "set", 16, 16),
     ("native", "mixed", 64, 1),
 )
 """Wire, work, connections, requests in flight on each."""
-SECONDS: Final = 3
+SECONDS: Final = 1.5
 
 
 def train(nodes: Coord) -> None:
@@ -46,7 +48,8 @@ def main() -> None:
     parser.add_argument("folder", type=Path, help="packages that were compiled to count")
     Coord.packages = (parser.parse_args().folder.resolve(),)
     tools.build()
-    with tempfile.TemporaryDirectory(prefix="bench-") as home, Coord(Path(home), PORT) as nodes:
+    port = free_port((0, 1, 2, 10, 11, 12))
+    with tempfile.TemporaryDirectory(prefix="bench-") as home, Coord(Path(home), port) as nodes:
         train(nodes)
 
 

@@ -10,8 +10,11 @@ same. pyproject.toml lists what is compiled.
 ``--simulator`` makes build/simulated for long searches: the simulator is compiled too, with the
 hottest modules of its tests, and what it replaces parts of is not.
 
-gcc compiles the product twice: the first copy counts which branches a cluster under load takes
-(bench/training.py), the second is laid out for them and needs a tenth less time.
+``--quick`` makes build/compiled-quick for tests: the same C code, without optimization.
+
+``--profile`` adds gcc's profile-guided optimization, and takes more than twice as long: a first
+build counts the branches that a cluster under load takes (bench/training.py), and a second build is
+optimized for them.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ import contextlib
 import hashlib
 import importlib.util
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -30,16 +34,26 @@ import tomllib
 from collections.abc import Iterator
 from copy import copy as duplicate
 from dataclasses import dataclass
+from functools import partial
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 _PACKAGES: Final = ("coord", "client/coord_client", "jepsen-lite/jepsen_lite")
-_OPTIONS: Final[dict[str, Any]] = {"opt_level": "2", "debug_level": "0"}
-_COUNTING: Final = ("-fprofile-generate",)
+_COUNTING: Final = ("-fprofile-arcs",)
+"""Counts branches only. -fprofile-generate also profiles values, and compiles a third slower."""
 _TRAINED: Final = ("-fprofile-use", "-fprofile-partial-training", "-Wno-missing-profile")
 """What the training did not reach is compiled as if there had been none."""
+_DIRECT_CALLS: Final = ("-fvisibility=hidden", "-fno-plt")
+"""Only a module's entry point is exported, so calls and globals need no indirection."""
+_RUNS_ONCE: Final = re.compile(
+    r"^ *(?=char \w+__top_level__\(void\) \{$|int CPyGlobalsInit\(void\)$)", re.MULTILINE
+)
+"""The C functions that run at import. They are a fifth of the code, and not worth optimizing."""
+_UNOPTIMIZED: Final = '__attribute__((optimize("O0"), no_profile_instrument_function)) '
+
+_OPT_OUT: Final = "COORD_COMPILED=0 builds a wheel or an image without compiling."
 
 
 @dataclass(frozen=True)
@@ -49,6 +63,7 @@ class Copy:
     name: str
     extensions: str
     """Folder of what the compiler made, and of the digest of what it was made from."""
+    optimization: str = "2"
 
     @property
     def folder(self) -> Path:
@@ -67,6 +82,8 @@ class Copy:
 
 
 PRODUCT: Final = Copy("compiled", "extensions")
+PROFILED: Final = Copy("compiled", "profiled-extensions")
+QUICK: Final = Copy("compiled-quick", "quick-extensions", optimization="0")
 SIMULATOR: Final = Copy("simulated", "simulator-extensions")
 
 
@@ -121,7 +138,9 @@ def groups(copy: Copy = PRODUCT) -> list[tuple[list[str], str | None]]:
 
 def digest(copy: Copy) -> str:
     """Of all that the extension modules depend on: what they import lies in the same packages."""
-    state = hashlib.sha256(Path(__file__).read_bytes() + (ROOT / "bench/training.py").read_bytes())
+    state = hashlib.sha256(Path(__file__).read_bytes())
+    if copy is PROFILED:
+        state.update((ROOT / "bench/training.py").read_bytes())
     state.update(repr([groups(copy), sys.version, metadata.version("mypy")]).encode())
     for folder in sorted(
         {Path(*Path(file).parts[:2]) for files, _ in groups(copy) for file in files}
@@ -145,7 +164,7 @@ def copy_sources(target: Path) -> None:
 @contextlib.contextmanager
 def _scratch(copy: Copy) -> Iterator[Path]:
     """An empty folder, as mypyc goes wrong on what an earlier run has left."""
-    folder = ROOT / "build/compiling"
+    folder = ROOT / "build/compiling" / copy.name
     copy_sources(folder)
     if copy is SIMULATOR:  # of its tests only what was compiled leaves this folder
         shutil.copytree(ROOT / "tests", folder / "tests")
@@ -154,52 +173,115 @@ def _scratch(copy: Copy) -> Iterator[Path]:
     shutil.rmtree(folder)
 
 
-def _build(extensions: list[Any], target: Path, *options: str) -> None:
-    """C to extension modules below ``target``."""
+def _setup(*command: str, **what: Any) -> None:
     from setuptools import setup  # noqa: PLC0415 - only after it was looked for
 
+    setup(name="coord", packages=[], script_args=["--quiet", *command], **what)
+
+
+def _build(extensions: list[Any], target: Path, *options: str) -> None:
+    """C to extension modules below ``target``."""
     extensions = [duplicate(extension) for extension in extensions]
     for extension in extensions:
-        extension.extra_compile_args = [*extension.extra_compile_args, *options]
+        # -w: Python's -Wall makes gcc parse the large generated files several times more slowly.
+        extension.extra_compile_args = [*extension.extra_compile_args, "-w", *options]
         extension.extra_link_args = list(options)
+    # The largest start first, so that all processors finish at about the same time.
+    extensions.sort(key=lambda extension: -Path(extension.sources[0]).stat().st_size)
     where = ["--build-lib", str(target), "--build-temp", "objects"]
     processors = str(os.cpu_count() or 1)
-    setup(
-        name="coord",
-        packages=[],
-        ext_modules=extensions,
-        script_args=["--quiet", "build_ext", *where, "--parallel", processors],
+    _setup("build_ext", *where, "--force", "--parallel", processors, ext_modules=extensions)
+
+
+def _share_runtime(libraries: list[Any]) -> None:
+    """Compile mypyc's runtime once, instead of once for each library."""
+    first = libraries[0]
+    runtime = {
+        "sources": first.sources[1:],
+        "include_dirs": [*first.include_dirs, sysconfig.get_path("include")],
+        "cflags": first.extra_compile_args,
+    }
+    where = ["--build-clib", "objects", "--build-temp", "objects"]
+    _setup("build_clib", *where, libraries=[("runtime", runtime)])
+    for library in libraries:
+        library.sources = library.sources[:1]
+        library.extra_objects = ["objects/libruntime.a"]
+
+
+def _generate(copy: Copy) -> tuple[list[Any], list[Any]]:
+    """Python to C: a library for each group, and for each module a stub that imports from it."""
+    from mypyc.build import mypycify  # noqa: PLC0415 - only after it was looked for
+
+    config = ["--config-file", str(ROOT / "pyproject.toml"), "--cache-dir", "types"]
+    extensions: list[Any] = mypycify(
+        [*config, *[file for files, _ in groups(copy) for file in files]],
+        separate=groups(copy),
+        target_dir="c",
+        opt_level=copy.optimization,
+        debug_level="0",
+        include_runtime_files=False,
     )
+    libraries = [each for each in extensions if each.name.endswith("__mypyc")]
+    for library in libraries if _is_gcc() else ():
+        library.extra_compile_args = [*library.extra_compile_args, *_DIRECT_CALLS]
+        source = Path(library.sources[0])
+        code = source.read_text(encoding="utf-8")
+        source.write_text(_RUNS_ONCE.sub(_UNOPTIMIZED, code), encoding="utf-8")
+    return libraries, [each for each in extensions if each not in libraries]
+
+
+def _train(libraries: list[Any], folder: Path) -> tuple[str, ...]:
+    """Profile a cluster under load, and return the compiler options that use the profile."""
+    _progress("compiling the build for profiling")
+    _build(libraries, folder, *_COUNTING)
+    _progress("profiling a local cluster")
+    training = [sys.executable, "-m", "bench.training", str(folder)]
+    subprocess.run(training, cwd=ROOT, check=True)
+    return _TRAINED
+
+
+def _check_imports(copy: Copy, folder: Path) -> None:
+    """Some classes that mypyc accepts fail at import."""
+    names = [file[:-3].replace("/", ".") for files, _ in groups(copy) for file in files]
+    command = [sys.executable, "-c", f"import {', '.join(names)}"]
+    environment = {**os.environ, "PYTHONPATH": str(folder)}
+    if subprocess.run(command, env=environment, check=False).returncode:
+        sys.exit("cannot import the compiled modules; see the error above")
+
+
+def _progress(step: str) -> None:
+    print(step, file=sys.stderr, flush=True)
 
 
 def make_extensions(copy: Copy) -> None:
     """Python to C to extension modules."""
-    from mypyc.build import mypycify  # noqa: PLC0415 - only after it was looked for
-
     shutil.rmtree(copy.made, ignore_errors=True)
     with _scratch(copy) as folder:
-        config = ["--config-file", str(ROOT / "pyproject.toml"), "--cache-dir", "types"]
-        files = [file for files, _ in groups(copy) for file in files]
-        made: list[Any] = mypycify(
-            [*config, *files], separate=groups(copy), target_dir="c", **_OPTIONS
-        )
+        made = folder / "made"
+        _progress("translating Python to C")
+        libraries, stubs = _generate(copy)
+        _share_runtime(libraries)
+        _build(stubs, made, "-O0")
         options: tuple[str, ...] = ()
-        if copy is PRODUCT and _is_gcc():
-            _build(made, folder, *_COUNTING)
-            training = [sys.executable, "-m", "bench.training", str(folder)]
-            subprocess.run(training, cwd=ROOT, check=True)
-            options = _TRAINED
-        _build(made, folder / "made", *options)
-        (folder / "made").rename(copy.made)
+        if copy is PROFILED:
+            shutil.copytree(made, folder, dirs_exist_ok=True)
+            options = _train(libraries, folder)
+        _progress("compiling the extension modules")
+        _build(libraries, made, *options)
+        shutil.copytree(made, folder, dirs_exist_ok=True)
+        _check_imports(copy, folder)
+        made.rename(copy.made)
 
 
 def make(copy: Copy) -> None:
     """Compile if anything has changed, then put the copy together."""
     if needs := missing():
-        sys.exit("cannot compile; missing:\n  " + "\n  ".join(needs))
+        sys.exit("cannot compile; missing:\n  " + "\n  ".join(needs) + f"\n{_OPT_OUT}")
+    if copy is PROFILED and not _is_gcc():
+        sys.exit("--profile needs gcc")
     wanted = digest(copy)
     if not copy.digest.exists() or copy.digest.read_text(encoding="utf-8") != wanted:
-        print("compiling the hot modules: a few minutes", file=sys.stderr)
+        _progress("compiling the hot modules takes a few minutes")
         make_extensions(copy)
         copy.digest.write_text(wanted, encoding="utf-8")
     copy_sources(copy.folder)
@@ -215,8 +297,12 @@ def main() -> None:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--simulator", action="store_true", help="for long searches (make sim)")
-    make(SIMULATOR if parser.parse_args().simulator else PRODUCT)
+    add = partial(parser.add_mutually_exclusive_group().add_argument, action="store_const")
+    add("--simulator", dest="copy", const=SIMULATOR, help="for long searches (make sim)")
+    add("--quick", dest="copy", const=QUICK, help="for tests (make test-compiled)")
+    add("--profile", dest="copy", const=PROFILED, help="with profile-guided optimization")
+    parser.set_defaults(copy=PRODUCT)
+    make(parser.parse_args().copy)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """`COORD_COMPILED=1 pip wheel .`: a wheel whose hot modules are compiled.
 
-It is for this version of Python and this kind of processor. Without the variable the
-wheel holds the sources alone and runs everywhere.
+Such a wheel is specific to the Python version and the CPU architecture. `make wheel` and the
+Dockerfile set the variable. If it is unset or 0, the wheel is pure Python and needs no compiler.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class CompiledWheel(BuildHookInterface):
     PLUGIN_NAME = "custom"
 
     def dependencies(self) -> list[str]:
-        """What pip installs to compile with, and to run the nodes that train the compiler."""
+        """What pip installs to compile with, and to import the result."""
         if not _is_asked_for():
             return []
         core = self.metadata.core
@@ -32,7 +32,9 @@ class CompiledWheel(BuildHookInterface):
         """Compile, and put the extension modules beside the sources."""
         if version == "editable" or not _is_asked_for():
             return
-        subprocess.run([sys.executable, "-m", "deploy.compile"], cwd=self.root, check=True)
+        command = [sys.executable, "-m", "deploy.compile"]
+        if status := subprocess.run(command, cwd=self.root, check=False).returncode:
+            sys.exit(status)  # It has printed the reason, which a traceback would bury.
         made = Path(self.root, "build/extensions")
         build_data["force_include"] |= {
             str(file): str(file.relative_to(made)) for file in made.rglob("*.so")
@@ -41,4 +43,4 @@ class CompiledWheel(BuildHookInterface):
 
 
 def _is_asked_for() -> bool:
-    return bool(os.environ.get("COORD_COMPILED"))
+    return os.environ.get("COORD_COMPILED", "").lower() not in {"", "0", "false", "no", "off"}

@@ -1,15 +1,26 @@
 #!/bin/sh
 # Fetches and builds the wheels that the image installs, for the Python and the processor of BASE.
 #   deploy/wheels.sh BASE [PYTHON]
-# COORD_COMPILED=1 compiles coord's own: PYTHON must have BASE's version then.
+# coord's wheel is compiled unless COORD_COMPILED=0. That needs the Python version, architecture and
+# C library of BASE. On another host this makes no wheels, and the image's build stage compiles.
 set -eu
 base=${1:?usage: deploy/wheels.sh BASE [PYTHON]}
 python=${2:-python3}
 cd "$(dirname "$0")/.."
-version=$(docker run --rm --entrypoint python3 "$base" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-machine=$(docker run --rm --entrypoint python3 "$base" -c 'import platform; print(platform.machine())')
+export COORD_COMPILED="${COORD_COMPILED:-1}"
+describe='import platform as p; print("%s.%s" % p.python_version_tuple()[:2], p.machine(), *p.libc_ver())'
+target=$(docker run --rm --entrypoint python3 "$base" -c "$describe")
+host=$("$python" -c "$describe")
 rm -rf build/wheels
 mkdir -p build/wheels
+if [ "$COORD_COMPILED" != 0 ] && [ "$host" != "$target" ]; then
+  echo "compiling in the image: it has Python $target, and this host has Python $host" >&2
+  exit 0
+fi
+# shellcheck disable=SC2086
+set -- $target
+version=$1 machine=$2
+[ "$COORD_COMPILED" = 0 ] || echo "compiling takes a few minutes; COORD_COMPILED=0 skips it" >&2
 "$python" -m pip wheel --quiet --no-deps --wheel-dir build/wheels .
 "$python" -m pip download --quiet --dest build/wheels --only-binary=:all: \
   --python-version "$version" --implementation cp \

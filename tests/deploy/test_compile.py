@@ -82,3 +82,20 @@ def test_the_version_says_whether_it_is_compiled() -> None:
     told = json.loads(CliRunner().invoke(version_command, ["--json"]).stdout)
 
     assert told["compiled"] is not node.__file__.endswith(".py")
+
+
+def test_a_missing_compiler_is_reported_with_the_way_to_opt_out() -> None:
+    """The message names the package to install."""
+    result = subprocess.run(
+        [sys.executable, "-m", "deploy.compile"],
+        cwd=compiling.ROOT,
+        env={**os.environ, "CC": "no-such-compiler"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert result.returncode == 1
+    assert "the C compiler no-such-compiler (apt-get install gcc" in result.stderr
+    assert "COORD_COMPILED=0" in result.stderr
+    assert "Traceback" not in result.stderr
