@@ -34,7 +34,9 @@ class ReloadingContext(ssl.SSLContext):
         if time.monotonic() >= self._checked_s + CHECK_INTERVAL_S:
             self._checked_s = time.monotonic()
             self._reload()
-        return (self._renewed or super()).wrap_bio(*args, **kwargs)
+        if self._renewed is not None:
+            return self._renewed.wrap_bio(*args, **kwargs)
+        return super().wrap_bio(*args, **kwargs)
 
     def _reload(self) -> None:
         # OpenSSL cannot remove a CA from a context, and a failed load would leave it half changed.

@@ -9,5 +9,9 @@ from typing import Any
 
 def in_thread(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
     """Run ``work`` in a thread and pass its result to ``done`` on the running loop."""
-    future = asyncio.get_running_loop().run_in_executor(None, work)
-    future.add_done_callback(lambda _: future.cancelled() or done(future.result()))
+
+    def finished(future: asyncio.Future[Any]) -> None:
+        if not future.cancelled():
+            done(future.result())
+
+    asyncio.get_running_loop().run_in_executor(None, work).add_done_callback(finished)
