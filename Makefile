@@ -31,10 +31,12 @@
 #
 #   make compile          compile the hot modules into build/compiled; needs gcc and Python's
 #                         headers. Run the result with PYTHONPATH=build/compiled
-#   make test-compiled    the unit tests against that build
+#   make test-compiled    the server's unit tests against an unoptimized compiled build
+#   make wheel            a compiled wheel in build/dist; COORD_COMPILED=0 for plain Python
 #   make bench            compare both builds with ZooKeeper and etcd and rewrite the performance
 #                         page; 40 minutes. BENCH='--quick' or other options only print results
-#   make image            the container image coord:local (BASE=python:3.12-slim-bookworm)
+#   make image            the container image coord:local (BASE=python:3.12-slim-bookworm),
+#                         compiled unless COORD_COMPILED=0
 #   make demo-image       the compose demo's image, with HAProxy
 #   make docs             the documentation site, in build/site
 #   make node-client      install the Node.js ZooKeeper client for the tests; needs npm
@@ -79,7 +81,7 @@ INSTALL := $(BIN)/python -m pip install --quiet
 .PHONY: help docs run test test-long test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
-	image base-image demo-image compose-test demo fuzz stress apps
+	image base-image demo-image compose-test demo wheel fuzz stress apps
 
 help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
@@ -152,16 +154,27 @@ test-long: $(VENV)/.has-test $(if $(shell command -v npm),node-client)
 test-all: test test-long crash damage jepsen-ci
 	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1
 
+COMPILED_SUITES := $(addprefix tests/,app behaviour migrate model node protocol raft server session \
+	store testing tls watch)
+
 fast-test: $(VENV)/.has-test
 	@$(PYTEST) -m '$(UNIT)'
 
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
 
-test-compiled: $(VENV)/.has-test compile
-	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/build/compiled \
-	  $(PYTEST) -o pythonpath='build/compiled .' --ignore tests/sim \
-	  -m 'not integration and not slow and not long and not uncompiled'
+test-compiled: $(VENV)/.has-test
+	@$(BIN)/python -m deploy.compile --quick
+	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/build/compiled-quick \
+	  $(PYTEST) -o pythonpath='build/compiled-quick .' $(COMPILED_SUITES) \
+	  -m '$(UNIT) and not uncompiled'
+
+COORD_COMPILED ?= 1
+wheel: $(MADE)
+	@rm -rf build/dist
+	@[ "$(COORD_COMPILED)" = 0 ] || echo "compiling takes a few minutes; COORD_COMPILED=0 skips it"
+	@COORD_COMPILED=$(COORD_COMPILED) $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir build/dist .
+	@ls build/dist/*.whl
 
 check: lint types fast-test
 
@@ -247,14 +260,14 @@ IMAGE ?= coord:local
 image: $(MADE)
 	@deploy/wheels.sh $(BASE) $(BIN)/python
 	@docker build --quiet --target server --build-arg BASE=$(BASE) --build-arg WHEELS=build/wheels \
-	  --tag $(IMAGE) .
+	  --build-arg COORD_COMPILED=$(COORD_COMPILED) --tag $(IMAGE) .
 
 base-image:
 	@deploy/base-image.sh
 
 demo-image: image
 	@docker build --quiet --target demo --build-arg BASE=$(BASE) --build-arg WHEELS=build/wheels \
-	  --tag coord-demo:local .
+	  --build-arg COORD_COMPILED=$(COORD_COMPILED) --tag coord-demo:local .
 
 compose-test: $(VENV)/.has-test image
 	@COORD_BASE=$(BASE) $(BIN)/python -m tests.compose
