@@ -28,7 +28,7 @@ TXN_OPERATIONS_MAX: Final = 1_000
 """Of a native or HTTP transaction, like ``TXN_BYTES_MAX``."""
 TXN_BYTES_MAX: Final = 1 * MIB
 MULTI_OPERATIONS_MAX: Final = 65_536
-"""Of a ZooKeeper multi or multiRead: more than fit in a request of the default size."""
+"""Of a ZooKeeper multi or multiRead. A multi of the default request size holds fewer."""
 TXN_HISTORY_BYTES_MAX: Final = 64 * MIB
 """History written by one transaction, including inline values and ACLs. A short command can change
 a znode with a large ACL a thousand times, and history stores every state.
@@ -53,7 +53,8 @@ SESSION_TIMEOUT_MS: Final = 10_000
 SESSIONS_MAX: Final = 200_000
 SESSION_ID_MAX: Final = 2**64 - 1
 """coord's own session ids are revisions. Those imported from ZooKeeper use all 64 bits."""
-EPHEMERALS_PER_SESSION_MAX: Final = 100_000
+EPHEMERALS_PER_SESSION_MAX: Final = 50_000
+"""The events of a session's end are prepared in one step, which must not cause an election."""
 WRITES_IN_FLIGHT_MAX: Final = 256
 """Unacknowledged write results kept per session; one more is refused."""
 RESULT_BYTES_KEPT_MAX: Final = 4 * MIB

@@ -318,7 +318,7 @@ class WatchRegistry:
                 self._fire_streams(streams, event, heard)
             if at == "/":
                 return
-            at = parent_of(at)
+            at = at.rpartition("/")[0] or "/"
 
     # --- looking ---------------------------------------------------------------------------------
 

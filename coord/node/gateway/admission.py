@@ -89,7 +89,7 @@ class Admission:
             if _counts_often(request):
                 return BadArgumentsError(
                     "a transaction can create only one zookeeper_stats znode: each scans a subtree"
-                )
+                ).at_limit("quota_scans")
             conn.settle()
             if conn.owed_bytes >= RESULT_BYTES_KEPT_MAX:
                 return OverloadedError("this session has 4 MiB of unacknowledged write results")

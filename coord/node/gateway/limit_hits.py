@@ -16,6 +16,7 @@ from coord.model.errors import (
 )
 
 if TYPE_CHECKING:
+    from coord.model.types import SessionId
     from coord.node.ports import Clock
 
 log = logging.getLogger(__name__)
@@ -33,7 +34,7 @@ REFUSED_EARLIER: Final = "limit exceeded: "
 class Client(Protocol):
     """The connection whose request was refused."""
 
-    session: int
+    session: SessionId
     address: str
 
 
