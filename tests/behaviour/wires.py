@@ -285,7 +285,6 @@ class ZooKeeperWire:
 
 
 _RESULT_KINDS: Final = {rq.Delete: 2, rq.Set: 5, rq.Check: 13}
-_PLAIN_MODES: Final = frozenset(range(4))
 
 
 def _results(operations: tuple[Any, ...], reader: Reader) -> tuple[Any, ...]:
@@ -306,9 +305,8 @@ def _results(operations: tuple[Any, ...], reader: Reader) -> tuple[Any, ...]:
 def _result(operation: Any, kind: int, reader: Reader) -> tuple[Any, ...]:
     if isinstance(operation, rq.Create):
         path = reader.text()
-        assert kind == (1 if operation.mode in _PLAIN_MODES else 15)
-        if kind == 15:
-            reader.stat()
+        assert kind == 15, "create2, container and TTL creates all return a Stat"
+        reader.stat()
         return (path,)
     assert kind == _RESULT_KINDS[type(operation)]
     return _ZOOKEEPER_BODIES.get(type(operation), _read_nothing)(reader)

@@ -29,7 +29,7 @@ FIRING: Final = (
         (54,),
         "a watch on a list of children hears of a child's end",
         _REGISTRY,
-        '                if change.path != "/":\n',
+        '                if has_parents and change.path != "/":\n',
         "                if kind == _CREATED:\n",
         "watches",
     ),

@@ -267,7 +267,7 @@ async def test_operations_that_are_none_are_refused(api: Api, operation: object)
 
 async def test_the_longest_path_can_be_named(api: Api) -> None:
     """Percent-encoded it is three times as long; anything longer is refused in order."""
-    long = "/".join(["%C3%BC" * 240] * 34)
+    long = "/".join(["%C3%BC" * 240] * 136)
     missing = await api.refused("GET", f"/v1/nodes/{long}")
     assert missing.status == 404
     async with api.client.get(api.url(f"/v1/nodes/{long * 2}")) as endless:
