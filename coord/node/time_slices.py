@@ -35,7 +35,7 @@ TURN_MS: Final = 10
 """A turn also ends after this long, in case the estimates are too low for this machine."""
 SLOW_SLICE_MS: Final = 100
 SLOW_LOG_INTERVAL_MS: Final = 1_000
-LAG_BOUNDS_S: Final = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
+LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
 
 Job = Callable[[], bool]
 """Runs one slice, and returns True if that was the last."""

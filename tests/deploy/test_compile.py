@@ -77,6 +77,22 @@ def test_no_compiled_function_returns_an_empty_tuple_type() -> None:
     assert not offenders, "declare tuple[Any, ...]"
 
 
+def test_no_compiled_constant_is_a_fixed_tuple_of_floats() -> None:
+    """Reading such a constant raises NameError in compiled code."""
+    offenders = [
+        f"{file}:{node.lineno}"
+        for copy in (compiling.PRODUCT, compiling.SIMULATOR)
+        for file, tree in listed(copy)
+        for node in ast.walk(tree)
+        if isinstance(node, ast.AnnAssign)
+        and ast.unparse(node.annotation) == "Final"
+        and isinstance(node.value, ast.Tuple)
+        and any(type(getattr(item, "value", None)) is float for item in node.value.elts)
+    ]
+
+    assert not offenders, "declare Final[tuple[float, ...]]"
+
+
 def test_the_version_says_whether_it_is_compiled() -> None:
     """As is the rest of what runs."""
     told = json.loads(CliRunner().invoke(version_command, ["--json"]).stdout)
