@@ -244,7 +244,9 @@ def _check_imports(copy: Copy, folder: Path) -> None:
     """Some classes that mypyc accepts fail at import."""
     names = [file[:-3].replace("/", ".") for files, _ in groups(copy) for file in files]
     command = [sys.executable, "-c", f"import {', '.join(names)}"]
-    environment = {**os.environ, "PYTHONPATH": str(folder)}
+    # Under pip, PYTHONPATH already leads to the build's dependencies.
+    path = os.pathsep.join([str(folder), os.environ.get("PYTHONPATH", "")])
+    environment = {**os.environ, "PYTHONPATH": path}
     if subprocess.run(command, env=environment, check=False).returncode:
         sys.exit("cannot import the compiled modules; see the error above")
 
