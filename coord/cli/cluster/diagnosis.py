@@ -216,15 +216,17 @@ def _nobody(views: Sequence[NodeView]) -> Diagnosis:
         "start the servers, or set their addresses with --hosts or COORD_HOSTS",
         "to start a local cluster, run `coord dev`",
     )
+    headline = "no server is reachable"
     if any("TLS" in view.error for view in views):
         advice = ("check the TLS options: see docs/operations/security.md",)
     elif any(LOGIN_REQUIRED in view.error for view in views):
+        headline = "the servers require a login"
         advice = ("log in with --auth-user, --auth-file or COORD_AUTH",)
     return Diagnosis(
         serving=False,
         healthy=False,
         leader=0,
-        headline="no server is reachable",
+        headline=headline,
         reasons=tuple(f"{view.address}: {view.error}" for view in views),
         advice=advice,
     )
