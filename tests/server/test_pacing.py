@@ -112,6 +112,7 @@ async def test_output_that_waits_is_sent_before_closing(single):
     assert socket.closing
 
 
+@pytest.mark.uncompiled
 async def test_the_slowest_reader_is_closed_when_all_hold_too_much(single, monkeypatch):
     """A connection that has drained no longer counts."""
     monkeypatch.setattr(pacing, "UNSENT_BYTES_MAX", 25 * MIB)

@@ -221,9 +221,11 @@ def decode(xid: int, operation: int, data: bytes, at: int, end: int) -> Item:
 def decode_in_slices(xid: int, operation: int, body: Body) -> Iterator[Item | None]:
     """Decode a multi or multiRead. Yields None after each slice, and then the item."""
     decoder = decode_multi if operation == rq.MULTI else decode_multi_read
+    item: Item
     try:
         request, kinds = yield from decoder(body)
     except (RequestError, ProtocolError) as error:
-        yield _ERROR_TOKEN | xid, error
+        item = _ERROR_TOKEN | xid, error
     else:
-        yield token_of(Shape.MULTI, kinds) | xid, request
+        item = token_of(Shape.MULTI, kinds) | xid, request
+    yield item  # Compiled, a yield inside the handler would leave the exception active.
