@@ -10,9 +10,10 @@ DECIDING = {"model/acl.py", "model/authorization.py"}
 RESERVED = {
     "permits": set(),
     "permits_packed": set(),
-    "redacted": set(),
-    # These grant the identity; they do not test for it.
-    "SUPER": {"identity.py", "lock_paths.py", "published_members.py"},
+    # commands.redacted, which hides account records from the log, has the same name.
+    "redacted": {"admin.py"},
+    # These grant the identity, or keep it out of imported ACLs; they decide no access with it.
+    "SUPER": {"accounts.py", "identity.py", "load.py", "lock_paths.py", "published_members.py"},
     # These build, parse or print ACLs.
     "perms": {
         "identity.py",

@@ -56,7 +56,7 @@ def test_environment_variables():
         for package in ("coord/cli", "coord/agent")
         for file in (REPOSITORY / package).rglob("*.py")
         for name in re.findall(r'"(COORD_\w+)"', file.read_text(encoding="utf-8"))
-    }
+    } | {f"COORD_TLS_{name}" for name in ("CA", "CERT", "KEY")}  # These names are built in a loop.
 
     assert set(re.findall(r"`(COORD_\w+)`", PAGE)) == used - {"COORD_PARENT_FD"}
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -35,6 +36,7 @@ class House:
         self.connections: list[Connection] = []
         self.asked: list[Any] = []
         self.ended: list[str] = []
+        self.traffic = SimpleNamespace(limits=SimpleNamespace(refused=lambda _conn, _error: None))
         self.slices = TimeSlices(Hands(), Hands())
         self.slices.left = 10**9
         self.listener = ClientListener(
@@ -164,7 +166,7 @@ async def test_a_request_above_the_limit_ends_the_connection(house: House) -> No
 
 
 async def test_a_reply_may_be_longer_than_what_may_lie_unread(house: House) -> None:
-    """All names of a large directory come in one. Who leaves it unread is dropped with the next."""
+    """One long reply and the events behind it may wait. A client that leaves two is dropped."""
     reply = bytes(2 * CONNECTION_OUTBOX_BYTES_MAX)
     reader, writer = await house.says(NATIVE)
     await _until(lambda: bool(house.connections))
@@ -173,6 +175,10 @@ async def test_a_reply_may_be_longer_than_what_may_lie_unread(house: House) -> N
 
     house.connections[0].link.write(reply)
     house.connections[0].link.write(b"event")
+    assert (await reader.readexactly(len(reply) + 5)).endswith(b"event")
+
+    for data in (reply, reply, b"event"):
+        house.connections[0].link.write(data)
     await _until(lambda: not house.listener.connections)
     writer.close()
 

@@ -88,6 +88,7 @@ def test_kazoo_logs_in_again_after_a_reconnect(server):
 )
 def test_kazoo_is_refused_once(server, caplog, user, password):
     """A wrong password, an unknown user and a user without SASL each end in AUTH_FAILED."""
+    caplog.set_level("INFO", logger="kazoo.client")  # Importing jepsen-lite silences it.
     since = len(server.log())
     with _kazoo(server.client, user, password) as client:
         # kazoo passes through AUTH_FAILED to CLOSED, and does not try again.

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from coord.model import passwords
 from coord.model.accounts import Accounts, login
-from coord.model.acl import SUPER, X509, Identity
+from coord.model.acl import X509, Identity
+from coord.model.authorization import is_superuser
 from coord.model.errors import AuthFailedError, CoordError, OverloadedError
 from coord.node.gateway.identity import prove
 from coord.node.gateway.throttle import Throttle, source_of
@@ -147,7 +148,7 @@ class Verifier:
         if is_digest and not self._settings.super_digest.startswith(f"{name}:"):
             return digest
         self._throttle.check(source, name, now_ms)
-        if SUPER in digest:
+        if is_superuser(digest):
             self._throttle.succeeded(source, name)
             return digest
         stored = (user and user.password) or passwords.NO_PASSWORD

@@ -301,7 +301,7 @@ def test_grace_leaves_time_between_heartbeats(service: Service) -> None:
     result = service.run("lock", "--grace", "7", "/job", *_python(""))
 
     assert result.exit_code == exits.USAGE
-    assert "0.5<=x<=5" in result.stderr
+    assert "must be at most 5s" in result.stderr
     assert service.run("lock", "--grace", "5", "/job", *_python("")).exit_code == 0
 
 

@@ -144,6 +144,7 @@ def test_the_old_tree_is_open_until_told_and_gone_afterwards(tmp_path: Path) -> 
     kind = Kind("directory", tmp_path)
     leader, (machine, store) = Leader(kind), follower(kind)
     assert isinstance(machine, DirectoryMachine)
+    store.machine.fold()
     reader, old = store.reader().pin(), store.tree
     seen: list[int] = []
     leader.send(store)
