@@ -299,5 +299,7 @@ def make_node(
     )
     node.keeper.shown(node.id, transport.own.as_dict())
     transport.position = lambda: store.machine.applied_index
+    transport.set_feature_level(store.machine.feature_level)
+    node.features.on_level = transport.set_feature_level
     transport.before_input = once_per_turn(loop.time, node.ticker.check)
     return node, writer

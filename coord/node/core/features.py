@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 from coord.model import commands
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from coord.node.core.driver import Driver
     from coord.raft.types import NodeId
     from coord.store.store import MemberStore
@@ -27,13 +29,16 @@ class FeatureKeeper:
         """(incarnation, newest level it knows) of each peer."""
         self._own = (own_id, own_level)
         self._proposed = 0
+        self.on_level: Callable[[int], None] = lambda _level: None
+        """Told the cluster's level at every upkeep."""
 
     def introduced(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """A peer's hello."""
         self._announced[peer] = (hello["incarnation"], hello.get("feature_level", 0))
 
     def upkeep(self) -> None:
-        """Called periodically; acts on the leader."""
+        """Called periodically; raises the level on the leader."""
+        self.on_level(self._store.machine.feature_level)
         if not self._driver.accepts_proposals:
             self._proposed = 0
             return

@@ -62,6 +62,8 @@ class Roster:
         self.shown: dict[NodeId, str] = {}
         """Where those who have introduced themselves say that they are dialled."""
         self.membership = Membership()
+        self.feature_level = 0
+        """The cluster's. An older server would apply its log differently."""
         self.invited: dict[NodeId, str] = {}
         """Former peers of a restored server: dialled although they are not members."""
 
@@ -123,6 +125,11 @@ class Roster:
         misfit = _misfit(own, hello)
         if misfit:
             return _refused(misfit)
+        if hello.feature_level < self.feature_level:
+            return _refused(
+                f"server {hello.node_id} supports feature level {hello.feature_level}, but the"
+                f" cluster is at level {self.feature_level}: upgrade that server"
+            )
         if not own.cluster_id or not hello.cluster_id:
             return self._judge_unfounded(own, hello)
         if self._lists(hello.node_id, hello.incarnation):

@@ -157,6 +157,12 @@ class PeerTransport:
             self._review_links()
             self._announce()
 
+    def set_feature_level(self, level: int) -> None:
+        """Refuse peers that do not support the cluster's feature level."""
+        if level != self._roster.feature_level:
+            self._roster.feature_level = level
+            self._review_links()
+
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
         """Queue a batch as one frame; False if it was dropped (no member's link, queue full)."""
         link = self._outgoing.get(to)

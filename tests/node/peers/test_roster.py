@@ -284,3 +284,15 @@ def test_a_malformed_hello_is_a_protocol_error(changes: dict[str, object]) -> No
     """The link is closed; nothing else happens."""
     with pytest.raises(ProtocolError):
         peer_hello.from_wire({**hello(2).to_wire(), **changes})
+
+
+def test_a_server_below_the_feature_level_is_refused():
+    """0.1.0 does not check the level itself, and would apply the log with other results."""
+    made = roster(1, 2, 3)
+    made.feature_level = 2
+
+    old = made.judge(hello(1), hello(2, feature_level=1))
+
+    assert old.standing is Standing.REFUSED
+    assert "upgrade that server" in old.reason
+    assert made.judge(hello(1), hello(2, feature_level=2)).standing is Standing.MEMBER
