@@ -67,8 +67,10 @@ def compare(
     node = Node.of(record)
     if field == "exists":
         actual: object = True
-    elif field == "value":
-        actual = tree.data_of(record, node)
+    elif isinstance(operand, bytes):
+        # Values of different lengths are unequal, so a large one need not be read.
+        differs = relation in ("=", "!=") and node.data_length != len(operand)
+        actual = None if differs else tree.data_of(record, node)
     else:
         actual = getattr(node, _NUMBERS[field])
     if not holds(actual, operand):

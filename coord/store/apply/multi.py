@@ -75,7 +75,7 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
             tree.measured = None
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
-        if not len(results) % STEP_OPERATIONS:
+        if not len(results) % STEP_OPERATIONS or _orders_values(operation):
             yield
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
@@ -91,6 +91,12 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
     codes = (*([OK] * done), failure.code, *([NOT_TRIED] * (len(operations) - done - 1)))
     message = f"operation {done + 1} of {len(operations)} failed: {failure}"
     return TransactionError.code, [message, codes], (message, codes)
+
+
+def _orders_values(operation: list[Any]) -> bool:
+    """Such a comparison reads a whole value, however short its operand is."""
+    is_compare: bool = operation[0] == requests.COMPARE
+    return is_compare and operation[2] == "value" and operation[3] in ("<", ">")
 
 
 def _unknown(*_arguments: object) -> tuple[Any, ...]:

@@ -113,7 +113,7 @@ def _empty_graves(run: Run, before: int, floor: int) -> Steps:
     """Delete tombstones and superseded blobs that no kept row can name, now that the history floor
     moves from ``before``. One transaction may have left a thousand."""
     tree, table = run.tree, run.tables.graves
-    for grave, record in _in_pages(run, table, U64.pack(before + 1), U64.pack(floor + 1)):
+    for grave, record in in_pages(run, table, U64.pack(before + 1), U64.pack(floor + 1)):
         tree.graves.store(grave, None)
         what, key = grave[8:9], grave[9:]
         if what == GRAVE_BLOB:
@@ -124,7 +124,7 @@ def _empty_graves(run: Run, before: int, floor: int) -> Steps:
         yield from _worked(run, 1)
 
 
-def _in_pages(run: Run, table: Table, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+def in_pages(run: Run, table: Table, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
     """A scan that stays valid across writes and pauses."""
     while page := list(islice(run.txn.scan(table, start, stop), 4 * STEP_OPERATIONS)):
         yield from page

@@ -13,6 +13,7 @@ from coord.model import commands
 from coord.model.errors import OK, LimitError, SessionExpiredError, SessionMovedError
 from coord.model.features import LEVEL_1
 from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps, obstacle
+from coord.store.apply.retention import in_pages
 from coord.store.apply.write_parts import drop_parts
 from coord.store.tables.journal_rows import ADDRESS_CHARS_MAX
 from coord.store.tables.schema import CRC_BYTES, U64, missing, successor, unseal
@@ -128,7 +129,7 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
     prefix = U64.pack(row.id)
     owned: list[tuple[str, bytes]] = []
     start, stop = prefix, successor(prefix)
-    for key, record in run.txn.scan(run.tables.ephemerals, start, stop):
+    for key, record in in_pages(run, run.tables.ephemerals, start, stop):
         owned.append((unseal("ephemerals", key, record).decode(), key[len(prefix) :]))
         if not len(owned) % (10 * STEP_OPERATIONS):
             yield

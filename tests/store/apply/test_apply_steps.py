@@ -335,3 +335,34 @@ def test_a_tree_belongs_to_one_cluster(log: Log) -> None:
     log.machine.adopt_cluster(b"c", 1)
     with pytest.raises(MisuseError):
         log.machine.adopt_cluster(b"d", 1)
+
+
+def test_a_flush_during_the_end_of_a_session_does_not_fail_it(log):
+    """A flush replaces the read transaction, so no cursor may stay open across a pause."""
+    session = log.open_session()
+    create = requests.Create("/e", b"", OPEN, int(CreateMode.EPHEMERAL_SEQUENTIAL), 0)
+    for _ in range(3):
+        assert log.multi(*[create] * 1_000, session=session).code == 0
+    log.machine.fold()
+    log.create("/unflushed")
+    closing = entries(commands.close_session(session, 1, 4, 0))
+
+    for _ in log.machine.apply_steps(slices_of(log.machine.applied_index + 1, closing)):
+        log.machine.fold()
+
+    assert len(log.machine.ended_session(session)["ephemerals"]) == 3_000
+
+
+def test_comparisons_do_not_read_large_values_without_a_pause(log):
+    """A short transaction could otherwise read gigabytes in one step."""
+    log.create("/large", bytes(100_000))
+
+    def comparing(relation):
+        multi = requests.Multi((requests.Compare("/large", "value", relation, b""),) * 20)
+        return commands.encode_write(multi, 0, 0, 0, 0, None)
+
+    assert steps_of(log, comparing(">")) >= 20
+    assert log.multi(requests.Compare("/large", "value", "=", bytes(100_000))).code == 0
+    assert log.multi(requests.Compare("/large", "value", "=", bytes(99_999))).code != 0
+    assert log.multi(requests.Compare("/large", "value", "!=", bytes(100_000))).code != 0
+    assert log.apply(comparing("!=")).code == 0
