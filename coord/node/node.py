@@ -329,7 +329,7 @@ class Node:
     def on_send_failed(self, peer: NodeId) -> None:
         """Forwarded commands may be among what was dropped."""
         if peer == self.raft.leader:
-            self.forwarder.resend_later()
+            self.forwarder.on_dropped()
 
     def on_applied(self, batch: AppliedBatch) -> None:
         """Entries were applied: answer, notify, compare."""

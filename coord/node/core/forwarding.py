@@ -24,6 +24,8 @@ PROGRESS_CHECK_MS: Final = 500
 LOST_BYTES: Final = 512 * 1024
 """What is unapplied has another PROGRESS_CHECK_MS for each of these: over a slow link it is on its
 way still, and sent once more it would only take longer."""
+BACKLOG_BYTES: Final = 8 * 1024 * 1024
+"""Half of what a peer link queues before it drops messages."""
 FORWARD_BYTES_MAX: Final = 256 * 1024
 """Per message, but for a longer command: each tells the leader that its sender lives."""
 
@@ -38,6 +40,7 @@ class Forwarder:
         """To be sent with the next flush. The gateway appends to it and then calls ``wake``."""
         self._unapplied: Callable[[], Iterable[bytes]] = tuple
         self._resend_due = False
+        self._awaits_backlog = False
         self._progress_mark = 0
         self._stalls = 0
         self.progress = 0
@@ -83,6 +86,22 @@ class Forwarder:
         if not self._resend_due:
             self._resend_due = True
             self._scheduler.call_later(RESEND_MS, self._resend_now)
+
+    def on_dropped(self) -> None:
+        """A batch for the leader was dropped. If our own commands fill the link's queue, wait
+        until they have had time to arrive: another copy would keep the queue full."""
+        if self._resend_due or self._awaits_backlog:
+            return
+        size = sum(map(len, self._unapplied()))
+        if size <= BACKLOG_BYTES:
+            self.resend_later()
+        else:
+            self._awaits_backlog = True
+            self._scheduler.call_later(size // LOST_BYTES * PROGRESS_CHECK_MS, self._end_backlog)
+
+    def _end_backlog(self) -> None:
+        self._awaits_backlog = False
+        self.resend()
 
     def _resend_now(self) -> None:
         self._resend_due = False

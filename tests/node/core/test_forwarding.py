@@ -193,3 +193,19 @@ def test_who_cannot_propose_says_so(forwarder: Forwarder, driver: FakeDriver) ->
     forwarder.on_forward(PEER, Forward([b"1"]))
 
     assert driver.posted == [(PEER, ForwardRefused(9))]
+
+
+@pytest.mark.parametrize(("size", "delay_ms"), [(100, 50), (16 << 20, 16_000)])
+def test_a_write_that_fills_the_link_is_not_resent_at_once(driver, size, delay_ms):
+    """Each copy would fill the queue again and cause the next drop."""
+    timers = Mock()
+    forwarder = Forwarder(driver, timers)
+    forwarder.bind(lambda: [bytes(size)])
+
+    forwarder.on_dropped()
+    forwarder.on_dropped()
+
+    ((delay, resend),) = [call.args for call in timers.call_later.call_args_list]
+    assert delay == delay_ms
+    resend()
+    assert forwarder.commands == [bytes(size)]
