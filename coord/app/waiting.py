@@ -116,6 +116,8 @@ class WaitingResponder:
         method, _, target = (await reader.readuntil(b"\r\n\r\n")).partition(b" ")
         if target.startswith((b"/livez ", b"/livez?")):
             status, fields = "200 OK", {"alive": True, "waiting": self.reason}
+        elif target.startswith((b"/commands/ruok ", b"/commands/ruok?")):
+            status, fields = "200 OK", {"command": "ruok", "error": None}
         else:
             check = {"check": "quorum", "ok": False, "says": self.reason}
             status, fields = "503 Service Unavailable", {"ready": False, "checks": [check]}

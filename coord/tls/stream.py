@@ -38,6 +38,9 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._app: asyncio.Protocol | None = None
         self._error: Exception | None = None
         self._has_read = False
+        self._is_paused = False
+        self._has_ended = False
+        """The other end has sent close_notify."""
 
     # --- handshake --------------------------------------------------------------------------------
 
@@ -99,7 +102,9 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._flush()
             self.raw.abort()
         elif not is_open:
-            self.close()
+            self._has_ended = True
+            if not self._is_paused:  # Otherwise the application still holds unhandled input.
+                self.close()
 
     def _decrypt(self, data: bytes, parts: list[bytes]) -> bool:
         """Append plaintext to ``parts``; False if the stream has ended."""
@@ -178,11 +183,16 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def pause_reading(self) -> None:
         """Stop reading. No complete record is ever held back, so this takes effect at once."""
+        self._is_paused = True
         self.raw.pause_reading()
 
     def resume_reading(self) -> None:
-        """Read again."""
-        self.raw.resume_reading()
+        """Read again, or close if the stream ended while reading was paused."""
+        self._is_paused = False
+        if self._has_ended:
+            asyncio.get_running_loop().call_soon(self.close)
+        else:
+            self.raw.resume_reading()
 
     def get_write_buffer_size(self) -> int:
         """Unsent bytes of ciphertext."""

@@ -32,6 +32,8 @@ async def test_it_answers_and_returns_the_sockets():
             async with web.get(f"http://{page}/livez") as live:
                 assert live.status == 200
                 assert await live.json() == {"alive": True, "waiting": "waiting for server 3"}
+            async with web.get(f"http://{page}/commands/ruok") as probe:
+                assert (probe.status, (await probe.json())["error"]) == (200, None)
             async with web.get(f"http://{page}/readyz") as ready:
                 assert ready.status == 503
 

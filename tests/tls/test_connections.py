@@ -223,3 +223,30 @@ async def test_silent_connections_cannot_keep_clients_out(pki):
         assert await served.outcome(tls_context(pki.client())) == b"'CN=alice'"
         assert "connection" in await silent[0].events.get()
         assert silent[1].events.empty()
+
+
+async def test_held_input_outlives_the_close_notify_behind_it(pki):
+    """A client may end its session and hang up while the server has postponed its requests."""
+    seen = asyncio.Queue()
+
+    class Busy(Echo):
+        def data_received(self, data):
+            self.transport.pause_reading()
+            seen.put_nowait(self.transport)
+
+        def connection_lost(self, exc):
+            seen.put_nowait("closed")
+
+    tls = ServerTls(configured(pki.server()))
+    factory = tls.acceptors["client"].wrap(Busy)
+    async with await asyncio.get_running_loop().create_server(factory, HOST, 0) as server:
+        caller = await Served(tls, server.sockets[0].getsockname()[1]).connect(
+            tls_context(pki.client())
+        )
+        caller.link.write(b"last request")
+        caller.link._transport.close()
+        transport = await seen.get()
+
+        assert not transport.is_closing()
+        transport.resume_reading()
+        assert await seen.get() == "closed"

@@ -338,6 +338,7 @@ class Gateway(Responder):
             conn.session == NO_SESSION
             and not conn.is_zookeeper
             and kind is not rq.Auth
+            and kind is not rq.Admin
             and getattr(request, "level", 0) != _STALE
         ):
             error = (
