@@ -6,6 +6,7 @@ what it found. Those run first.
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -20,6 +21,8 @@ from tests.sim.run import Result, run_plan
 
 SEEDS: Final = range(1, 501)
 SEEDS_PER_TEST: Final = 5
+SEEDS_RUN: Final = SEEDS[: int(os.environ.get("COORD_SIM_SEEDS", len(SEEDS)))]
+"""CI has time for only a part of them."""
 ACKNOWLEDGED_MIN: Final = 100
 """Operations that each run must bring to an end, whatever its faults: a run in which nothing
 happens proves nothing."""
@@ -54,7 +57,7 @@ def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
 
 @pytest.mark.simulation
 @pytest.mark.long
-@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
+@pytest.mark.parametrize("first", SEEDS_RUN[::SEEDS_PER_TEST])
 def test_clusters_hold(first: int) -> None:
     """Under the faults of each seed's plan everything promised holds, and the cluster recovers."""
     results = _hold(map(draw_usual, range(first, first + SEEDS_PER_TEST)))
