@@ -124,7 +124,9 @@ def _empty_graves(run: Run, before: int, floor: int) -> Steps:
         yield from _worked(run, 1)
 
 
-def in_pages(run: Run, table: Table, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+def in_pages(
+    run: Run, table: Table, start: bytes, stop: bytes | None
+) -> Iterator[tuple[bytes, bytes]]:
     """A scan that stays valid across writes and pauses."""
     while page := list(islice(run.txn.scan(table, start, stop), 4 * STEP_OPERATIONS)):
         yield from page
