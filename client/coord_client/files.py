@@ -17,6 +17,11 @@ TEMPORARY_PREFIX: Final = ".coord-tmp-"
 
 def read_text(path: Path, *, bytes_max: int = 16 * 1_024 * 1_024) -> str:
     """Read a text file that a person wrote, as ``decode_text`` does. Raises ConfigError."""
+    return decode_text(read_bytes(path, bytes_max=bytes_max), os.fspath(path))
+
+
+def read_bytes(path: Path, *, bytes_max: int) -> bytes:
+    """Read a file of at most ``bytes_max`` bytes. Raises ConfigError."""
     try:
         with path.open("rb") as stream:
             data = stream.read(bytes_max + 1)
@@ -24,7 +29,7 @@ def read_text(path: Path, *, bytes_max: int = 16 * 1_024 * 1_024) -> str:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     if len(data) > bytes_max:
         raise ConfigError(f"{path} has more than {bytes_max} bytes")
-    return decode_text(data, os.fspath(path))
+    return data
 
 
 def replace_file(path: Path, data: bytes, *, mode: int, dir_fd: int | None = None) -> None:

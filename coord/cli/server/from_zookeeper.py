@@ -18,6 +18,7 @@ from coord.config.zookeeper.servers import parse_host, read_servers
 from coord.config.zookeeper.translate import Local, Translation, translate
 from coord.model.errors import ConfigError
 from coord.model.text import printable
+from coord_client.files import read_bytes
 
 _FILE_BYTES_MAX: Final = 1_024 * 1_024
 
@@ -110,24 +111,13 @@ def _absolute(path: str) -> str:
 
 def _read_configuration(zoo_cfg: Path) -> Properties:
     properties = Properties()
-    properties.load(_read(zoo_cfg), str(zoo_cfg))
+    properties.load(read_bytes(zoo_cfg, bytes_max=_FILE_BYTES_MAX), str(zoo_cfg))
     if named := properties.text("dynamicConfigFile"):
         # zoo.cfg may be a copy from another host, or from a container.
         beside = zoo_cfg.parent / Path(named).name
         dynamic = Path(named) if os.path.exists(named) else beside  # noqa: PTH110 - never raises
-        properties.load(_read(dynamic), str(dynamic))
+        properties.load(read_bytes(dynamic, bytes_max=_FILE_BYTES_MAX), str(dynamic))
     return properties
-
-
-def _read(path: Path) -> bytes:
-    try:
-        with path.open("rb") as stream:
-            data = stream.read(_FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
-    if len(data) > _FILE_BYTES_MAX:
-        raise ConfigError(f"{path} is too large for a ZooKeeper configuration")
-    return data
 
 
 def _read_myid(properties: Properties) -> int:
