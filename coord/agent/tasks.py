@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from coord_client import Client
 
 CONNECTION_VARIABLES: Final[ContextVar[Mapping[str, str]]] = ContextVar("connection variables")
-"""Set by whoever runs a task. A context variable, because a reload can change the cluster."""
+"""Set by the task runner. It is a context variable because a reload can change the cluster."""
 
 
 def connection_environment() -> Mapping[str, str]:

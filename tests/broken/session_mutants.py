@@ -82,7 +82,7 @@ EXPIRY: Final = (
                 _LEADER,
                 "self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))",
                 "self._unconfirmed.append(_Unconfirmed(0, peer, batch, refused))\n"
-                "            self.on_round_confirmed()",
+                "            self.on_round_confirmed(0)",
             ),
             Edit(
                 _EXPIRY,

@@ -74,7 +74,7 @@ class LeaderExpiry:
             self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))
             self._driver.wake()
 
-    def on_round_confirmed(self, confirmed: int = 0) -> None:
+    def on_round_confirmed(self, confirmed: int) -> None:
         """This node led when the rounds up to ``confirmed`` began. Heartbeats read nothing, so they
         do not wait until the round's index is applied."""
         done = [entry for entry in self._unconfirmed if entry.round <= confirmed]
