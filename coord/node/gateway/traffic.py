@@ -7,13 +7,13 @@ at most one sample per tick, so the cost of reading the clock does not grow with
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from coord.model.histogram import Histogram
 from coord.node.gateway.limit_hits import LimitHits
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
     from coord.node.ports import Clock
 
@@ -111,6 +111,8 @@ class NodeTraffic:
         self.slow: dict[type, int] = defaultdict(int)
         """Those of them that took longer than SLOW_MS."""
         self.limits = LimitHits(clock)
+        self.sample: Callable[[Any, Sequence[tuple[int, Any, int, int]]], None] | None = None
+        """Takes a connection and the requests of one socket read. Set while ``coord top`` runs."""
         self._clock = clock
         self._received = 0
         self._sent = 0
