@@ -1,0 +1,212 @@
+"""Lists the znodes of a subtree that changed after a revision, each as it was and as it is.
+
+The server keeps nothing between pages, so a znode can appear on several. Its first appearance has
+its state at the revision that was asked for.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import authorization
+from coord.model.acl import ADMIN, CREATE, DELETE, READ, WRITE
+from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
+from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
+from coord.model.paths import ROOT, parent_of
+from coord.model.znode import CreateMode
+from coord.store.tables import znode_record
+from coord.store.tables.znode_record import Node, acl_of, children_created
+
+if TYPE_CHECKING:
+    from coord.store.query.history import JournalReader
+    from coord.store.query.reader import TreeReader
+    from coord.store.tables.journal_rows import ChangeRow
+
+SCANNED_MAX: Final = 2_000
+"""Entries and changes examined for one page."""
+LISTED_MAX: Final = 100
+"""Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
+PAGE_BYTES: Final = 1 * MIB
+"""The znode that goes beyond this is the page's last."""
+
+
+def changed_since(
+    reader: TreeReader, root: str, arguments: dict[str, Any], who: authorization.Who
+) -> dict[str, Any]:
+    """One page. Raises BadArgumentsError, CompactedError, NoAuthError."""
+    since, skip, until, time_ms = (
+        _number(arguments, name) for name in ("since", "skip", "until", "time_ms")
+    )
+    authorization.require_role(root, READ, who)
+    journal = reader.journal()
+    until = min(until or reader.revision, reader.revision)
+    if time_ms:
+        since = _revision_at(journal, time_ms, until)
+    if since < journal.floor:
+        raise CompactedError(
+            f"revision {since} is older than the retained history, which starts at revision"
+            f" {journal.floor}"
+        )
+    if since > until:
+        raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
+    page = _Page(reader, journal, root, bool(arguments.get("recursive")), who)
+    following = None
+    for scanned, (revision, position, change) in enumerate(_changes(journal, since, skip, until)):
+        if scanned >= SCANNED_MAX or page.is_full:
+            following = [revision - 1, position]
+            break
+        if change is not None:
+            page.add(change)
+    return {
+        "since": since,
+        "until": until,
+        "znodes": list(page.znodes.values()),
+        "descendants_changed": page.descendants_changed,
+        "next": following,
+    }
+
+
+def _number(arguments: dict[str, Any], name: str) -> int:
+    value = arguments.get(name, 0)
+    if type(value) is not int or not 0 <= value <= REVISION_MAX:
+        raise BadArgumentsError(f"{name} must be an integer from 0 to {REVISION_MAX}")
+    return value
+
+
+def _revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
+    """The revision that was current at a wall-clock time. Raises CompactedError."""
+
+    def superseded_ms(revision: int) -> int:
+        row = next(journal.rows_after(revision), None)
+        return time_ms + 1 if row is None else row.wall_ms
+
+    revisions = range(journal.floor, until)
+    passed = bisect_right(revisions, time_ms, key=superseded_ms)
+    if not passed:
+        seconds = (superseded_ms(journal.floor) - time_ms + 999) // 1_000
+        raise CompactedError(
+            f"that time is older than the retained history, which starts {seconds:,} s later, at"
+            f" revision {max(journal.floor, 1)}"
+        )
+    return journal.floor + passed
+
+
+def _changes(
+    journal: JournalReader, since: int, skip: int, until: int
+) -> Iterator[tuple[int, int, ChangeRow | None]]:
+    """(revision, position in it, change), without the first ``skip`` of revision ``since`` + 1.
+
+    An entry without changes yields None, so that it counts as work.
+    """
+    for row in journal.rows_after(since):
+        if row.revision > until:
+            return
+        changes = journal.changes(row)
+        if not changes:
+            yield row.revision, 0, None
+        for position in range(skip if row.revision == since + 1 else 0, len(changes)):
+            yield row.revision, position, changes[position]
+
+
+class _Page:
+    """Collects the root, its deleted ancestors and, if ``recursive``, its descendants."""
+
+    def __init__(
+        self,
+        reader: TreeReader,
+        journal: JournalReader,
+        root: str,
+        recursive: bool,
+        who: authorization.Who,
+    ) -> None:
+        self.znodes: dict[str, dict[str, Any]] = {}
+        self.descendants_changed = False
+        self._reader = reader
+        self._journal = journal
+        self._root = root
+        self._prefix = root if root == ROOT else f"{root}/"
+        self._recursive = recursive
+        self._who = who
+        self._access = authorization.HistoryAccess(reader)
+        self._examined = 0
+        self._bytes = 0
+        if not self._access.may_read(root, who):
+            raise NoAuthError(f"the ACL of {root} does not allow reading its history")
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the page must end before the next change."""
+        return self._examined >= LISTED_MAX or self._bytes >= PAGE_BYTES
+
+    def add(self, change: ChangeRow) -> None:
+        """Raises NoAuthError if the caller may not read a persistent znode that belongs here."""
+        path = change.path
+        if path not in self.znodes:
+            if path == self._root or (self._recursive and path.startswith(self._prefix)):
+                self._list(change, is_required=not Node.of(change.new or change.old or b"").owner)
+            elif path.startswith(self._prefix):
+                if not self.descendants_changed:
+                    self.descendants_changed = self._is_readable(path, change.old)
+            elif self._root.startswith(f"{path}/"):
+                is_missing = self._reader.stat(path) is None
+                if is_missing or change.new is None:
+                    self._list(change, is_required=is_missing)
+        if change.new is None and change.old is not None and path in self.znodes:
+            node, listed = Node.of(change.old), self.znodes[path]
+            listed["counter"] = max(listed["counter"], children_created(node.cversion, 0))
+
+    def _list(self, change: ChangeRow, *, is_required: bool) -> None:
+        path, old = change.path, change.old
+        if not self._is_readable(path, old):
+            if not is_required:
+                return
+            # The name of a znode is part of its parent's contents.
+            named = path if self._is_listable(path) else f"a znode below {self._root}"
+            raise NoAuthError(f"{named} has changed, and an ACL does not allow reading its history")
+        now = self._reader.record(path)
+        self.znodes[path] = {
+            "path": path,
+            "then": old and self._state(path, old),
+            "now": now and self._state(path, now),
+            "acl_changed": bool(old and now and acl_of(old) != acl_of(now)),
+            "counter": 0,
+        }
+        self._bytes += len(path)
+
+    def _is_readable(self, path: str, old: bytes | None) -> bool:
+        self._examined += 1
+        return (
+            self._is_listable(path)
+            and self._access.may_read(path, self._who)
+            and (old is None or authorization.allows(path, acl_of(old), READ, self._who))
+        )
+
+    def _is_listable(self, path: str) -> bool:
+        while len(path := parent_of(path)) > len(self._root):
+            if not self._access.may_read(path, self._who):
+                return False
+        return True
+
+    def _state(self, path: str, record: bytes) -> dict[str, Any]:
+        node, acl = Node.of(record), acl_of(record)
+        data = self._journal.data_of(record) if node.data_length <= DATA_BYTES_MAX else None
+        self._bytes += len(data or b"") + node.acl_length
+        mode, ttl_ms = CreateMode.EPHEMERAL if node.owner else CreateMode.PERSISTENT, 0
+        if node.flags & znode_record.CONTAINER:
+            mode = CreateMode.CONTAINER
+        elif node.flags & znode_record.TTL:
+            mode = CreateMode.PERSISTENT_TTL
+            ttl_ms = znode_record.TTL_FIELDS.unpack_from(record, node.ttl_at)[0]
+        permissions = (READ, WRITE, CREATE, DELETE, ADMIN)
+        return {
+            "data": data,
+            "stat": record[znode_record.STAT_AT : znode_record.STAT_END],
+            "acl": authorization.visible_acl(self._reader, path, acl, self._who),
+            "mode": int(mode),
+            "ttl_ms": ttl_ms,
+            "perms": sum(
+                it for it in permissions if authorization.allows(path, acl, it, self._who)
+            ),
+        }
