@@ -56,6 +56,8 @@ LOG_TAIL: Final = 226
 SESSIONS: Final = 227
 ACCOUNTS: Final = 228
 ACCOUNT_CHANGE: Final = 229
+BACKUP: Final = 240
+BACKUP_READ: Final = 241
 CONNECT: Final = 300
 
 

@@ -163,7 +163,8 @@ def _snake_case(name: str) -> str:
 
 def _is_always_recorded(request: Any) -> bool:
     if type(request) is rq.Admin:
-        return request.op not in _ADMIN_READS
+        # A download is recorded once, as BACKUP, which gives the checksum that its reads need.
+        return request.op not in _ADMIN_READS and request.op != rq.BACKUP_READ
     name = _name(type(request))
     return name in _WRITES or name in _LOGINS
 

@@ -186,6 +186,8 @@ def admin_options(scene):
         rq.WHY_SESSION: {"session": scene.sessions},
         rq.RESULT_OF: {"session": scene.sessions, "secret": (bytes(16),), "seq": (1, 5)},
         rq.MEMBER_CHANGE: {"action": ("add",), "id": (2,), "dry_run": BOTH},
+        rq.BACKUP: {},
+        rq.BACKUP_READ: {"checksum": (bytes(32),), "offset": (0,)},
         rq.TRANSFER: {"to": (0,)},
         rq.LOG_TAIL: {"from": (scene.first,)},
         rq.SESSIONS: {"after": (0, 1)},
