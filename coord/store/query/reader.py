@@ -155,6 +155,10 @@ class TreeReader:
         record = self._find(path)
         return None if record is None else record[STAT_AT:STAT_END]
 
+    def record(self, path: str) -> bytes | None:
+        """The stored record of a znode, in the form that history keeps; None if there is none."""
+        return self._find(path)
+
     def acl(self, path: str) -> tuple[tuple[Acl, ...], bytes] | None:
         """(ACL, packed Stat) of a node, or None."""
         record = self._find(path)
@@ -254,7 +258,7 @@ class TreeReader:
         """
         key = self._keys.key(path.encode())
         head = head_of(self._txn, self._tables, key, self._find(path))
-        return history_of(self._journal(), path, head, before_revision)
+        return history_of(self.journal(), path, head, before_revision)
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """Today's; of a node that is gone, what it had at last; None if nothing of it is kept."""
@@ -264,7 +268,7 @@ class TreeReader:
         # Whoever asks for one that a large transaction has deleted asks for the others too.
         revision = head_of(self._txn, self._tables, self._keys.key(path.encode()), None)
         if self._left[0] != revision:
-            self._left = revision, acls_left(self._journal(), revision)
+            self._left = revision, acls_left(self.journal(), revision)
         packed = self._left[1].get(path)
         return None if packed is None else acls.unpack(packed)
 
@@ -276,11 +280,11 @@ class TreeReader:
         With ``unread``, values that are stored as blobs are left out and noted there.
         Raises CompactedError at the first step if ``revision`` is below ``floor``.
         """
-        return changes_after(self._journal(), revision, limit, unread)
+        return changes_after(self.journal(), revision, limit, unread)
 
     def changes_at(self, revision: int, unread: Unread) -> Iterator[Change]:
         """The changes of one revision, in an iterator that survives a refresh."""
-        return changes_at(self._journal(), revision, unread)
+        return changes_at(self.journal(), revision, unread)
 
     def blob(self, key: bytes) -> bytes:
         """A value that ``changes_after`` left out, of a revision above ``floor``."""
@@ -294,12 +298,16 @@ class TreeReader:
 
     def touched_after(self, revision: int, limit: int) -> Iterator[Touched]:
         """As ``changes_after``, but briefly: what changed, and what it was before."""
-        return touched_after(self._journal(), revision, limit)
+        return touched_after(self.journal(), revision, limit)
 
     def node_before(self, path: str, revision: int) -> tuple[bytes, bytes, tuple[Acl, ...]] | None:
         """(data, packed Stat, ACL) of a node before the entry ``revision`` changed it; None: it did
         not exist. Raises CompactedError."""
-        return node_before(self._journal(), path, revision)
+        return node_before(self.journal(), path, revision)
+
+    def journal(self) -> JournalReader:
+        """The retained history, valid until the next ``refresh``."""
+        return JournalReader(self._txn, self._tables, self.floor)
 
     # -- private ----------------------------------------------------------------------------------
 
@@ -321,9 +329,6 @@ class TreeReader:
         assert state is not None, "the state machine has initialised the tree"
         self.revision = state.applied
         self.floor = floor_of(state.first_block)
-
-    def _journal(self) -> JournalReader:
-        return JournalReader(self._txn, self._tables, self.floor)
 
     def _find(self, path: str) -> bytes | None:
         raw = path.encode()
