@@ -36,6 +36,7 @@ from coord.node.core.replacement import tolerance
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
+from coord.node.subtree_history import changed_since
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
@@ -97,6 +98,7 @@ class Admin:
         self._stale_call = 1
         """Calls below this number have waited since before the last ``expire``."""
         self._next_call = 1
+        self._registered: dict[int, Callable[[Connection, rq.Admin, Done], None]] = {}
         self._table: dict[int, Callable[[Connection | None, dict[str, Any]], list[Any]]] = {
             rq.STATUS: self._do_status,
             rq.DIGEST: self._do_digest,
@@ -109,6 +111,16 @@ class Admin:
             rq.RESULT_OF: self._do_result_of,
             rq.SESSIONS: self._do_sessions,
         }
+
+    def register(
+        self,
+        op: int,
+        for_client: Callable[[Connection, rq.Admin, Done], None],
+        for_peer: Callable[[dict[str, Any]], list[Any]],
+    ) -> None:
+        """Add an operation that another module serves. Both handlers may raise CoordError."""
+        self._registered[op] = for_client
+        self._table[op] = lambda _conn, arguments: for_peer(arguments)
 
     # --- from a client --------------------------------------------------------------------------
 
@@ -127,6 +139,8 @@ class Admin:
                 self.accounts.show(conn, request.arguments, partial(self._finish, conn, xid))
             elif request.op == rq.ACCOUNT_CHANGE:
                 self.accounts.change(conn, request.arguments, partial(self._finish, conn, xid))
+            elif request.op in self._registered:
+                self._registered[request.op](conn, request, partial(self._finish, conn, xid))
             elif request.op in LEADER_ONLY:
                 self.ask_leader(conn, request, partial(self._finish, conn, xid))
             else:
@@ -322,6 +336,8 @@ class Admin:
         before = _integer(arguments, "before", 0) or None
         limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
         who = conn.identities_here if conn is not None else ()
+        if "since" in arguments:
+            return [changed_since(self.reader, path, arguments, who)]
         rows, following = self.history(path, before, limit, who)
         return [[_shown(self.reader, row, who) for row in rows], self.reader.floor, following]
 
