@@ -177,7 +177,7 @@ class NodeAccess:
         node = self._node
         raft, machine = node.raft, node.store.machine
         return Condition(
-            leader=raft.leader,
+            leader=raft.live_leader,
             is_leader=raft.role is Role.LEADER,
             term=raft.term,
             commit=raft.commit,

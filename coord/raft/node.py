@@ -306,6 +306,14 @@ class RaftNode:
         return self._raft.leader
 
     @property
+    def live_leader(self) -> NodeId:
+        """``leader``, for health reports. A voter forgets a silent leader when it campaigns. A
+        learner never campaigns, so its ``leader`` may be long gone."""
+        raft = self._raft
+        is_silent = raft.now - raft.leader_heard > raft.config.election_ticks_max
+        return NO_NODE if is_silent and not (raft.is_leader or raft.is_voter) else raft.leader
+
+    @property
     def commit(self) -> Index:
         """The highest index known to be committed."""
         return self._raft.log.commit
