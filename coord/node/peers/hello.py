@@ -59,6 +59,10 @@ class Hello:
     """Advertised addresses, "host:port"."""
     protocol: int = PROTOCOL
     protocol_min: int = PROTOCOL_MIN
+    observer: bool = False
+    """While ``empty``: asks the leader to add this server as an observer."""
+    publish_client: bool = True
+    """Whether /zookeeper/config may list client addresses."""
 
     def as_dict(self) -> dict[str, Any]:
         """Plain form, as ``PeerHandler.on_link_up`` gets it (membership stays a value)."""
@@ -93,7 +97,10 @@ _FIELDS: Final[tuple[tuple[str, type], ...]] = (
     ("http", str),
     ("protocol", int),
     ("protocol_min", int),
+    ("observer", bool),
+    ("publish_client", bool),
 )
+_ABSENT_IN_OLDER_RELEASES: Final = {"observer": False, "publish_client": True}
 
 
 def from_wire(plain: dict[str, Any]) -> Hello:
@@ -102,7 +109,7 @@ def from_wire(plain: dict[str, Any]) -> Hello:
         raise ProtocolError("the remote end is not a coord server")
     values: dict[str, Any] = {}
     for name, kind in _FIELDS:
-        value = plain.get(name)
+        value = plain.get(name, _ABSENT_IN_OLDER_RELEASES.get(name))
         if type(value) is not kind:
             raise ProtocolError(f"hello: {name} is {type(value).__name__}, not {kind.__name__}")
         values[name] = value
