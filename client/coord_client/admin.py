@@ -74,6 +74,18 @@ class Admin:
         revision, length = await self._call(rq.SNAPSHOT, kind=Kind.ONCE, timeout_s=timeout_s)
         return revision, length
 
+    async def backup(self, timeout_s: float | None = None) -> tuple[int, int, bytes]:
+        """Take a snapshot for :meth:`backup_read`; return (revision, size in bytes, SHA-256)."""
+        revision, length, checksum = await self._call(
+            rq.BACKUP, kind=Kind.ONCE, timeout_s=timeout_s
+        )
+        return revision, length, checksum
+
+    async def backup_read(self, checksum: bytes, offset: int) -> bytes:
+        """Return the part of a backup that starts at ``offset``. Raises CompactedError."""
+        (data,) = await self._call(rq.BACKUP_READ, {"checksum": checksum, "offset": offset})
+        return bytes(data)
+
     async def sessions(self) -> list[dict[str, Any]]:
         """Open sessions, in the order they were opened."""
         found: list[dict[str, Any]] = []
