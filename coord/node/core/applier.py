@@ -82,6 +82,8 @@ class Applier:
         )
         self._apply_failures = 0
         self.applied_entries = 0
+        self.is_held = False
+        """Set while watch delivery catches up. Whoever clears it wakes the driver."""
         self.report: Callable[[int, Describe], None] = lambda _took_ms, _describe: None
         """Told how long a run took that used up its budget."""
         self.on_quorum: Callable[[int], None] = lambda _read_id: None
@@ -130,7 +132,7 @@ class Applier:
         if self._apply_pause_due or self._suspended:
             return
         deadline_ms = self._clock.monotonic_ms() + APPLY_BUDGET_MS
-        while self.has_work():
+        while self.has_work() and not self.is_held:
             try:
                 has_waited = self._apply_step()
             except self._fatal_failures as error:
