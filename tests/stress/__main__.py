@@ -72,8 +72,8 @@ def _show(result, options):
     verdict = "FAILED: " + ", ".join(failures) if failures else "ok"
     more = (round(result.p99_ms), result.heap_mib, verdict)
     print(ROW.format(result.case, result.size, *figures, *more), flush=True)
-    for stack, samples in result.stacks:
-        print(f"    {samples:>3} {stack}", flush=True)
+    for stack, cpu_ms in result.stacks:
+        print(f"    {cpu_ms:>3} ms {stack}", flush=True)
 
 
 def main():

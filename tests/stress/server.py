@@ -32,7 +32,9 @@ class Probe:
     def __init__(self, file):
         self._file = Path(file)
         self._cpu_s = 0.0
+        self._sampled_s = 0.0
         self._samples = Counter()
+        """Milliseconds by stack. One signal stands for the whole of a long C call."""
 
     def start(self):
         """Begin, on the server's loop. With STRESS_PROFILE, also sample the stack."""
@@ -45,12 +47,13 @@ class Probe:
 
     def _sample(self, _number, frame):
         names = [it.f_code.co_qualname for it, _ in traceback.walk_stack(frame)]
-        self._samples[" < ".join(names[:5])] += 1
+        since_s, self._sampled_s = max(self._sampled_s, self._cpu_s), time.thread_time()
+        self._samples[" < ".join(names[:5])] += round(1_000 * (self._sampled_s - since_s))
 
     def _look(self):
         cpu_ms = 1_000 * (time.thread_time() - self._cpu_s)
         if cpu_ms >= RECORDED_MS:
-            line = [time.monotonic(), cpu_ms, self._samples.most_common(4)]
+            line = [time.monotonic(), cpu_ms, self._samples.most_common(6)]
             with self._file.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(line) + "\n")
         self._samples.clear()
