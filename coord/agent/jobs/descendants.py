@@ -41,12 +41,12 @@ def set_subreaper(*, enabled: bool) -> bool:
 
 
 def has_child(pid: int = 0) -> bool:
-    """Whether ``pid`` (0: any process) is a child that has not been reaped."""
-    try:
-        os.waitid(os.P_PID if pid else os.P_ALL, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except ChildProcessError:
-        return False
-    return True
+    """Whether ``pid`` (0: any process) is a child that has not been reaped. False off Linux."""
+    if sys.platform == "linux":
+        with contextlib.suppress(ChildProcessError):
+            os.waitid(os.P_PID if pid else os.P_ALL, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            return True
+    return False
 
 
 def reap(options: int = 0) -> list[tuple[int, int]]:
@@ -74,17 +74,8 @@ def find() -> list[Process]:
 def send(process: Process, number: int) -> None:
     """Signal ``process``, unless it has exited or belongs to another user."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
-        try:
-            handle = os.pidfd_open(process.pid)
-        except (AttributeError, OSError):  # Linux before 5.3, or a seccomp filter.
-            if _exists(process):
-                os.kill(process.pid, number)
-            return
-        try:
-            if _exists(process):
-                signal.pidfd_send_signal(handle, number)
-        finally:
-            os.close(handle)
+        if not _send_through_pidfd(process, number) and _exists(process):
+            os.kill(process.pid, number)
 
 
 def kill() -> None:
@@ -106,6 +97,22 @@ def kill_and_wait() -> None:
         kill()
         time.sleep(POLL_S)
         reap()
+
+
+def _send_through_pidfd(process: Process, number: int) -> bool:
+    """Unlike kill(2), this cannot hit a later process with the same PID. False if unavailable."""
+    if sys.platform == "linux" and hasattr(os, "pidfd_open"):
+        try:
+            handle = os.pidfd_open(process.pid)
+        except OSError:  # Linux before 5.3, or a seccomp filter.
+            return False
+        try:
+            if _exists(process):
+                signal.pidfd_send_signal(handle, number)
+        finally:
+            os.close(handle)
+        return True
+    return False
 
 
 def _pids() -> list[int]:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import socket
 import struct
+import sys
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final
@@ -29,13 +31,19 @@ def advertisement(address: IPv6Address, mac: bytes, *, is_router: bool) -> bytes
     return struct.pack("!BBHB3x16sBB6s", 136, 0, 0, flags, address.packed, 2, 1, mac)
 
 
+def _packet_socket() -> socket.socket:
+    if sys.platform == "linux":
+        return socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)
+    raise OSError(errno.EAFNOSUPPORT, "packet sockets need Linux")
+
+
 class Announcer:
     """Raises PermissionError without CAP_NET_RAW."""
 
     def __init__(self, address: IPv4Address | IPv6Address) -> None:
         self._address = address
         if isinstance(address, IPv4Address):
-            self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)
+            self._socket = _packet_socket()
         else:
             self._socket = socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6)
             self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)

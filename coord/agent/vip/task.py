@@ -75,8 +75,12 @@ class VipSettings:
 
 async def run(client: Client, settings: VipSettings, report: Report) -> int:
     """Hold the address whenever this host is healthy and elected."""
-    if sys.platform != "linux":
-        raise ConfigError("virtual IP addresses need Linux")
+    if sys.platform == "linux":
+        return await _run(client, settings, report)
+    raise ConfigError("virtual IP addresses need Linux")
+
+
+async def _run(client: Client, settings: VipSettings, report: Report) -> int:
     from coord.agent.vip.netlink import Device  # noqa: PLC0415 - pyroute2 exists only on Linux
 
     with contextlib.ExitStack() as stack:

@@ -12,6 +12,7 @@ import mmap
 import os
 import platform
 import select
+import sys
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final
@@ -25,7 +26,23 @@ _IOCB: Final = Struct("<QIIHhIQQqQII")
 """data, key, rw_flags, opcode, priority, fd, buffer, bytes, offset, reserved, flags, resfd."""
 _EVENT: Final = Struct("<QQqq")
 """data, iocb, result, second result."""
+_COUNTER_BYTES: Final = 8
+"""Reading an eventfd returns its counter and resets it."""
 ALIGNMENT: Final = 4096
+
+
+def _open(path: Path) -> tuple[tuple[int, int, int, int], int, int]:
+    """The system call numbers, the file and an eventfd. Raises OSError on other systems."""
+    calls = _CALLS.get(platform.machine())
+    # A Python that was built against an old C library has no eventfd.
+    if sys.platform == "linux" and calls is not None and hasattr(os, "eventfd"):
+        fd = os.open(path, os.O_RDWR | os.O_DIRECT)
+        try:
+            return calls, fd, os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        except OSError:
+            os.close(fd)
+            raise
+    raise OSError(errno.ENOSYS, "asynchronous direct I/O is not available")
 
 
 class DirectFile:
@@ -37,21 +54,19 @@ class DirectFile:
     def __init__(self, path: Path, bytes_max: int) -> None:
         """``bytes_max``: of one write. Raises OSError where this is not to be had: another
         system, a file system without direct I/O, a container that forbids the calls."""
-        calls = _CALLS.get(platform.machine())
-        if calls is None or not hasattr(os, "O_DIRECT") or not hasattr(os, "eventfd"):
-            raise OSError(errno.ENOSYS, "asynchronous direct I/O is not available")
+        calls, self._fd, event = _open(path)
+        self.event = event
+        """Readable when the write is over: ask ``is_over``, then ``result``."""
         self._setup, self._destroy, self._getevents, self._submit = calls
         self._call: Any = ctypes.CDLL(None, use_errno=True).syscall
         self._call.restype = ctypes.c_long
         self._context = ctypes.c_ulong(0)
-        self._fd = os.open(path, os.O_RDWR | os.O_DIRECT)
         try:
             self._checked(self._setup, 1, ctypes.byref(self._context))
         except OSError:
+            os.close(self.event)
             os.close(self._fd)
             raise
-        self.event = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """Readable when the write is over: ask ``is_over``, then ``result``."""
         self._buffer = mmap.mmap(-1, bytes_max)
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(self._buffer))
         self._block = ctypes.create_string_buffer(_IOCB.size)
@@ -81,7 +96,7 @@ class DirectFile:
         """Whether the write that was begun has ended; asked once, when ``event`` is readable, it
         says so and forgets it."""
         try:
-            os.eventfd_read(self.event)
+            os.read(self.event, _COUNTER_BYTES)
         except BlockingIOError:
             return False
         return True
@@ -91,7 +106,7 @@ class DirectFile:
         end = select.poll()
         end.register(self.event, select.POLLIN)
         end.poll()
-        os.eventfd_read(self.event)
+        os.read(self.event, _COUNTER_BYTES)
 
     def result(self) -> OSError | None:
         """Why the write that is over has failed, or None."""

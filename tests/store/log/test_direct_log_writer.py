@@ -192,12 +192,13 @@ def test_a_thread_where_there_is_nothing_better(
         writer_of(log, loop.post, loop.watch, direct=False),
         writer_of(RaftLog(memory_log_env()), loop.post, loop.watch, direct=True),
     ]
-    with monkeypatch.context() as elsewhere:
-        elsewhere.setattr("coord.store.engine.direct_io.platform.machine", lambda: "pdp11")
-        writers.append(writer_of(log, loop.post, loop.watch, direct=True))
+    for name, value in ("platform.machine", lambda: "pdp11"), ("sys.platform", "darwin"):
+        with monkeypatch.context() as elsewhere:
+            elsewhere.setattr(name, value)
+            writers.append(writer_of(log, loop.post, loop.watch, direct=True))
     monkeypatch.setattr(direct_io.DirectFile, "result", _failing(OSError(22, "Invalid argument")))
     writers.append(writer_of(log, loop.post, loop.watch, direct=True))
-    assert [type(writer) for writer in writers] == [ThreadLogWriter] * 4
+    assert [type(writer) for writer in writers] == [ThreadLogWriter] * 5
     for writer in writers:
         writer.close()
     env.close()

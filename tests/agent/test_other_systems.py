@@ -1,0 +1,55 @@
+"""The agent's fallbacks for systems that lack Linux's calls."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import subprocess
+from ipaddress import IPv4Address
+from unittest.mock import Mock
+
+import pytest
+
+from coord.agent.jobs import descendants
+from coord.agent.vip import task
+from coord.agent.vip.announce import Announcer
+from coord.model.errors import ConfigError
+
+
+@pytest.fixture
+def child():
+    """A running child: its row of the process table, and its handle."""
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        yield next(each for each in descendants.find() if each.pid == process.pid), process
+
+
+@pytest.mark.parametrize("pidfd", ["present", "missing", "forbidden"])
+def test_only_the_same_process_is_signalled(child, monkeypatch, pidfd):
+    """With or without pidfds, a later process that has the same PID is left alone."""
+    found, process = child
+    if pidfd == "missing":
+        monkeypatch.delattr(os, "pidfd_open", raising=False)
+    elif pidfd == "forbidden":
+        refusal = Mock(side_effect=OSError(errno.EPERM, "seccomp"))
+        monkeypatch.setattr(os, "pidfd_open", refusal, raising=False)
+    descendants.send(found._replace(started=found.started - 1), signal.SIGKILL)
+    descendants.send(found, signal.SIGTERM)
+    assert process.wait() == -signal.SIGTERM
+
+
+def test_macos_tracks_no_descendants(child, monkeypatch):
+    """It has no subreapers, so jobs fall back to process groups."""
+    assert descendants.has_child()
+    monkeypatch.setattr("sys.platform", "darwin")
+    assert not descendants.set_subreaper(enabled=True)
+    assert not descendants.has_child()
+
+
+async def test_macos_has_no_virtual_address(monkeypatch):
+    """The error names the platform instead of a missing attribute."""
+    monkeypatch.setattr("sys.platform", "darwin")
+    with pytest.raises(ConfigError, match="need Linux"):
+        await task.run(None, None, None)
+    with pytest.raises(OSError, match="need Linux"):
+        Announcer(IPv4Address("192.0.2.1"))
