@@ -11,6 +11,7 @@ import click
 
 from coord.cli.common import context, output
 from coord.cli.common.arguments import PATH
+from coord.cli.common.progress import Progress
 from coord.cli.migrate import shared
 from coord.migrate.replay import VERSION_DIRECTORY
 from coord.migrate.scan import Scope
@@ -50,7 +51,7 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
     file, data_dir, hosts = values["file"], values["zookeeper_dir"], values["zookeeper"]
     if sum(each is not None for each in (file, data_dir, hosts)) != 1:
         raise click.UsageError("give one of --file, --zookeeper-dir and --zookeeper")
-    source, progress = shared.coord_ensemble(target), shared.Progress()
+    source, progress = shared.coord_ensemble(target), Progress()
     scope = Scope(path.encode(), values["excluded"])
 
     def read(staging: Staging) -> None:
@@ -91,7 +92,7 @@ def _empty_snapshot_directory(data_dir: Path) -> Path:
     return directory
 
 
-def _write(path: Path, staging: Staging, progress: shared.Progress) -> None:
+def _write(path: Path, staging: Staging, progress: Progress) -> None:
     """Replace the file atomically. Only its owner can read it: ACLs do not protect a file."""
     with tempfile.TemporaryDirectory(prefix=".coord-tmp-", dir=path.parent) as place:
         draft = Path(place, path.name)

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from coord.cli.common import context, exits, output
+from coord.cli.common.progress import Progress
 from coord.cli.migrate import shared
 from coord.cli.migrate.following import follow
 from coord.cli.server.serve import config_of
@@ -87,7 +88,7 @@ def files_command(data_dir: Path, log_dir: Path | None, **values: Any) -> None:
     the leader's files. Clients keep their sessions and locks if coord starts at the same addresses
     within their session timeout.
     """
-    progress = shared.Progress()
+    progress = Progress()
 
     def read(staging: Staging) -> None:
         replay.read_directory(data_dir, log_dir, staging, progress, may_change=values["dry_run"])
@@ -101,7 +102,7 @@ def files_command(data_dir: Path, log_dir: Path | None, **values: Any) -> None:
 @_json_option
 def file_command(source: Path, **values: Any) -> None:
     """Import a file that `coord export` wrote, or one ZooKeeper snapshot."""
-    progress = shared.Progress()
+    progress = Progress()
 
     def read(staging: Staging) -> None:
         replay.read_file(source, staging, progress)
@@ -137,7 +138,7 @@ def zookeeper_command(target: context.Target, source: str, **values: Any) -> Non
         hosts, values["zk_auth_file"], values["zk_tls_dir"], target.timeout_s
     )
     scope = Scope(hosts.chroot.encode() or b"/", values["excluded"])
-    progress = shared.Progress()
+    progress = Progress()
 
     def read(staging: Staging) -> None:
         if values["follow"]:
@@ -166,7 +167,7 @@ def _config(values: dict[str, Any]) -> Config:
 
 def _import(
     read: Callable[[Staging], None],
-    progress: shared.Progress,
+    progress: Progress,
     values: dict[str, Any],
     excluded: Sequence[bytes],
     *,
@@ -214,7 +215,7 @@ def _verify(
     zookeeper: Ensemble,
     target: context.Target,
     scope: Scope,
-    progress: shared.Progress,
+    progress: Progress,
     *,
     with_metadata: bool,
 ) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,47 +14,17 @@ import click
 from coord.cli.common import credentials, output
 from coord.cli.common.arguments import PATH
 from coord.cli.common.context import Target
+from coord.cli.common.progress import Progress
 from coord.migrate.push import push, require_empty
 from coord.migrate.scan import Scanned, Scope, scan_until_consistent
 from coord.migrate.staging import SYSTEM_PATHS, Staging, staged
 from coord.migrate.wire import Ensemble, connected
 from coord.model.errors import BadArgumentsError, ConfigError, MisuseError, NoNodeError
-from coord.model.text import printable
 from coord_client.hosts import ConnectString, parse_connect_string
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 AUTH_VARIABLE: Final = "COORD_ZK_AUTH"
-
-
-class Progress:
-    """A ``Reporter`` on standard error: one changing line on a terminal, otherwise a log."""
-
-    def __init__(self) -> None:
-        self._is_terminal = sys.stderr.isatty()
-        self._interval_s = 0.2 if self._is_terminal else 2.0
-        self._due_s = time.monotonic() + self._interval_s
-        self._is_showing = False
-        click.get_current_context().call_on_close(self.clear)
-
-    def progress(self, stage: str, count: int) -> None:
-        """Show the count, unless one was shown a moment ago."""
-        if time.monotonic() >= self._due_s:
-            self._due_s = time.monotonic() + self._interval_s
-            self.clear()
-            click.echo(printable(f"{count:,} {stage}"), err=True, nl=not self._is_terminal)
-            self._is_showing = self._is_terminal
-
-    def note(self, text: str) -> None:
-        """Print a line that stays."""
-        self.clear()
-        output.note(text)
-
-    def clear(self) -> None:
-        """Remove the progress line."""
-        if self._is_showing:
-            click.echo("\r\x1b[K", err=True, nl=False)
-            self._is_showing = False
 
 
 def _excluded(_: click.Context, __: click.Parameter, paths: Sequence[str]) -> list[bytes]:

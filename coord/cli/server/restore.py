@@ -71,7 +71,7 @@ def restore_command(
 ) -> None:
     """Create a new one-server cluster from a backup or a data directory.
 
-    SOURCE is a backup (GET /v1/backup) or the data directory of a stopped server. It is verified
+    SOURCE is a file from `coord backup` or the data directory of a stopped server. It is verified
     first, and not changed. All sessions end and their ephemeral znodes are deleted. Revisions and
     fencing tokens continue from a number derived from this host's clock, which must be correct.
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import fcntl
 import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Self
 
@@ -28,13 +30,7 @@ class DirectoryLock:
             self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
         except OSError as error:
             raise StorageError(f"{path}: {error.strerror}") from error
-        try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            holder = os.pread(self._fd, 20, 0).decode("ascii", "replace").strip()
-            os.close(self._fd)
-            who = f"process {holder}" if holder else "another process"
-            raise DirectoryInUseError(f"{directory}: in use by {who}") from error
+        _lock(directory, self._fd, fcntl.LOCK_EX)
         os.ftruncate(self._fd, 0)
         os.pwrite(self._fd, b"%d\n" % os.getpid(), 0)
 
@@ -47,3 +43,43 @@ class DirectoryLock:
     def release(self) -> None:
         """Let the next process in."""
         os.close(self._fd)
+
+
+@contextmanager
+def reading(directory: Path) -> Iterator[None]:
+    """Keep servers out of the directory without writing to it.
+
+    Raises DirectoryInUseError, StorageError.
+    """
+    path = directory / LOCK_FILE
+    with ExitStack() as stack:
+        try:
+            fd = os.open(path, os.O_RDONLY)
+        except FileNotFoundError:
+            pass  # A running server would have created it.
+        except OSError as error:
+            raise StorageError(f"{path}: {error.strerror}") from error
+        else:
+            _lock(directory, fd, fcntl.LOCK_SH)
+            stack.callback(os.close, fd)
+        yield
+
+
+def _lock(directory: Path, fd: int, mode: int) -> None:
+    """Lock the file, or close it and raise DirectoryInUseError."""
+    try:
+        fcntl.flock(fd, mode | fcntl.LOCK_NB)
+    except OSError as error:
+        who = _holder(fd)
+        os.close(fd)
+        raise DirectoryInUseError(f"{directory}: in use by {who}") from error
+
+
+def _holder(fd: int) -> str:
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        pid = os.pread(fd, 20, 0).decode("ascii", "replace").strip()
+        return f"process {pid}" if pid else "another process"
+    # Readers do not record their process id: the file still has that of the last server.
+    return "`coord verify` or `coord restore`"

@@ -38,8 +38,9 @@ from coord.store.apply.applied import ApplyLimits
 from coord.store.apply.retention import last_fold
 from coord.store.apply.state_machine import StateMachine
 from coord.store.datadir import former_cluster
+from coord.store.datadir.examine import newest_mtime_ms
 from coord.store.datadir.files import SNAPSHOT_SUFFIX, SNAPSHOTS, TREE_PREFIX, DirectoryShelf
-from coord.store.datadir.lock import LOCK_FILE, DirectoryLock
+from coord.store.datadir.lock import LOCK_FILE, DirectoryLock, reading
 from coord.store.datadir.open import INCARNATION_BYTES, LOG
 from coord.store.datadir.restore_revision import start_revision
 from coord.store.datadir.verify_files import verify_log_in_child
@@ -62,7 +63,6 @@ from coord.store.tables.journal_rows import block_of
 from coord.store.tables.schema import CLUSTER, SAMPLES, STATE, open_tables, seal
 from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
-from coord.store.tables.znode_record import STAMPED
 
 SESSION_WAIT_MS_MIN: Final = 10_000
 """The client's default session timeout: sessions may have opened after the source's last entry."""
@@ -197,7 +197,7 @@ def _read(source: Path) -> Iterator[tuple[SnapshotFile | None, RaftLog | None]]:
         return
     if not environment_exists(source / LOG):
         raise ForeignDataError(f"{source}: is neither a backup nor a data directory")
-    with DirectoryLock(source):
+    with reading(source):
         verify_log_in_child(source / LOG)
         env = open_log_reader(source / LOG, live=False)
         try:
@@ -295,11 +295,7 @@ def _last_write_ms(scratch: Path) -> int:
     try:
         tables = open_tables(env)
         with env.read() as txn:
-            newest = 0
-            for _, record in txn.scan(tables.nodes, b""):
-                _crc, _czxid, _mzxid, _ctime, mtime, *_ = STAMPED.unpack_from(record)
-                newest = max(newest, mtime)
-            return newest
+            return newest_mtime_ms(txn, tables)
     finally:
         env.close()
 

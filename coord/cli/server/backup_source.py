@@ -1,0 +1,174 @@
+"""Download a backup from the first server that can provide a current one."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from coord.cli.cluster import diagnosis, status
+from coord.cli.cluster.diagnosis import NodeView
+from coord.cli.common import ask, context
+from coord.cli.common.context import Target
+from coord.model import errors, requests
+from coord.model.error_text import describe
+from coord_client import sync
+
+SNAPSHOT_WAIT_S: Final = 3_600.0
+"""A server copies and verifies its whole tree first. Heartbeats detect a dead one much sooner."""
+CHECKSUM_BYTES: Final = 32
+_BUSY_PAUSE_S: Final = 0.5
+_DENIALS: Final = (errors.NoAuthError, errors.AuthFailedError)
+
+
+class LocalError(errors.StorageError):
+    """The backup cannot be stored, so another server would not help."""
+
+
+class Sink(Protocol):
+    """Where a download goes. Its methods raise LocalError."""
+
+    def write(self, data: bytes) -> None:
+        """Append."""
+
+    def rewind(self) -> bool:
+        """Discard what was written; False if that is impossible."""
+
+
+class Reporter(Protocol):
+    """Tells the user what is happening."""
+
+    def progress(self, stage: str, count: int) -> None:
+        """Show a count that changes."""
+
+    def note(self, text: str) -> None:
+        """Show a line."""
+
+    def clear(self) -> None:
+        """Remove the count."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """A complete download. ``checksum``: the SHA-256 of all before it, which ends the file."""
+
+    address: str
+    cluster: str
+    revision: int
+    length: int
+    checksum: bytes
+
+
+def download(target: Target, sink: Sink, reporter: Reporter, *, allow_stale: bool) -> Backup:
+    """Try the servers in turn. Raises CoordError."""
+    views = list(map(NodeView.of, context.run(status.gather(target, requests.STATUS))))
+    diagnosis.require_one_cluster(views)
+    if allow_stale:
+        views.sort(key=lambda view: (view.applied_term, view.applied), reverse=True)
+    failures: dict[str, errors.CoordError] = {}
+    reported = 0
+    for view in views:
+        try:
+            _require_usable(target, view, allow_stale=allow_stale)
+            for address, failure in list(failures.items())[reported:]:
+                reporter.note(f"skipped {address}: {_reason(address, failure)}")
+            reported = len(failures)
+            return _download(target, view, sink, reporter, allow_stale=allow_stale)
+        except LocalError:
+            raise
+        except errors.CoordError as error:
+            failures[view.address] = error
+            if not sink.rewind():
+                break
+    reasons = "; ".join(f"{at}: {_reason(at, error)}" for at, error in failures.items())
+    for error in failures.values():
+        if isinstance(error, _DENIALS):
+            raise type(error)(f"no backup was taken: {reasons}")
+    if not allow_stale and any(view.members for view in views) and not any(v.leader for v in views):
+        reasons += ". Use --allow-stale to back up a server that may lack recent writes"
+    raise errors.NotReadyError(f"no backup was taken: {reasons}")
+
+
+def _reason(address: str, error: errors.CoordError) -> str:
+    return describe(error).removeprefix(f"{address}: ")
+
+
+def _require_usable(target: Target, view: NodeView, *, allow_stale: bool) -> None:
+    if not view.is_up:
+        # The view has only the text of the error; a refused login needs its own exit code.
+        if not view.error.startswith("no answer"):
+            asked = ask.ask(view.address, requests.STATUS, auth=target.auth, tls=target.tls)
+            context.run(context.limited(target, asked))
+        raise errors.NotReadyError(view.error)
+    if not view.members:
+        raise errors.NotReadyError("it is not a member of a cluster yet")
+    if not view.leader and not allow_stale:
+        raise errors.NotReadyError("it has no leader")
+
+
+def _download(
+    target: Target, view: NodeView, sink: Sink, reporter: Reporter, *, allow_stale: bool
+) -> Backup:
+    with sync.connect(
+        view.address,
+        request_timeout_s=target.timeout_s,
+        client_name="coord backup",
+        session=not allow_stale,
+        auth=target.auth,
+        tls=target.tls,
+    ) as client:
+        # A sync needs the leader and its majority, so a server that is cut off cannot answer it.
+        current = 0 if allow_stale else client.call(lambda inner: inner.sync())
+        reporter.note(f"taking a snapshot on server {view.id} ({view.address})")
+        backup = Backup(view.address, view.cluster, *_take(client))
+        if backup.revision < current:
+            raise errors.NotReadyError(
+                f"its snapshot has revision {backup.revision}, but the cluster is at {current}"
+            )
+
+        def read(offset: int) -> bytes:
+            reporter.progress(f"of {backup.length >> 20:,} MiB downloaded", offset >> 20)
+            return client.call(lambda inner: inner.admin.backup_read(backup.checksum, offset))
+
+        copy_checked(read, sink.write, backup)
+        return backup
+
+
+def _take(client: sync.SyncClient) -> tuple[int, int, bytes]:
+    deadline_s = time.monotonic() + SNAPSHOT_WAIT_S
+    while True:
+        try:
+            return client.call(lambda inner: inner.admin.backup(SNAPSHOT_WAIT_S))
+        except errors.UnimplementedError as error:
+            raise errors.UnimplementedError(
+                "its version is too old for this command; download /v1/backup from its HTTP port"
+            ) from error
+        except errors.LimitError:  # Another snapshot is in progress.
+            if time.monotonic() > deadline_s:
+                raise
+            time.sleep(_BUSY_PAUSE_S)
+
+
+def copy_checked(
+    read: Callable[[int], bytes], write: Callable[[bytes], object], backup: Backup
+) -> None:
+    """Copy the backup, given a function that reads at an offset. Raises CorruptionError.
+
+    The checksum at the end is written only if it matches, so a failed copy is never a valid file.
+    """
+    digest, offset, tail = hashlib.sha256(), 0, b""
+    end = backup.length - CHECKSUM_BYTES
+    while offset < backup.length:
+        data = read(offset)
+        if not data:
+            raise errors.CorruptionError(f"the data ends after {offset} of {backup.length} bytes")
+        body = data[: max(0, end - offset)]
+        digest.update(body)
+        write(body)
+        tail += data[len(body) :]
+        offset += len(data)
+    if not digest.digest() == tail == backup.checksum:
+        raise errors.CorruptionError("the data does not match the snapshot's SHA-256")
+    write(tail)

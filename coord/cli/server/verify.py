@@ -1,0 +1,139 @@
+"""``coord verify``: check a backup or a stopped server's data directory without changing it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from coord.cli.common import exits, output, report
+from coord.model.errors import DirectoryInUseError, StorageError
+from coord.store.datadir.examine import Examined, examine_backup, examine_directory
+from coord.store.datadir.quarantine import holds_data
+
+
+@click.command("verify")
+@click.argument(
+    "sources", metavar="PATH...", nargs=-1, required=True, type=click.Path(True, path_type=Path)
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, one line for each PATH.")
+def verify_command(sources: tuple[Path, ...], *, as_json: bool) -> None:
+    r"""Check backups, or the data directory of a stopped server.
+
+    Checks every page and record, then prints the revision, the time of the last write, the cluster
+    and counts. Nothing is written, so PATH can be on a read-only file system.
+
+    \b
+    Exit codes:
+      0   intact
+      65  written by a newer version
+      74  damaged or unreadable
+      75  a server is using the directory
+    """
+    ctx = click.get_current_context()
+    ctx.find_root().meta["coord.json"] = as_json
+    for source in sources:
+        if source.is_dir() and not holds_data(source):
+            raise click.UsageError(
+                f"{source} is not a server's data directory; to check the backups in it, name"
+                f" them: coord verify {source / '*.snapshot'}"
+            )
+        if not source.is_dir() and not source.is_file():
+            raise click.UsageError(f"{source} is not a regular file; save the backup to one first")
+    code = exits.OK
+    for source in sources:
+        code = _verify(source, as_json=as_json) or code
+    ctx.exit(code)
+
+
+def _verify(source: Path, *, as_json: bool) -> int:
+    def reading(path: Path) -> None:
+        if not as_json:
+            output.note(f"reading {path}")
+
+    try:
+        if source.is_dir():
+            found = examine_directory(source, reading)
+        else:
+            reading(source)
+            found = examine_backup(source)
+    except StorageError as error:
+        if isinstance(error, DirectoryInUseError):
+            error = DirectoryInUseError(f"{error}; stop the server, or verify a backup of it")
+        report.error(error)
+        return exits.of_error(error)
+    if as_json:
+        output.json_line(_fields(source, found))
+    else:
+        _show(source, found)
+    return exits.OK if found.is_intact else exits.STORAGE
+
+
+def _fields(source: Path, found: Examined) -> dict[str, Any]:
+    diagnosis, contents, log = found.diagnosis, found.contents, found.log
+    last = log.revision if log else contents.facts.index if contents else None
+    return {
+        "path": str(source),
+        "kind": "directory" if source.is_dir() else "backup",
+        "intact": found.is_intact,
+        "cluster": diagnosis.cluster_id.hex() or None,
+        "node": log.node if log else None,
+        "revision": last,
+        "term": log.term if log else contents.facts.term if contents else None,
+        "tree": contents
+        and {
+            "revision": contents.facts.index,
+            "digest": f"{contents.facts.digest:016x}",
+            "last_write_ms": contents.last_write_ms or None,
+            "members": [member.id for member in contents.facts.membership.members],
+            "znodes": contents.znodes,
+            "ephemerals": contents.ephemerals,
+            "sessions": contents.sessions,
+            "data_bytes": contents.data_bytes,
+        },
+        "parts": [
+            {"path": str(it.path), "problem": it.problem or None, "will_rebuild": it.will_rebuild}
+            for it in diagnosis.findings
+        ],
+        "lost_because": diagnosis.lost_because or None,
+    }
+
+
+def _show(source: Path, found: Examined) -> None:
+    verdict, colour = ("intact", output.GOOD) if found.is_intact else ("damaged", output.BAD)
+    click.echo(output.styled(f"{source}: {verdict}", colour))
+    for name, value in _rows(_fields(source, found)):
+        output.echo(f"  {name:<12}{value}")
+    diagnosis = found.diagnosis
+    problems = [part.problem for part in diagnosis.damaged]
+    for problem in dict.fromkeys(filter(None, [*problems, diagnosis.lost_because])):
+        output.echo(f"  {'damage':<12}{problem.removeprefix(f'{source}: ')}")
+    for part in diagnosis.findings:
+        if part.will_rebuild:
+            output.echo(f"  {'note':<12}{part.path.name} {part.problem}")
+    if not found.is_intact:
+        remedy = f"run `coord repair --dir {source}`" if source.is_dir() else "use another backup"
+        output.echo(f"  → {remedy}")
+
+
+def _rows(fields: dict[str, Any]) -> list[tuple[str, object]]:
+    rows: list[tuple[str, object]] = []
+    if fields["cluster"]:
+        rows.append(("cluster", fields["cluster"]))
+    if fields["node"]:
+        rows.append(("server", fields["node"]))
+    if fields["revision"] is not None:
+        rows.append(("revision", f"{fields['revision']}, term {fields['term']}"))
+    tree = fields["tree"]
+    if tree:
+        if tree["revision"] != fields["revision"]:
+            rows.append(("tree", f"at revision {tree['revision']}, as are the following lines"))
+        rows += [
+            ("last write", output.moment(tree["last_write_ms"]) or "none"),
+            ("members", ", ".join(map(str, tree["members"])) or "none"),
+            ("znodes", f"{tree['znodes']:,} ({tree['ephemerals']:,} ephemeral)"),
+            ("sessions", f"{tree['sessions']:,}"),
+            ("data", f"{tree['data_bytes']:,} bytes"),
+        ]
+    return rows

@@ -1,0 +1,136 @@
+"""Checks and describes a backup or an unused data directory without writing (``coord verify``)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from coord.model.errors import CorruptionError
+from coord.store.datadir.files import SNAPSHOT_SUFFIX, TREE_PREFIX
+from coord.store.datadir.lock import reading
+from coord.store.datadir.open import LOG
+from coord.store.datadir.quarantine import Diagnosis, DirectoryDoctor, Finding
+from coord.store.datadir.verify_files import verify_environment_in_child
+from coord.store.datadir.verify_snapshot import verify_in_child
+from coord.store.engine.kv import Environment, ReadTxn
+from coord.store.engine.lmdb_kv import open_image, open_reader
+from coord.store.log.raft_log import RaftLog
+from coord.store.log.redo_environment import open_log_reader
+from coord.store.tables.journal_rows import block_key, rows_of
+from coord.store.tables.schema import CRC_BYTES, Tables, open_tables
+from coord.store.tables.state import load_state
+from coord.store.tables.tree_metadata import TreeFacts, read_facts
+from coord.store.tables.znode_record import STAMPED
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    """What a tree holds. ``last_write_ms``: wall-clock time; 0 if nothing was ever written."""
+
+    facts: TreeFacts
+    last_write_ms: int
+    znodes: int
+    ephemerals: int
+    sessions: int
+    data_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class LogEnd:
+    """The last entry of a server's log, which may be ahead of its tree."""
+
+    node: int
+    term: int
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class Examined:
+    """``contents`` and ``log`` are None where no intact part provides them."""
+
+    diagnosis: Diagnosis
+    contents: Contents | None = None
+    log: LogEnd | None = None
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether no part is damaged."""
+        return not (self.diagnosis.lost_because or self.diagnosis.damaged)
+
+
+def examine_backup(path: Path) -> Examined:
+    """Raises NewerFormatError, or StorageError if the file cannot be read."""
+    try:
+        verify_in_child(path)
+    except CorruptionError as error:
+        return Examined(Diagnosis((Finding(path, str(error)),)))
+    contents = _contents(open_image(path))
+    return Examined(Diagnosis((Finding(path),), cluster_id=contents.facts.cluster_id), contents)
+
+
+def examine_directory(directory: Path, on_part: Callable[[Path], None]) -> Examined:
+    """Raises DirectoryInUseError, NewerFormatError, or StorageError if a part cannot be read."""
+    with reading(directory):
+        diagnosis = DirectoryDoctor(directory, on_part).examine()
+        log, found = None, []
+        for part in diagnosis.findings:
+            if part.path.name.startswith(TREE_PREFIX):
+                found.append(_tree_contents(part))
+            elif part.problem:
+                continue
+            elif part.path.name == LOG:
+                log = _log_end(part.path)
+            elif part.path.suffix == SNAPSHOT_SUFFIX:
+                found.append(_contents(open_image(part.path)))
+    newest = max(filter(None, found), key=lambda contents: contents.facts.index, default=None)
+    return Examined(diagnosis, newest, log)
+
+
+def _log_end(path: Path) -> LogEnd:
+    with closing(open_log_reader(path, live=False)) as env:
+        log = RaftLog(env)
+        return LogEnd(log.identity.node_id, log.term(log.last_index()) or 0, log.last_index())
+
+
+def _tree_contents(tree: Finding) -> Contents | None:
+    # A tree that the next start will rebuild, as in a copied directory, is usually readable.
+    with suppress(CorruptionError):
+        if tree.will_rebuild:
+            verify_environment_in_child("tree", tree.path)
+        if tree.will_rebuild or not tree.problem:
+            return _contents(open_reader(tree.path, live=False))
+    return None
+
+
+def _contents(env: Environment) -> Contents:
+    """Describe a verified tree, and close it."""
+    with closing(env):
+        tables = open_tables(env)
+        with env.read() as txn:
+            facts, state = read_facts(env, txn), load_state(txn, tables)
+            assert state is not None, "read_facts found it"
+            counts = map(txn.count, (tables.nodes, tables.ephemerals, tables.sessions))
+            znodes, ephemerals, sessions = counts
+            size = state.size - state.history_size
+            return Contents(facts, _last_write_ms(txn, tables), znodes, ephemerals, sessions, size)
+
+
+def _last_write_ms(txn: ReadTxn, tables: Tables) -> int:
+    """From the history, which includes deletes; from the znodes once the history has expired."""
+    for key, record in txn.scan_back(tables.journal, b""):
+        if len(key) == len(block_key(0)):
+            times = [row.wall_ms for row in rows_of(record[CRC_BYTES:])]
+            if times:
+                return max(times)
+    return newest_mtime_ms(txn, tables)
+
+
+def newest_mtime_ms(txn: ReadTxn, tables: Tables) -> int:
+    """The newest mtime of any znode."""
+    newest = 0
+    for _, record in txn.scan(tables.nodes, b""):
+        _crc, _czxid, _mzxid, _ctime, mtime, *_ = STAMPED.unpack_from(record)
+        newest = max(newest, mtime)
+    return newest
