@@ -144,7 +144,7 @@ def describe(node: StatusSource) -> NodeStatus:
         uptime_ms=node.clock.monotonic_ms() - node.started_ms,
         role=raft.role.value,
         term=int(raft.term),
-        leader=int(raft.leader),
+        leader=int(raft.live_leader),
         why_no_leader=_why_no_leader(node),
         commit=int(raft.commit),
         applied=machine.applied_index,
@@ -193,7 +193,7 @@ def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, 
             role=member.role.name.lower(),
             client=member.client,
             peer=member.peer,
-            is_leader=member.id == raft.leader,
+            is_leader=member.id == raft.live_leader,
             reachable=member.id == node.id or node.is_linked(member.id),
             lag=raft.last_index - matches[member.id] if member.id in matches else None,
             error=errors.get(member.id, ""),
@@ -204,7 +204,7 @@ def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, 
 
 def _why_no_leader(node: StatusSource) -> str:
     raft = node.raft
-    if raft.leader != NO_NODE:
+    if raft.live_leader != NO_NODE:
         return ""
     if not raft.membership.members:
         return "this server is not a member yet: waiting for the leader to add it"
