@@ -115,6 +115,7 @@ class Node:
         self.reads = ReadServer(self.reader, self.registry, clock)
         self.streams = Streams(self.registry, self.reader, store, self.turns)
         self.streams.on_crowd = self.driver.outbox.hurry
+        self.streams.hold_apply = self._hold_apply
         self.forwarder = Forwarder(self.driver, scheduler)
         self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
         self.liveness = Liveness(
@@ -305,6 +306,11 @@ class Node:
     def _bookmark(self) -> None:
         self.streams.bookmark(self.gateway.send)
         self.gateway.flush()
+
+    def _hold_apply(self, is_held: bool) -> None:
+        self.driver.applier.is_held = is_held
+        if not is_held:
+            self.driver.wake()
 
     # --- DriverEvents ---------------------------------------------------------------------------
 
