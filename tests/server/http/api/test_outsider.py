@@ -182,7 +182,13 @@ def admin_options(scene):
     """Values of the arguments of each admin operation."""
     return {
         **{op: {} for op in (rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SNAPSHOT)},
-        rq.HISTORY: {"path": PATHS, "before": (0, scene.middle + 1), "limit": (0, 1)},
+        rq.HISTORY: {
+            "path": PATHS,
+            "before": (0, scene.middle + 1),
+            "limit": (0, 1),
+            "since": (None, scene.first, scene.middle),
+            "recursive": BOTH,
+        },
         rq.WHY_SESSION: {"session": scene.sessions},
         rq.RESULT_OF: {"session": scene.sessions, "secret": (bytes(16),), "seq": (1, 5)},
         rq.MEMBER_CHANGE: {"action": ("add",), "id": (2,), "dry_run": BOTH},
