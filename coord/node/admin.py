@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
+BACKUP_READ_BYTES: Final = 512 * 1_024
 CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
 SESSIONS_LISTED_MAX: Final = 1_000
@@ -62,7 +63,9 @@ RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
 (whether members that are not named stay), and optionally ``addresses`` ([[id, peer, client]])."""
 LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER})
-FOR_OPERATORS: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL})
+FOR_OPERATORS: Final = frozenset(
+    {rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL, rq.BACKUP, rq.BACKUP_READ}
+)
 """They change the cluster, or show data whatever its ACLs say."""
 
 
@@ -106,6 +109,7 @@ class Admin:
             rq.MEMBER_CHANGE: self._do_member_change,
             rq.TRANSFER: self._do_transfer,
             rq.LOG_TAIL: self._do_log_tail,
+            rq.BACKUP_READ: self._do_backup_read,
             rq.HISTORY: self._do_history,
             rq.WHY_SESSION: self._do_why_session,
             rq.RESULT_OF: self._do_result_of,
@@ -133,8 +137,8 @@ class Admin:
                 authorization.require_operator(
                     conn.identities_here, conn.address, self._super_digest
                 )
-            if request.op == rq.SNAPSHOT:
-                self._snapshot(conn, xid)
+            if request.op in (rq.SNAPSHOT, rq.BACKUP):
+                self._snapshot(conn, xid, with_checksum=request.op == rq.BACKUP)
             elif request.op == rq.ACCOUNTS:
                 self.accounts.show(conn, request.arguments, partial(self._finish, conn, xid))
             elif request.op == rq.ACCOUNT_CHANGE:
@@ -303,17 +307,29 @@ class Admin:
             ) from refusal
         return [int(target)]
 
-    def _snapshot(self, conn: Connection, xid: int) -> None:
+    def _snapshot(self, conn: Connection, xid: int, *, with_checksum: bool) -> None:
         def done(outcome: Any) -> None:
             if isinstance(outcome, CoordError):
                 self._fail(conn, xid, outcome)
             elif isinstance(outcome, BaseException):
                 self._fail(conn, xid, CoordError(f"the snapshot failed: {outcome}"))
+            elif with_checksum:
+                self._reply(conn, xid, [outcome.index, outcome.length, outcome.checksum])
             else:
                 self._reply(conn, xid, [outcome.index, outcome.length])
 
         if not self._housekeeping.take_snapshot(done):
             raise LimitError("a snapshot is already in progress")
+
+    def _do_backup_read(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        del conn
+        checksum, offset = arguments["checksum"], _integer(arguments, "offset")
+        if type(checksum) is not bytes:
+            raise BadArgumentsError("checksum must be bytes")
+        data = self._store.snapshots.read_chunk(checksum, offset, BACKUP_READ_BYTES)
+        if data is None:
+            raise CompactedError("the snapshot is no longer available on this server")
+        return [data]
 
     def _do_log_tail(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         """Applied entries from an index on, a page at a time, for checkers and mirrors."""
