@@ -30,16 +30,17 @@ class CommitFloor:
     Invariant: ``number`` is at most the number of the newest durable commit.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, read_only: bool = False) -> None:
         self._map: mmap.mmap | None = None
         self.number = 0
         """Of the newest commit that is known to have been durable; 0: none is."""
         self.witness = 0
         """What its owner said of it."""
         with suppress(OSError, ValueError):
-            self._open(directory / FLOOR_FILE)
+            path = directory / FLOOR_FILE
+            self._decode(path.read_bytes()[:_SIZE] if read_only else self._open(path))
 
-    def _open(self, path: Path) -> None:
+    def _open(self, path: Path) -> bytes:
         fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
         try:
             found = os.pread(fd, _SIZE, 0)
@@ -49,6 +50,9 @@ class CommitFloor:
             self._map = mmap.mmap(fd, _SIZE)
         finally:
             os.close(fd)
+        return found
+
+    def _decode(self, found: bytes) -> None:
         if len(found) == _SIZE:
             body, stored = found[: _BODY.size], _SUM.unpack_from(found, _BODY.size)[0]
             if crc32(body) == stored:

@@ -60,7 +60,7 @@ class RedoEnvironment:
     Reads may come from any thread, beside a commit; commits one after the other.
     """
 
-    def __init__(self, engine: Environment, directory: Path) -> None:
+    def __init__(self, engine: Environment, directory: Path, *, read_only: bool = False) -> None:
         """Read what there is; ``begin`` must follow before anything is written.
 
         Raises CorruptionError if a durable commit is missing, StorageError.
@@ -79,7 +79,7 @@ class RedoEnvironment:
         self._folder: Thread | None = None
         self._failure: BaseException | None = None
         self._path = directory / REDO_FILE
-        self._floor = CommitFloor(directory)
+        self._floor = CommitFloor(directory, read_only=read_only)
         try:
             self._base = _read_base(engine)
             self._dirty, self._newest = self._replayed()
@@ -335,7 +335,7 @@ def open_log_reader(directory: Path, *, live: bool) -> Environment:
     if live:
         return engine
     try:
-        return RedoEnvironment(engine, directory)
+        return RedoEnvironment(engine, directory, read_only=True)
     except BaseException:
         engine.close()
         raise
