@@ -2,6 +2,7 @@
 
     python -m bench.apply                              100-byte sets on 1,000 znodes
     python -m bench.apply --what create --batch 200    creates, 200 per batch
+    python -m bench.apply --what multi                 multis of ten sets
 
 Equal digests show that two builds produced the same tree.
 """
@@ -16,6 +17,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from coord.app.application import GC_THRESHOLDS
 from coord.model import commands, requests
 from coord.model.acl import OPEN
 from coord.model.limits import MIB
@@ -48,10 +50,15 @@ class Bench:
     def batch(self, options: argparse.Namespace, number: int) -> list[bytes]:
         """Entries of one batch."""
         if options.what == "set":
-            paths = [f"/b/k{self._drawn.randrange(options.keys)}" for _ in range(options.batch)]
-            return [self.command(requests.Set(path, DATA, -1)) for path in paths]
+            return [self.command(self._set(options.keys)) for _ in range(options.batch)]
+        if options.what == "multi":
+            sets = [tuple(self._set(options.keys) for _ in range(10)) for _ in range(options.batch)]
+            return [self.command(requests.Multi(ten)) for ten in sets]
         paths = [f"/b/c{number}-{place}" for place in range(options.batch)]
         return [self.command(requests.Create(path, DATA, OPEN, 0, 0)) for path in paths]
+
+    def _set(self, keys: int) -> requests.Set:
+        return requests.Set(f"/b/k{self._drawn.randrange(keys)}", DATA, -1)
 
     def command(self, request: requests.Write) -> bytes:
         """The next session's next write, as an entry."""
@@ -72,7 +79,7 @@ class Bench:
 def main() -> None:
     """Parse, prepare, measure, print."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--what", choices=("set", "create"), default="set")
+    parser.add_argument("--what", choices=("set", "multi", "create"), default="set")
     parser.add_argument("--batch", type=int, default=36)
     parser.add_argument("--batches", type=int, default=500)
     parser.add_argument("--keys", type=int, default=1_000)
@@ -85,6 +92,7 @@ def main() -> None:
         batches = [bench.batch(options, number) for number in range(options.batches)]
         gc.collect()
         gc.freeze()
+        gc.set_threshold(*GC_THRESHOLDS)
         before = resource.getrusage(resource.RUSAGE_SELF)
         for payloads in batches:
             bench.apply(payloads)
