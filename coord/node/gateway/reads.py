@@ -21,6 +21,7 @@ from coord.model.errors import (
 from coord.model.limits import PAGE_CHILDREN_MAX, PINNED_LISTING_MS_MAX, PINNED_LISTINGS_MAX
 from coord.model.znode import Stat
 from coord.node.gateway.listings import LISTED_BETWEEN, NAME_WORK
+from coord.node.gateway.short_listings import ShortListings
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -138,6 +139,7 @@ class ReadServer:
         self.postpone: Callable[[Connection, int, Any], None]
         """Queues a request that found the budget spent."""
         self._watches = watches
+        self._short = ShortListings()
         self._table: dict[type, Callable[[Connection, Any], tuple[Any, ...]]] = {
             rq.Get: self._get,
             rq.Exists: self._exists,
@@ -159,7 +161,7 @@ class ReadServer:
         self._check(conn, self.reader, path, READ)
         return stat
 
-    def is_large(self, request: rq.Children) -> bool:
+    def _is_large(self, request: rq.Children) -> bool:
         """Whether it asks for more names than are read between two other requests."""
         if 0 < request.limit <= LISTED_BETWEEN:
             return False
@@ -180,25 +182,53 @@ class ReadServer:
             self.postpone(conn, xid, request)
             return None
         slices.left -= READ_WORK
-        if type(request) is rq.Children and self.is_large(request):
-            self.list_in_turns(conn, xid, request)
-            return None
+        kind = type(request)
         try:
-            body = self._table[type(request)](conn, request)
+            if kind is rq.Get:
+                body = self._get(conn, request)
+            elif kind is rq.Children:
+                body = self._list_at_once(conn, request)
+            else:
+                body = self._table[kind](conn, request)
         except StorageError:
             raise
         except CoordError as error:
             self.limit_hits.refused(conn, error)
             return conn.codec.error(xid, self.reader.revision, error)
+        if not body:
+            self.list_in_turns(conn, xid, request)
+            return None
         return conn.codec.reply(xid, self.reader.revision, body)
 
+    def _list_at_once(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
+        """The body of a listing's reply; empty if the directory must be read in slices."""
+        path, watch, _, after, limit, revision = request
+        if after or revision:
+            return () if self._is_large(request) else self._children(conn, request)
+        reader, stat = self.directory(conn, request)
+        listing = self._short.cached(path, stat)
+        count = Stat.unpack(stat).num_children if listing is None else len(listing.names)
+        if count > LISTED_BETWEEN or 0 < limit < count:
+            return self._children(conn, request) if 0 < limit <= LISTED_BETWEEN else ()
+        if listing is None:
+            listing = self._short.read(reader, path)
+            self.slices.left -= NAME_WORK * (count + 10)
+        if watch:
+            self._watches.add_once(conn, path, "child")
+        self.slices.left -= listing.size >> 9
+        names = listing.packed if conn.is_zookeeper else list(listing.names)
+        return names, stat, False, reader.revision
+
     def _get(self, conn: Connection, request: rq.Get) -> tuple[Any, ...]:
-        found = self.reader.get(request.path)
+        path, watch, _ = request
+        reader = self.reader
+        found = reader.get(path)
         if found is None:
-            raise NoNodeError(f"znode {request.path} does not exist")
-        self._check(conn, self.reader, request.path, READ)
-        if request.watch:
-            self._watches.add_once(conn, request.path, "data")
+            raise NoNodeError(f"znode {path} does not exist")
+        if reader.is_restricted:
+            self._check(conn, reader, path, READ)
+        if watch:
+            self._watches.add_once(conn, path, "data")
         self.slices.left -= len(found[0]) >> 10
         return found
 

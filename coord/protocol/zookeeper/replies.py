@@ -65,6 +65,8 @@ HEADER: Final = struct.Struct(">IIqi")
 HEADER_BYTES: Final = 16
 PING_XID: Final = 0xFFFF_FFFE
 _NO_ZXID: Final = 0
+_SET: Final = rq.SET
+_NAMES: Final = int(Shape.NAMES)
 _MULTI: Final = int(Shape.MULTI)
 _PING: Final = int(Shape.PING)
 _AUTH: Final = int(Shape.AUTH)
@@ -124,7 +126,6 @@ _RECORDS: Final[dict[int, Callable[[Body], bytes]]] = {
     Shape.NOTHING: lambda _body: b"",
     Shape.PATH: lambda body: packed_string(body[0]),
     Shape.PATH_STAT: _path_stat,
-    Shape.NAMES: lambda body: packed_strings(body[0]),
     Shape.NAMES_STAT: _names_stat,
     Shape.ACL: _acl_stat,
     Shape.COUNT: lambda body: INT.pack(body[0]),
@@ -138,8 +139,13 @@ _RECORDS: Final[dict[int, Callable[[Body], bytes]]] = {
 
 def success(token: int, revision: int, body: Body) -> bytes:
     """Frame of a success of any shape but DATA, STAT and HANDSHAKE."""
-    shape, xid = shape_of(token), token & XID_MASK
-    record = _results(_kinds_of(token), body) if shape == _MULTI else _RECORDS[shape](body)
+    shape, xid = token >> _SHAPE_SHIFT & 0xFF, token & XID_MASK
+    if shape == _NAMES:
+        record = packed_strings(body[0])
+    elif shape == _MULTI:
+        record = _results(_kinds_of(token), body)
+    else:
+        record = _RECORDS[shape](body)
     if shape == _PING:
         xid = PING_XID
     elif shape in (_AUTH, _SASL):
@@ -197,20 +203,23 @@ _RESULTS: Final[dict[int, Callable[[Body], bytes]]] = {
     rq.CREATE: lambda body: packed_string(body[0]),
     rq.DELETE: lambda _body: b"",
     rq.GET: _data_stat,
-    rq.SET: lambda body: bytes(body[0]),
     GET_CHILDREN: lambda body: packed_strings(body[0]),
     rq.CHECK: lambda _body: b"",
     CREATE2: _path_stat,
 }
-assert _RESULTS.keys() == _PLAIN_HEADS.keys()
+assert _RESULTS.keys() | {_SET} == _PLAIN_HEADS.keys()
 
 
 def _results(kinds: bytes, body: Body) -> bytes:
     parts: list[bytes] = []
-    for kind, (code, *result) in zip(kinds, body, strict=True):
-        if code == OK:
-            parts += (_PLAIN_HEADS[kind], _RESULTS[kind](tuple(result)))
-        else:
+    assert len(kinds) == len(body), "every operation has a result"
+    for at, result in enumerate(body):
+        kind, code = kinds[at], result[0]
+        if code != OK:
             refused = zookeeper_code(code)
             parts.append(_FAILED.pack(_ERROR_KIND, False, refused, refused))
-    return b"".join((*parts, _END_OF_RESULTS))
+        else:
+            parts.append(_PLAIN_HEADS[kind])
+            parts.append(result[1] if kind == _SET else _RESULTS[kind](result[1:]))
+    parts.append(_END_OF_RESULTS)
+    return b"".join(parts)

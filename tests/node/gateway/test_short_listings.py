@@ -1,0 +1,79 @@
+"""Small directories are read once, and a cached list is never stale."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import ALL, Acl
+from coord.model.errors import NoAuthError
+from coord.node.gateway import short_listings
+from coord.store.query.reader import TreeReader
+from tests.node import zookeeper as zk
+from tests.node.single import Single, create
+
+LIST = rq.Children("/d", False, 1, "", 0, 0)
+
+
+@pytest.fixture
+def single():
+    single = Single()
+    writer = single.client()
+    for path in ("/d", "/d/a", "/d/b"):
+        writer.call(create(path))
+    return single
+
+
+def zookeeper_names(peer):
+    reader = peer.ok(zk.children("/d")).reader()
+    return reader.vector(reader.text)
+
+
+@pytest.mark.uncompiled
+def test_an_unchanged_directory_is_read_once(single, monkeypatch):
+    scans, children = [], TreeReader.children
+    monkeypatch.setattr(TreeReader, "children", lambda *it: scans.append(it) or children(*it))
+    native, other = single.client(), zk.zoo(single)
+    for _ in range(3):
+        assert native.call(LIST).body[0] == zookeeper_names(other) == ["a", "b"]
+    assert len(scans) == 1
+
+
+@pytest.mark.parametrize(
+    ("writes", "expected"),
+    [
+        ([create("/d/c")], ["a", "b", "c"]),
+        ([rq.Delete("/d/a", -1)], ["b"]),
+        ([rq.Multi((rq.Delete("/d/a", -1), create("/d/c")))], ["b", "c"]),
+        (
+            [rq.Delete(it, -1) for it in ("/d/a", "/d/b", "/d")]
+            + [create(it) for it in ("/d", "/d/x", "/d/y")],
+            ["x", "y"],
+        ),
+    ],
+)
+def test_changes_replace_the_cached_list(single, writes, expected):
+    native, other = single.client(), zk.zoo(single)
+    assert zookeeper_names(other) == ["a", "b"]
+    for write in writes:
+        native.call(write)
+    assert native.call(LIST).body[0] == zookeeper_names(other) == expected
+
+
+def test_a_cached_list_respects_limits_and_the_acl(single):
+    native = single.client()
+    native.call(LIST)
+    page = native.call(LIST._replace(limit=1)).body
+    assert (page[0], page[2]) == (["a"], True)
+    native.call(rq.SetAcl("/d", (Acl(ALL, "ip", "192.0.2.9"),), -1))
+    assert native.call(LIST).code == NoAuthError.code
+
+
+@pytest.mark.uncompiled
+def test_the_cache_is_bounded(single, monkeypatch):
+    monkeypatch.setattr(short_listings, "CACHE_BYTES_MAX", 1_000)
+    cache, reader = short_listings.ShortListings(), TreeReader(single.store.tree)
+    for path in ("/d", "/d/a", "/d/b", "/d", "/d"):
+        listing = cache.read(reader, path)
+        assert cache.cached(path, listing.stat) is listing
+        assert 0 < cache.size <= 1_000
