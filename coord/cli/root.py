@@ -81,6 +81,8 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         ),
         "digest": Entry("cluster.status", "digest_command", "Compare the replicas' contents."),
         "member": Entry("cluster.member", "member_group", "List and change the members."),
+        "backup": Entry("server.backup", "backup_command", "Save a verified backup to a file."),
+        "verify": Entry("server.verify", "verify_command", "Check a backup or a data directory."),
         "repair": Entry("server.repair", "repair_command", "Check and repair a data directory."),
         "restore": Entry(
             "server.restore",
