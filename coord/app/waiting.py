@@ -11,12 +11,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import coord
-from coord.app import binding
+from coord.app import binding, words
 from coord.model.errors import ProtocolError
 from coord.model.requests import STATUS, Admin, Auth
 from coord.protocol.native.server import NativeCodec
+from coord.protocol.sniff import WORD_BYTES, Front, sniff
+from coord.server.words import admin_server
+from coord.server.words.desk import answer_while_waiting
 
 if TYPE_CHECKING:
+    from coord.config import Config
     from coord.tls.acceptor import Acceptor
 
 QUIET_S: Final = 2.0
@@ -24,6 +28,7 @@ QUIET_S: Final = 2.0
 CONNECTION_S: Final = 5.0
 CONNECTIONS_MAX: Final = 256
 _READ_BYTES: Final = 16_384
+_COMMANDS: Final = {f"/commands/{name}": each for name, each in admin_server.COMMANDS.items()}
 
 _Answer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -31,9 +36,10 @@ _Answer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]
 class WaitingResponder:
     """Says why the server is not serving yet. It closes the connection on any other request."""
 
-    def __init__(self, node_id: int, acceptors: Mapping[str, Acceptor]) -> None:
+    def __init__(self, config: Config | int, acceptors: Mapping[str, Acceptor]) -> None:
         self.reason = "starting"
-        self._node_id = node_id
+        self._config = None if isinstance(config, int) else config
+        self._node_id = config if isinstance(config, int) else config.node.id
         self._acceptors = acceptors
         self._servers: list[asyncio.Server] = []
         self._open = 0
@@ -58,7 +64,7 @@ class WaitingResponder:
         self, client: socket.socket, http: socket.socket | None, quiet_s: float
     ) -> None:
         await asyncio.sleep(quiet_s)
-        for name, sock, answer in (("client", client, self._native), ("http", http, self._http)):
+        for name, sock, answer in (("client", client, self._client), ("http", http, self._http)):
             if sock is None:
                 continue
             accept: Callable[[], Any] = partial(self._protocol, answer)
@@ -87,9 +93,22 @@ class WaitingResponder:
 
         return asyncio.StreamReaderProtocol(asyncio.StreamReader(_READ_BYTES), serve)
 
-    async def _native(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await reader.readexactly(WORD_BYTES)
+        if sniff(head) is not Front.WORD:
+            await self._native(head, reader, writer)
+        elif self._config and (allowed := self._config.zookeeper.words):
+            requires_login = self._config.auth.required
+            text = answer_while_waiting(
+                head.decode(), allowed, words.version_line(), requires_login=requires_login
+            )
+            writer.write(text.encode())
+
+    async def _native(
+        self, data: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         codec = NativeCodec()
-        while data := await reader.read(_READ_BYTES):
+        while data:
             for xid, request, _, _ in codec.feed(data):
                 if isinstance(request, Admin) and request.op == STATUS:
                     writer.write(codec.reply(xid, 0, (self._status(),)))
@@ -99,6 +118,7 @@ class WaitingResponder:
                 # `coord status` logs in first. This grants nothing: the status is all there is.
                 writer.write(codec.reply(xid, 0, ()))
             await writer.drain()
+            data = await reader.read(_READ_BYTES)
 
     def _status(self) -> dict[str, Any]:
         counts = ("leader", "term", "commit", "applied", "applied_term", "sessions", "watches")
@@ -114,14 +134,16 @@ class WaitingResponder:
 
     async def _http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         method, _, target = (await reader.readuntil(b"\r\n\r\n")).partition(b" ")
-        if target.startswith((b"/livez ", b"/livez?")):
-            status, fields = "200 OK", {"alive": True, "waiting": self.reason}
-        elif target.startswith((b"/commands/ruok ", b"/commands/ruok?")):
-            status, fields = "200 OK", {"command": "ruok", "error": None}
+        path = target.partition(b" ")[0].partition(b"?")[0].decode("latin-1")
+        status = "200 OK"
+        if path == "/livez":
+            body = json.dumps({"alive": True, "waiting": self.reason}).encode()
+        elif command := _COMMANDS.get(path):
+            body = admin_server.not_serving(command).encode()
         else:
+            status = "503 Service Unavailable"
             check = {"check": "quorum", "ok": False, "says": self.reason}
-            status, fields = "503 Service Unavailable", {"ready": False, "checks": [check]}
-        body = json.dumps(fields).encode()
+            body = json.dumps({"ready": False, "checks": [check]}).encode()
         head = (
             f"HTTP/1.1 {status}\r\nContent-Type: application/json\r\nCache-Control: no-store\r\n"
             f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"

@@ -11,13 +11,50 @@ import pytest
 from coord.app.waiting import WaitingResponder
 from coord.cli.cluster.diagnosis import NodeView, diagnose
 from coord.cli.common import ask
+from coord.config import load
 from coord.model.errors import ConnectionLostError
 from coord.model.requests import DIGEST, STATUS
+from coord.server.words.desk import NOT_SERVING
 
 
-async def test_it_answers_and_returns_the_sockets():
+def _responder(tmp_path, settings=()):
+    flags = {
+        "node.id": 1,
+        "node.dir": str(tmp_path),
+        "cluster.initial": "1=127.0.0.1:1/127.0.0.1:2",
+    }
+    flags.update(settings)
+    return WaitingResponder(load({key: (it, key) for key, it in flags.items()}, {}, None), {})
+
+
+@pytest.mark.parametrize(
+    ("settings", "word", "expected"),
+    [
+        ({}, "ruok", "imok"),
+        ({}, "isro\n", "null"),
+        ({}, "srvr", NOT_SERVING),
+        ({}, "mntr", NOT_SERVING),
+        ({}, "envi", "Environment:\n"),
+        ({}, "dump", "dump is not executed because it is not in the whitelist.\n"),
+        ({}, "nope", ""),
+        ({"zookeeper.words": []}, "ruok", ""),
+        ({"auth.required": True}, "ruok", "imok"),
+        ({"auth.required": True}, "envi", "envi is not executed because auth.required is set.\n"),
+    ],
+)
+async def test_four_letter_words(tmp_path, settings, word, expected):
+    """It answers as ZooKeeper does without a quorum, so a `ruok` probe does not restart it."""
+    with socket.create_server(("127.0.0.1", 0)) as client:
+        async with _responder(tmp_path, settings).answering(client, None, 0):
+            reader, writer = await asyncio.open_connection(*client.getsockname())
+            writer.write(word.encode())
+            assert await reader.readline() == expected.encode()
+            writer.close()
+
+
+async def test_it_answers_and_returns_the_sockets(tmp_path):
     """It is alive but not ready, serves nothing else, and leaves the ports to the real server."""
-    responder = WaitingResponder(1, {})
+    responder = _responder(tmp_path)
     responder.reason = "waiting for server 3"
     with (
         socket.create_server(("127.0.0.1", 0)) as client,
@@ -33,7 +70,8 @@ async def test_it_answers_and_returns_the_sockets():
                 assert live.status == 200
                 assert await live.json() == {"alive": True, "waiting": "waiting for server 3"}
             async with web.get(f"http://{page}/commands/ruok") as probe:
-                assert (probe.status, (await probe.json())["error"]) == (200, None)
+                assert probe.status == 200
+                assert await probe.json() == {"command": "ruok", "error": NOT_SERVING.strip()}
             async with web.get(f"http://{page}/readyz") as ready:
                 assert ready.status == 503
 

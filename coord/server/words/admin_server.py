@@ -25,8 +25,13 @@ class Command(NamedTuple):
 def answer(command: Command, collector: Collector) -> str:
     """The body of the reply."""
     if not collector.is_serving():
-        return formatted({"command": command.name, "error": NOT_SERVING.strip()})
+        return not_serving(command)
     return formatted({**command.run(collector), "command": command.name, "error": None})
+
+
+def not_serving(command: Command) -> str:
+    """The body of the reply of a server without a quorum."""
+    return formatted({"command": command.name, "error": NOT_SERVING.strip()})
 
 
 def formatted(fields: Mapping[str, Any]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
-from coord.server.words import listings, render
+from coord.server.words import listings, machine, render
 
 if TYPE_CHECKING:
     from coord.server.words.collect import Collector
@@ -33,15 +33,32 @@ class WordDesk:
         answer = ALWAYS.get(name) or WHILE_SERVING.get(name)
         if answer is None:
             return None
-        if name not in self._allowed:
-            text = f"{name} is not executed because it is not in the whitelist.\n"
-        elif name not in PROBES and self._collector.requires_login():
-            text = f"{name} is not executed because auth.required is set.\n"
+        if refusal := _refusal(name, self._allowed, self._collector.requires_login()):
+            text = refusal
         elif name in ALWAYS or self._collector.is_serving():
             text = answer(self._collector.for_client(address))
         else:
             text = NOT_SERVING
         return text.encode()
+
+
+def answer_while_waiting(
+    name: str, allowed: Collection[str], version: str, *, requires_login: bool
+) -> str:
+    """The answer of a server that has no node yet: that of a server without a quorum."""
+    if refusal := _refusal(name, allowed, requires_login):
+        return refusal
+    if name == "envi":
+        return render.envi(machine.environment(version))
+    return {"ruok": "imok", "isro": "null"}.get(name, NOT_SERVING)
+
+
+def _refusal(name: str, allowed: Collection[str], requires_login: bool) -> str:
+    if name not in allowed:
+        return f"{name} is not executed because it is not in the whitelist.\n"
+    if name not in PROBES and requires_login:
+        return f"{name} is not executed because auth.required is set.\n"
+    return ""
 
 
 def _isro(collector: Collector) -> str:
