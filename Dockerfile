@@ -1,4 +1,4 @@
-# The coord server image; build it with `make image`. BASE must provide Python 3.11 to 3.13 as
+# The coord server image; build it with `make image`. BASE must provide Python 3.11 or later as
 # python3. Pin it by digest with --build-arg BASE=python:3.12-slim-bookworm@sha256:DIGEST.
 ARG BASE=python:3.12-slim-bookworm
 
