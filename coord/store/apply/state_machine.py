@@ -170,11 +170,19 @@ class StateMachine:
         found: dict[str, Any] = msgpack.unpackb(unseal("ended", key, record), use_list=False)
         return found
 
-    def ended_since(self, log_ms: int, limit: int) -> list[int]:
-        """Sessions that have ended since that log time, in that order, ``limit`` at most."""
+    def ended_since(self, log_ms: int, limit: int, before: int = 0) -> list[int]:
+        """Up to ``limit`` sessions that have ended since that log time, newest first. The list
+        continues after the session ``before``, if one is given."""
+        stop = None
+        if before:
+            last = self.ended_session(before)
+            if last is None:
+                return []
+            stop = U64.pack(last["ended_log_ms"] + self._limits.results_after_end_ms)
+            stop += session_key(before)
         due_ms = max(0, log_ms) + self._limits.results_after_end_ms
         with self._env.read() as txn:
-            found = txn.scan(self._tables.ended_order, U64.pack(due_ms))
+            found = txn.scan_back(self._tables.ended_order, U64.pack(due_ms), stop)
             return [U64.unpack_from(key, U64.size)[0] for key, _ in islice(found, limit)]
 
     # -- changing it ------------------------------------------------------------------------------
