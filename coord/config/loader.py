@@ -300,4 +300,14 @@ def _built(values: dict[str, Any], origins: Mapping[str, str]) -> Config:
         advertise_peer=_advertised(values, "peer"),
     )
     modes = {listener: _tls_mode(values, listener) for listener in _LISTENERS}
-    return replace(config, node=advertised, tls=replace(config.tls, **modes))
+    zookeeper = replace(config.zookeeper, publish_addresses=_publishes(values))
+    return replace(config, node=advertised, tls=replace(config.tls, **modes), zookeeper=zookeeper)
+
+
+def _publishes(values: Mapping[str, Any]) -> str:
+    """A server that listens on a wildcard address may be in a container or behind NAT, where only
+    some clients can reach its advertised address. Users of reconfig need the addresses."""
+    if values["zookeeper.publish_addresses"] != "auto":
+        return str(values["zookeeper.publish_addresses"])
+    is_direct = not is_everywhere(values["node.client"])
+    return "true" if is_direct or values["zookeeper.reconfig"] else "false"

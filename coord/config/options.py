@@ -63,6 +63,13 @@ def _tls_override(raw: Any) -> str:
     return "" if raw == "" else str(_tls_level(raw))
 
 
+def _switch_or_auto(raw: Any) -> str:
+    try:
+        return "auto" if str(raw).strip().lower() == "auto" else _show_switch(parsers.switch(raw))
+    except ValueError:
+        raise ValueError("must be true, false or auto") from None
+
+
 _ALL: Final = (
     Option(
         "node.id",
@@ -120,6 +127,14 @@ _ALL: Final = (
         False,
         "Never bootstrap a cluster: a server with an empty data directory waits to join an existing"
         " one. Has no effect on a server that has data.",
+        _show_switch,
+    ),
+    Option(
+        "cluster.observer",
+        parsers.switch,
+        False,
+        "Join an existing cluster as an observer, which serves clients but does not vote. Has no"
+        " effect on a server that has data.",
         _show_switch,
     ),
     Option(
@@ -299,6 +314,14 @@ _ALL: Final = (
         False,
         "Let ZooKeeper clients change the membership.",
         _show_switch,
+    ),
+    Option(
+        "zookeeper.publish_addresses",
+        _switch_or_auto,
+        "auto",
+        "List client addresses in /zookeeper/config, if every server allows it. Curator replaces"
+        " its connect string with them. auto: only if node.client is not a wildcard address or"
+        " zookeeper.reconfig is set.",
     ),
     Option(
         "zookeeper.read_only",

@@ -31,6 +31,7 @@ class ClusterSection:
 
     initial: tuple[InitialMember, ...]
     join: bool = False
+    observer: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +122,8 @@ class ZookeeperSection:
     reconfig: bool
     read_only: bool
     request_bytes_max: int
+    publish_addresses: str = "auto"
+    """Never "auto" here: "true" or "false"."""
 
 
 @dataclass(frozen=True, slots=True)

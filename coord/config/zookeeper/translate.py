@@ -120,13 +120,10 @@ class _Translator:
             "cluster.initial": voters,
         }
         if own.is_observer:
-            self._settings["cluster.join"] = True
-        self._notes += [
-            f"{it.key} is an observer: once it and the voters run, add it as a learner with"
-            f" `coord member add {ids[n]}`"
-            for n, it in servers.items()
-            if it.is_observer
-        ]
+            self._settings["cluster.observer"] = True
+        if own.client.port or own.secure_client.port:
+            # ZooKeeper publishes a client address only if the server.N line has one.
+            self._settings["zookeeper.publish_addresses"] = True
         return own
 
     def _renumbered(self, ids: list[int]) -> dict[int, int]:
@@ -165,8 +162,8 @@ class _Translator:
         advertised = Address(client.host or self._local.host or own.peer.host, client.port)
         if not (own.key or client.host or self._local.host):
             self._notes.append(
-                f"clients that read /zookeeper/config are sent to {advertised}: pass --host if"
-                " they run on other hosts"
+                f"the advertised client address is {advertised}: pass --host if clients run on"
+                " other hosts"
             )
         self._settings |= {"node.client": str(listen), "node.advertise_client": str(advertised)}
         return listen, mode
