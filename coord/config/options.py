@@ -281,6 +281,27 @@ _ALL: Final = (
         "Maximum number of watches of one connection.",
     ),
     Option(
+        "limits.watch_bytes_max",
+        _size(1 * MIB, 1024 * GIB),
+        limits.WATCH_BYTES_MAX,
+        "Maximum memory for the watches on this server. A watch counts as 400 bytes plus its path.",
+        parsers.show_bytes,
+    ),
+    Option(
+        "limits.input_bytes_max",
+        _size(64 * MIB, 1024 * GIB),
+        limits.INPUT_BYTES_MAX,
+        "Maximum memory for partly received requests. Above it, slow senders are disconnected.",
+        parsers.show_bytes,
+    ),
+    Option(
+        "limits.output_bytes_max",
+        _size(64 * MIB, 1024 * GIB),
+        limits.OUTPUT_BYTES_MAX,
+        "Maximum memory for unsent replies and events. Above it, slow readers are disconnected.",
+        parsers.show_bytes,
+    ),
+    Option(
         "zookeeper.enabled",
         parsers.switch,
         True,

@@ -21,6 +21,7 @@ INLINE_DATA_BYTES_MAX: Final = 1 * KIB
 """Larger values are stored separately, so that creating a child does not rewrite them."""
 ACL_ID_BYTES_MAX: Final = 1_024
 ACL_ENTRIES_MAX: Final = 4_096
+ACL_BYTES_MAX: Final = 0xFFFF
 TTL_MS_MAX: Final = 2**40 - 1
 
 # --- transactions and frames --------------------------------------------------------------------
@@ -99,6 +100,12 @@ need not reject forwarded writes.
 REPLY_BURST_BYTES: Final = 1 * MIB
 """Reply bytes written to a socket before further requests wait for it to drain."""
 WATCHES_PER_CONNECTION_MAX: Final = 10_000_000
+WATCH_BYTES_MAX: Final = 4 * 1024 * MIB
+"""Estimated memory of all watches on one server. Holds ``WATCHES_PER_CONNECTION_MAX`` of them."""
+INPUT_BYTES_MAX: Final = 512 * MIB
+"""Partly received requests of all connections of one server."""
+OUTPUT_BYTES_MAX: Final = 256 * MIB
+"""Unsent replies and events of all connections of one server."""
 PAGE_CHILDREN_MAX: Final = 10_000
 PINNED_LISTINGS_MAX: Final = 16
 PINNED_LISTING_MS_MAX: Final = 2_000
