@@ -1,0 +1,1 @@
+"""``coord revert``: read the history, plan the writes, show them and apply them."""

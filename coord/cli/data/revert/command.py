@@ -1,0 +1,250 @@
+"""``coord revert``: restore a znode or a subtree from history."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+import time
+from dataclasses import dataclass
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+from click.core import ParameterSource
+
+from coord.cli.common import context, exits, output
+from coord.cli.common.arguments import PathType
+from coord.cli.common.context import Target
+from coord.cli.common.progress import Progress
+from coord.cli.data.revert import show
+from coord.cli.data.revert.moment import Moment, parse_moment
+from coord.cli.data.revert.past import Past, read_past
+from coord.cli.data.revert.plan import Plan, plan_revert
+from coord.cli.data.revert.writes import operation_count, writes_of
+from coord.model import errors
+from coord.model import requests as rq
+from coord.model.error_text import describe
+from coord.model.paths import ROOT
+from coord_client.hosts import parse_connect_string
+from coord_client.operations import Kind
+
+if TYPE_CHECKING:
+    from coord_client import Client
+
+MANY_COUNTER_STEPS: Final = 100_000
+_CONFLICTS: Final = frozenset(
+    kind.code
+    for kind in (
+        errors.CompareError,
+        errors.BadVersionError,
+        errors.NodeExistsError,
+        errors.NoNodeError,
+        errors.NotEmptyError,
+    )
+)
+
+
+def _moment(_ctx: click.Context, _param: click.Parameter, text: str) -> Moment:
+    try:
+        return parse_moment(text, time.time_ns() // 1_000_000)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+
+
+@click.command("revert")
+@click.argument("path", type=PathType(exact=True))
+@click.option(
+    "--to",
+    "moment",
+    required=True,
+    metavar="REVISION|TIME",
+    callback=_moment,
+    help="A revision, a time ago (10m, '2h ago') or a time with its zone (2026-03-01T14:30:00Z).",
+)
+@click.option(
+    "-r",
+    "--recursive",
+    is_flag=True,
+    help="Also restore the descendants, and delete znodes that were created since.",
+)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Show the whole difference and change nothing.")
+@click.option(
+    "--skip-counters",
+    is_flag=True,
+    help="Do not advance the sequence counters of recreated znodes. Sequential names can repeat.",
+)
+@context.data_options
+def revert_command(
+    target: Target,
+    path: str,
+    moment: Moment,
+    recursive: bool,
+    yes: bool,
+    dry_run: bool,
+    skip_counters: bool,
+) -> None:
+    r"""Restore the znode at PATH to its state at an earlier revision or time.
+
+    Shows the difference and asks before it writes. A concurrent change is never overwritten.
+    Ephemeral znodes, locks and /zookeeper are left alone. To undo the change that `coord history`
+    lists as revision N, revert to N-1.
+
+    \b
+    Examples:
+      coord revert /config/db --to 4710
+      coord revert /app --to '10m ago' --recursive
+    """
+    chroot = parse_connect_string(target.hosts).chroot or ""
+    job = _Revert(target, path, chroot, recursive, Progress())
+    past = context.call(target, lambda client: job.read(client, moment))
+    job.progress.clear()
+    plan = plan_revert(past, job.root, recursive=recursive, counters=not skip_counters)
+    is_atomic = len(list(islice(writes_of(plan), 2))) < 2
+    job.present(past, plan, is_atomic=is_atomic, in_full=dry_run)
+    if not (plan.is_empty or dry_run):
+        if not yes:
+            _confirm(f"Revert {path} to revision {past.since}?")
+        job.apply(past, plan, is_atomic=is_atomic)
+    if target.as_json:
+        output.json_line({
+            "result": "unchanged" if plan.is_empty else "dry_run" if dry_run else "reverted",
+            "path": path,
+            "to": past.since,
+            "atomic": is_atomic,
+            "counts": show.totals(plan),
+            "undo": job.undo(plan) if job.before else None,
+        })  # fmt: skip
+    elif job.before:
+        output.echo(f"reverted {path} to revision {past.since}; to undo this, run:")
+        output.echo(f"  {job.undo(plan)}")
+
+
+def _confirm(question: str) -> None:
+    if not (sys.stdin and sys.stdin.isatty()):
+        raise errors.BadArgumentsError(
+            "nothing was changed: there is no terminal to ask for confirmation; add --yes"
+        )
+    if not click.confirm(output.styled(question, None), err=True):
+        output.note("nothing was changed")
+        click.get_current_context().exit(exits.REFUSED)
+
+
+@dataclass(slots=True)
+class _Revert:
+    """One run. It connects anew after the prompt, which would outlast a session."""
+
+    target: Target
+    path: str
+    chroot: str
+    recursive: bool
+    progress: Progress
+    before: int = 0
+    """The revision before the first write; 0 until there is one."""
+
+    @property
+    def root(self) -> str:
+        """``path`` with the chroot."""
+        return (self.chroot + self.path).removesuffix("/") or ROOT
+
+    def name(self, full: str) -> str:
+        """A path as the user writes it. The chroot and its ancestors are "/"."""
+        return full[len(self.chroot) :] or ROOT
+
+    async def read(self, client: Client, moment: Moment) -> Past:
+        """What has changed since ``moment``, including every acknowledged write."""
+
+        async def ask(request: rq.Admin) -> tuple[Any, ...]:
+            return (await context.limited(self.target, client.submit(request, Kind.READ))).body
+
+        def on_page(count: int) -> None:
+            if count:
+                self.progress.progress("changed znodes read", count)
+
+        await client.sync(self.path)
+        return await read_past(ask, self.root, moment, self.recursive, on_page)
+
+    def present(self, past: Past, plan: Plan, *, is_atomic: bool, in_full: bool) -> None:
+        """Print the plan, and then what the user should know before confirming it."""
+        if self.target.as_json:
+            show.show_json(plan, self.name)
+        else:
+            show.show_text(plan, self.name, in_full=in_full)
+            counts = ", ".join(f"{count:,} to {it}" for it, count in show.totals(plan).items())
+            if plan.is_empty:
+                output.echo(f"nothing to revert in {self.path} since revision {past.since}")
+            else:
+                output.echo("")
+                output.echo(f"to reach revision {past.since}: {counts}")
+        if past.descendants_changed:
+            output.note(f"znodes below {self.path} have also changed; --recursive includes them")
+        if not is_atomic:
+            output.note(
+                "this does not fit into one transaction, so it is not atomic: clients will see"
+                " intermediate states. If it is interrupted, it can be run again"
+            )
+        if (steps := sum(plan.counters.values())) > MANY_COUNTER_STEPS:
+            output.note(
+                f"advancing the sequence counters takes {2 * steps:,} writes, which can displace"
+                " the history needed to rerun or undo this revert; --skip-counters leaves them out"
+            )
+
+    def apply(self, past: Past, plan: Plan, *, is_atomic: bool) -> None:
+        """Write the plan. Raises ResultUnknownError if it fails after the first write."""
+        again = self._command(self.path, past.since, recursive=self.recursive)
+        try:
+            context.call(self.target, lambda client: self._write(client, past, plan, is_atomic))
+        except errors.CoordError as error:
+            codes = error.results if isinstance(error, errors.TransactionError) else (error.code,)
+            is_conflict = not _CONFLICTS.isdisjoint(codes)
+            reason = describe(error)
+            if is_conflict:
+                reason = f"a znode changed after the difference was read ({reason})"
+            if self.before:
+                raise errors.ResultUnknownError(
+                    f"the revert is incomplete: {reason}. {self._choices(again, plan)}"
+                ) from error
+            if is_conflict:
+                raise errors.CompareError(f"nothing was changed: {reason}; run again") from error
+            if not error.definite:
+                self.progress.note(f"to see what is left to revert, run: {again}")
+            raise
+        except KeyboardInterrupt:
+            self.progress.note(f"the revert may be incomplete. {self._choices(again, plan)}")
+            raise
+        finally:
+            self.progress.clear()
+
+    async def _write(self, client: Client, past: Past, plan: Plan, is_atomic: bool) -> None:
+        if not is_atomic:
+            await self._check_unchanged(client, past, plan)
+        done, total = 0, operation_count(plan)
+        for request in writes_of(plan):
+            reply = await context.limited(self.target, client.submit(request, Kind.WRITE))
+            self.before = self.before or reply.revision - 1
+            done += len(request.operations) if isinstance(request, rq.Multi) else 1
+            self.progress.progress(f"of {total:,} operations applied", done)
+
+    async def _check_unchanged(self, client: Client, past: Past, plan: Plan) -> None:
+        """Find a change made during the prompt now, rather than halfway through the writes."""
+        later = await self.read(client, Moment(past.until))
+        for item in plan.items:
+            found = later.znodes.get(item.path)
+            if item.action != "skip" and found and found.now != item.znode.now:
+                raise errors.CompareError(self.name(item.path))
+
+    def undo(self, plan: Plan) -> str:
+        """The command that reverts this revert. Deleting what it created needs --recursive."""
+        created = [item.path for item in plan.items if item.action == "create"]
+        top = self.name(min([self.root, *created], key=len))
+        return self._command(top, self.before, recursive=self.recursive or bool(created))
+
+    def _choices(self, again: str, plan: Plan) -> str:
+        undo = f"; to undo it, run `{self.undo(plan)}`" if self.before else ""
+        return f"To finish it, run `{again}`{undo}"
+
+    def _command(self, path: str, revision: int, *, recursive: bool) -> str:
+        words = ["coord", "revert", path, "--to", str(revision), *["--recursive"] * recursive]
+        if click.get_current_context().get_parameter_source("hosts") is ParameterSource.COMMANDLINE:
+            words += ["--hosts", self.target.hosts]
+        return shlex.join(words)

@@ -1,0 +1,89 @@
+"""Reads from a server what changed at and below a path since a point in history."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from coord.cli.data.revert.moment import Moment
+from coord.model import requests as rq
+from coord.model.acl import Acl
+from coord.model.errors import NoNodeError, UnimplementedError
+from coord.model.znode import CreateMode, Stat
+
+_TOO_OLD: Final = "this server is too old for `coord revert`; upgrade it"
+
+
+class State(NamedTuple):
+    """A znode at one time. ``data`` is None if it is too large for the native protocol."""
+
+    data: bytes | None
+    stat: Stat
+    acl: tuple[Acl, ...]
+    mode: CreateMode
+    ttl_ms: int
+    perms: int
+    """What ``acl`` allows the caller."""
+
+
+class Changed(NamedTuple):
+    """A znode at the target revision and now; None where it does not exist."""
+
+    then: State | None
+    now: State | None
+    acl_changed: bool
+    counter: int
+    """The highest sequence counter that was lost when this path was deleted."""
+
+
+@dataclass(slots=True)
+class Past:
+    """The znodes that changed after revision ``since`` and up to ``until``, by full path."""
+
+    since: int = 0
+    until: int = 0
+    znodes: dict[str, Changed] = field(default_factory=dict)
+    descendants_changed: bool = False
+    """Whether a read that was not recursive left something out."""
+
+
+async def read_past(
+    ask: Callable[[rq.Admin], Awaitable[tuple[Any, ...]]],
+    path: str,
+    moment: Moment,
+    recursive: bool,
+    on_page: Callable[[int], None],
+) -> Past:
+    """``on_page`` gets the number of znodes so far. Raises CompactedError, NoAuthError."""
+    scope = {"path": path, "recursive": recursive}
+    cursor: dict[str, int] | None = {"since": moment.revision, "time_ms": moment.time_ms}
+    past = Past()
+    while cursor is not None:
+        # An older server ignores the arguments, and answers as it does for `coord history`.
+        try:
+            page, *others = await ask(rq.Admin(rq.HISTORY, {**scope, **cursor}))
+        except NoNodeError:
+            raise UnimplementedError(_TOO_OLD) from None
+        if others:
+            raise UnimplementedError(_TOO_OLD)
+        if not past.until:
+            past.since, past.until = page["since"], page["until"]
+        past.descendants_changed |= page["descendants_changed"]
+        for row in page["znodes"]:
+            known = past.znodes.get(row["path"]) or Changed(
+                _state(row["then"]), _state(row["now"]), row["acl_changed"], 0
+            )
+            past.znodes[row["path"]] = known._replace(counter=max(known.counter, row["counter"]))
+        on_page(len(past.znodes))
+        position = page["next"]
+        cursor = position and {"since": position[0], "skip": position[1], "until": past.until}
+    return past
+
+
+def _state(row: dict[str, Any] | None) -> State | None:
+    if row is None:
+        return None
+    acl = tuple(Acl(*entry) for entry in row["acl"])
+    mode = CreateMode(row["mode"])
+    return State(row["data"], Stat.unpack(row["stat"]), acl, mode, row["ttl_ms"], row["perms"])

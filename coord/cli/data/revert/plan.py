@@ -1,0 +1,177 @@
+"""Decides what a revert does to each znode that has changed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
+
+from coord.cli.data.revert.past import Changed, Past, State
+from coord.model.acl import ALL
+from coord.model.errors import InvalidAclError, NoAuthError, TooLargeError
+from coord.model.limits import ACL_ID_BYTES_MAX, DATA_BYTES_MAX
+from coord.model.paths import parent_of
+from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS, is_lock_mark
+from coord.model.znode import CreateMode
+from coord.protocol.native.requests import SCHEMES
+
+Action = Literal["create", "change", "replace", "delete", "skip"]
+_SYSTEM: Final = "/zookeeper/"
+
+
+class Item(NamedTuple):
+    """What happens to one znode. "replace" deletes and creates it, to restore its type."""
+
+    action: Action
+    path: str
+    znode: Changed
+    note: str = ""
+
+
+@dataclass(slots=True)
+class Plan:
+    """``items`` are sorted by path, so a parent precedes its children."""
+
+    items: list[Item] = field(default_factory=list)
+    counters: dict[str, int] = field(default_factory=dict)
+    """By how much to advance sequence counters, beyond what the restored children add."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to write."""
+        return not self.counters and all(item.action == "skip" for item in self.items)
+
+
+def plan_revert(past: Past, root: str, *, recursive: bool, counters: bool) -> Plan:
+    """Raises a RequestError if a znode cannot be restored exactly."""
+    items: dict[str, Item] = {}
+    for path, znode in sorted(past.znodes.items()):
+        item = _item(path, znode) if len(path) >= len(root) else None
+        if item is not None:
+            items[path] = item
+    if root in items and items[root].action == "create":
+        for path, znode in past.znodes.items():
+            if len(path) < len(root) and znode.now is None:
+                item = _item(path, znode)
+                if item is not None:
+                    items[path] = item._replace(note=item.note or "missing parent")
+    paths = sorted(items)
+    for path in paths:
+        parent = past.znodes.get(parent_of(path))
+        if items[path].action == "create" and parent and not _can_be_parent(path, parent, items):
+            items[path] = items[path]._replace(action="skip", note="its parent is not restored")
+    _keep_undeletable([items[path] for path in reversed(paths)], items, recursive)
+    plan = Plan([items[path] for path in paths])
+    for item in plan.items:
+        _check_writable(item)
+    if counters:
+        plan.counters = _counters(past, items)
+    return plan
+
+
+def value_changed(then: State, now: State) -> bool:
+    """Values that are too large to compare count as changed if the znode was written."""
+    if then.data is None and now.data is None:
+        return then.stat.mzxid != now.stat.mzxid
+    return then.data != now.data
+
+
+def _item(path: str, znode: Changed) -> Item | None:
+    then, now = znode.then, znode.now
+    action: Action
+    note = ""
+    if then is None or now is None:
+        if then is now:
+            return None
+        action = "create" if now is None else "delete"
+    elif (then.mode, then.ttl_ms) != (now.mode, now.ttl_ms) and not now.stat.num_children:
+        action = "replace"
+    else:
+        if (then.mode, then.ttl_ms) != (now.mode, now.ttl_ms):
+            note = "its type cannot be restored while it has children"
+        action = "change" if znode.acl_changed or value_changed(then, now) else "skip"
+        if action == "skip" and not note:
+            return None
+    reason = _protection(path, then) or _protection(path, now)
+    return Item("skip", path, znode, reason) if reason else Item(action, path, znode, note)
+
+
+def _protection(path: str, state: State | None) -> str:
+    """Why a revert leaves this znode alone; empty if it does not."""
+    if state is None:
+        return ""
+    if f"{path}/".startswith(_SYSTEM):
+        return "system znode"
+    if state.mode.is_ephemeral:
+        return "ephemeral znode"
+    data = state.data or b""
+    is_lock = is_lock_mark(data) or (state.ttl_ms == LOCK_PATH_TTL_MS and not data)
+    return "lock or election" if is_lock or data == MARKS["election"] else ""
+
+
+def _can_be_parent(child: str, parent: Changed, items: dict[str, Item]) -> bool:
+    if parent.now is not None:
+        return not parent.now.mode.is_ephemeral
+    item = items.get(parent_of(child))
+    return item is not None and item.action == "create"
+
+
+def _keep_undeletable(children_first: list[Item], items: dict[str, Item], recursive: bool) -> None:
+    deleted: Counter[str] = Counter()
+    for item in children_first:
+        if item.action != "delete" or item.znode.now is None:
+            continue
+        if not recursive:
+            note = "created since; --recursive deletes it"
+        elif item.znode.now.stat.num_children > deleted[item.path]:
+            note = "created since, but it has children that stay"
+        else:
+            deleted[parent_of(item.path)] += 1
+            continue
+        items[item.path] = item._replace(action="skip", note=note)
+
+
+def _check_writable(item: Item) -> None:
+    then, now = item.znode.then, item.znode.now
+    if item.action == "skip" or then is None:
+        return
+    kept = now if item.action == "change" else None
+    if then.data is None and (kept is None or value_changed(then, kept)):
+        raise TooLargeError(
+            f"cannot restore {item.path}: its value had {then.stat.data_length:,} bytes, and the"
+            f" native protocol writes at most {DATA_BYTES_MAX:,}"
+        )
+    for entry in then.acl if kept is None or item.znode.acl_changed else ():
+        if entry.scheme == "digest" and entry.id.endswith(":x"):
+            raise NoAuthError(
+                f"cannot restore the ACL of {item.path}: reading its password hashes needs the"
+                " ADMIN permission"
+            )
+        is_valid = entry.scheme in SCHEMES and len(entry.id.encode()) <= ACL_ID_BYTES_MAX
+        if not (is_valid and 0 < entry.perms <= ALL):
+            raise InvalidAclError(
+                f"cannot restore the ACL of {item.path}: only ZooKeeper clients can write {entry}"
+            )
+
+
+def _counters(past: Past, items: dict[str, Item]) -> dict[str, int]:
+    """A recreated znode numbers its sequential children from 0 again."""
+    created = Counter(parent_of(it.path) for it in items.values() if it.action in _CREATING)
+    deleted = Counter(parent_of(it.path) for it in items.values() if it.action == "delete")
+    found = {}
+    for path, znode in past.znodes.items():
+        action = items[path].action if path in items else None
+        state = znode.then if action in _CREATING else znode.now
+        if state is None or action == "delete" or _protection(path, state):
+            continue
+        current = znode.now.stat.children_created if znode.now else 0
+        kept, children = (0, 0) if action in _CREATING else (current, state.stat.num_children)
+        missing = max(znode.counter, current) - kept - created[path]
+        # Advancing the counter of a container without children would make the server delete it.
+        is_empty = children + created[path] - deleted[path] <= 0
+        if missing > 0 and not (is_empty and state.mode is CreateMode.CONTAINER):
+            found[path] = missing
+    return found
+
+
+_CREATING: Final = ("create", "replace")

@@ -1,0 +1,147 @@
+"""Prints a plan as text or JSON lines. A diff leads from the present to the restored state."""
+
+from __future__ import annotations
+
+import difflib
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import click
+
+from coord.cli.common import output
+from coord.cli.data import acl_syntax
+from coord.cli.data.revert.past import State
+from coord.cli.data.revert.plan import Item, Plan, value_changed
+from coord.model.acl import OPEN
+from coord.model.znode import CreateMode
+
+DIFF_LINES_MAX: Final = 60
+LINE_CHARACTERS_MAX: Final = 300
+_DIFF_WORK_MAX: Final = 10_000_000
+"""Lines times changed lines, which is roughly what difflib's time depends on."""
+_COLOURS: Final = {
+    **dict.fromkeys(("create", "+"), output.GOOD),
+    **dict.fromkeys(("delete", "-"), output.BAD),
+    **dict.fromkeys(("change", "replace"), output.DOUBTFUL),
+    **dict.fromkeys(("skip", "@"), output.QUIET),
+}
+_INDENT: Final = " " * 9
+
+
+def show_text(plan: Plan, name: Callable[[str], str], *, in_full: bool) -> None:
+    """``name`` removes the chroot. Long diffs are cut unless ``in_full``."""
+    for item in plan.items:
+        details = ", ".join(filter(None, [*_details(item), item.note]))
+        line = f"{item.action:<8} {name(item.path)}  ({details})"
+        click.echo(output.styled(line, _COLOURS[item.action]))
+        lines = list(_differences(item))
+        for line in lines if in_full else _shortened(lines):
+            click.echo(_INDENT + output.styled(line.replace("\t", "    "), _COLOURS.get(line[:1])))
+    for path, count in plan.counters.items():
+        output.echo(f"advance  {name(path)}  (sequence counter, by {count:,})")
+
+
+def show_json(plan: Plan, name: Callable[[str], str]) -> None:
+    """One line for each znode and each counter."""
+    for item in plan.items:
+        output.json_line({
+            "action": item.action,
+            "path": name(item.path),
+            "current": _fields(item.znode.now),
+            "target": _fields(item.znode.then),
+            "note": item.note or None,
+        })  # fmt: skip
+    for path, count in plan.counters.items():
+        output.json_line({"action": "advance", "path": name(path), "by": count})
+
+
+def totals(plan: Plan) -> dict[str, int]:
+    """The number of znodes for each action that occurs."""
+    counts = Counter[str](item.action for item in plan.items) + Counter(advance=len(plan.counters))
+    order = ("create", "change", "replace", "delete", "advance", "skip")
+    return {action: counts[action] for action in order if counts[action]}
+
+
+def _fields(state: State | None) -> dict[str, Any] | None:
+    if state is None:
+        return None
+    return {
+        **output.data_fields("value", state.data),
+        "bytes": state.stat.data_length,
+        "acl": [acl_syntax.shown(entry) for entry in state.acl],
+        "type": state.mode.name.lower(),
+        "ttl_ms": state.ttl_ms or None,
+    }
+
+
+def _details(item: Item) -> Iterator[str]:
+    then, now = item.znode.then, item.znode.now
+    if item.action == "skip":
+        return
+    if then and now:
+        if item.action == "replace":
+            yield f"{_type(now)} -> {_type(then)}"
+        if value_changed(then, now):
+            yield f"value: {now.stat.data_length:,} -> {_size(then)}"
+        if item.znode.acl_changed:
+            yield "ACL"
+    elif state := then or now:
+        text = _text(state)
+        yield f'{_size(state)}: "{output.shown(state.data, 40)}"' if text else _size(state)
+        if state.mode is not CreateMode.PERSISTENT:
+            yield _type(state)
+        if state.acl != OPEN:
+            yield f"ACL {_acl(state)}"
+
+
+def _differences(item: Item) -> Iterator[str]:
+    then, now = item.znode.then, item.znode.now
+    if item.action == "skip" or then is None or now is None:
+        return
+    if item.znode.acl_changed:
+        yield from (f"-ACL {_acl(now)}", f"+ACL {_acl(then)}")
+    if not value_changed(then, now):
+        return
+    old, new = _text(now), _text(then)
+    if old is None or new is None:
+        yield "(binary or very large value)"
+        return
+    before, after = (text.split("\n") if text else [] for text in (old, new))
+    if before and after and before[-1] == after[-1] == "":
+        del before[-1], after[-1]
+    changed = Counter(before)
+    changed.subtract(after)
+    if len(before) * sum(map(abs, changed.values())) > _DIFF_WORK_MAX:
+        yield "(too many lines differ to show them; --json prints both values)"
+    else:
+        yield from list(difflib.unified_diff(before, after, lineterm=""))[2:]
+
+
+def _shortened(lines: list[str]) -> list[str]:
+    kept = [
+        line if len(line) <= LINE_CHARACTERS_MAX else f"{line[:LINE_CHARACTERS_MAX]}…"
+        for line in lines[:DIFF_LINES_MAX]
+    ]
+    return kept if kept == lines else [*kept, "(shortened; --dry-run shows the whole difference)"]
+
+
+def _text(state: State) -> str | None:
+    if state.data is None or b"\0" in state.data:
+        return None
+    try:
+        return state.data.decode()
+    except UnicodeDecodeError:
+        return None
+
+
+def _size(state: State) -> str:
+    return "1 byte" if state.stat.data_length == 1 else f"{state.stat.data_length:,} bytes"
+
+
+def _type(state: State) -> str:
+    return f"TTL {output.elapsed(state.ttl_ms)}" if state.ttl_ms else state.mode.name.lower()
+
+
+def _acl(state: State) -> str:
+    return ",".join(map(acl_syntax.shown, state.acl))

@@ -1,0 +1,106 @@
+"""Turns a plan into conditional transactions that fit the server's limits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import repeat
+from typing import Final
+
+from coord.cli.data.revert.plan import Item, Plan, value_changed
+from coord.model import requests as rq
+from coord.model.acl import OPEN
+from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
+from coord.model.paths import join
+from coord.model.znode import CreateMode
+from coord.protocol.native.requests import operation_bytes
+
+Step = tuple[rq.Operation, ...]
+"""The operations on one znode, which belong in one transaction."""
+SCRATCH: Final = "coord-revert-counter"
+"""The child that is created and deleted to advance a sequence counter."""
+_ACL_ENTRY_BYTES: Final = 16
+
+
+def writes_of(plan: Plan) -> Iterator[rq.Write]:
+    """The requests to send, in order. The revert is atomic if there is one."""
+    batch: list[rq.Operation] = []
+    size = 0
+    for step in _steps(plan):
+        added = sum(map(_bytes_of, step))
+        if batch and (len(batch) + len(step) > TXN_OPERATIONS_MAX or size + added > TXN_BYTES_MAX):
+            yield rq.Multi(tuple(batch))
+            batch, size = [], 0
+        if added <= TXN_BYTES_MAX:
+            batch += step
+            size += added
+            continue
+        # The largest values do not fit into a transaction. Each write still checks the version.
+        for operation in step:
+            is_write = isinstance(operation, rq.Create | rq.Set)
+            yield operation if is_write else rq.Multi((operation,))  # type: ignore[misc]
+    if batch:
+        yield rq.Multi(tuple(batch))
+
+
+def operation_count(plan: Plan) -> int:
+    """The number of operations in all of ``writes_of``."""
+    return sum(len(_step(item)) for item in plan.items) + 2 * sum(plan.counters.values())
+
+
+def _steps(plan: Plan) -> Iterator[Step]:
+    """Creates precede deletes, because the server removes a container as soon as it is empty."""
+    counters = dict(plan.counters)
+    last: list[Item] = []
+    for item in plan.items:
+        if item.action == "delete" or _loses_permissions(item):
+            last.append(item)
+        elif item.action != "skip":
+            yield _step(item)
+            # As early as possible, since clients can use the znode from now on.
+            if item.znode.then and item.znode.then.mode is not CreateMode.CONTAINER:
+                yield from _advance(item.path, counters.pop(item.path, 0))
+    for path, count in counters.items():
+        yield from _advance(path, count)
+    yield from map(_step, reversed(last))
+
+
+def _loses_permissions(item: Item) -> bool:
+    """The old ACL may not let the caller write the znode's value or its children."""
+    then, now = item.znode.then, item.znode.now
+    return item.action == "change" and bool(then and now and now.perms & ~then.perms)
+
+
+def _step(item: Item) -> Step:
+    path, then, now = item.path, item.znode.then, item.znode.now
+    if item.action == "skip":
+        return ()
+    changes: list[rq.Operation] = []
+    if item.action == "change":
+        assert then is not None
+        assert now is not None
+        if item.znode.acl_changed:
+            changes.append(rq.SetAcl(path, then.acl, now.stat.aversion))
+        if value_changed(then, now):
+            changes.append(rq.Set(path, then.data or b"", now.stat.version))
+        if _loses_permissions(item):
+            changes.reverse()
+    else:
+        if now is not None:
+            changes.append(rq.Delete(path, now.stat.version))
+        if then is not None:
+            changes.append(rq.Create(path, then.data or b"", then.acl, int(then.mode), then.ttl_ms))
+    if now is None:
+        return tuple(changes)
+    # A version alone would also match a znode that was deleted and created again.
+    return (rq.Compare(path, "mzxid", "=", now.stat.mzxid), *changes)
+
+
+def _advance(path: str, count: int) -> Iterator[Step]:
+    child = join(path, SCRATCH)
+    return repeat((rq.Create(child, b"", OPEN, 0, 0), rq.Delete(child, -1)), count)
+
+
+def _bytes_of(operation: rq.Operation) -> int:
+    """ACLs do not count toward the limit of a transaction, but they must fit into its frame."""
+    acl = getattr(operation, "acl", ())
+    return operation_bytes(operation) + sum(len(it.id.encode()) + _ACL_ENTRY_BYTES for it in acl)

@@ -1,0 +1,355 @@
+"""``coord revert`` against an in-process server."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import time
+
+import pytest
+from click.testing import CliRunner
+
+from coord.cli.common import exits
+from coord.cli.data.revert import command, writes
+from coord.cli.data.revert.moment import Moment, parse_moment
+from coord.cli.root import root
+from coord.model.acl import ADMIN, ALL, OPEN, READ, Acl
+from coord.model.limits import DATA_BYTES_MAX, HISTORY_ENTRIES_MAX
+from coord.model.znode import CreateMode
+from coord.node import subtree_history
+from coord.store.query import reader
+from coord.testing import Cluster
+from coord_client import sync
+
+NOW_MS = 1_772_375_400_000  # 2026-03-01T14:30:00Z
+LOCAL = (Acl(ALL, "ip", "127.0.0.1"),)
+OWN = (Acl(ALL, "auth", ""),)
+
+
+class World:
+    """A server, a client that has authenticated as ann, and an anonymous command line."""
+
+    def __init__(self, hosts, client):
+        self.hosts, self.client = hosts, client
+
+    def run(self, *argv, code=0, chroot="", **env):
+        runner = CliRunner(env={"COORD_HOSTS": self.hosts + chroot, **env})
+        result = runner.invoke(root, [str(it) for it in argv], catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return result
+
+    def revert(self, path, to, *flags, **options):
+        return self.run("revert", path, "--to", to, "--yes", *flags, **options)
+
+    def plan(self, path, to, *flags):
+        """(action or result, note) by path."""
+        lines = self.revert(path, to, "--json", "--dry-run", *flags).stdout.splitlines()
+        return {it["path"]: (it["action"], it.get("note")) for it in map(json.loads, lines[:-1])}
+
+    def make(self, **values):
+        """Create /a/b for a_b; return the revision."""
+        for name, data in values.items():
+            self.client.put("/" + name.replace("_", "/"), data, make_parents=True)
+        return self.client.sync()
+
+    def tree(self, path="/app"):
+        if self.client.exists(path) is None:
+            return {}
+        found = {path: (self.client.get(path).data, self.client.get_acl(path)[0])}
+        for name in self.client.children(path):
+            found |= self.tree(f"{path}/{name}")
+        return found
+
+
+@pytest.fixture
+def world():
+    """One server is enough: history is the same on all."""
+    with Cluster(1) as cluster, sync.connect(cluster.hosts, auth=[("digest", "ann:pw")]) as client:
+        yield World(cluster.hosts, client)
+
+
+@pytest.fixture
+def small_batches(monkeypatch):
+    """Pages and transactions of a few znodes."""
+    monkeypatch.setattr(subtree_history, "LISTED_MAX", 2)
+    monkeypatch.setattr(writes, "TXN_OPERATIONS_MAX", 4)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("4711", Moment(4711)),
+        (" 0x10 ", Moment(16)),
+        ("10m", Moment(0, NOW_MS - 600_000)),
+        ("10m ago", Moment(0, NOW_MS - 600_000)),
+        ("1 hour 30 min ago", Moment(0, NOW_MS - 5_400_000)),
+        ("2026-03-01T14:29:00Z", Moment(0, NOW_MS - 60_000)),
+        ("2026-03-01 14:29:59.250Z", Moment(0, NOW_MS - 750)),
+        ("2026-03-01 14:29 utc", Moment(0, NOW_MS - 60_000)),
+        ("2026-03-01T15:29:00+01:00", Moment(0, NOW_MS - 60_000)),
+    ],
+)
+def test_revisions_and_times(text, expected):
+    """Including the form that `coord history` prints."""
+    assert parse_moment(text, NOW_MS) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("10 ago", "add a unit"),
+        ("1.5", "add a unit"),
+        ("2026-03-01T14:00", "time zone"),
+        ("2026-03-01", "time zone"),
+        ("2026-03-01T14:31Z", "future"),
+        ("0", "from 1"),
+        *[(text, "not a revision or a time") for text in ("", "14:00", "10M", "-1", "1e3", "inf")],
+    ],
+)
+def test_ambiguous_targets_are_refused(text, reason):
+    """A guess would restore the wrong state."""
+    with pytest.raises(ValueError, match=reason):
+        parse_moment(text, NOW_MS)
+
+
+def test_a_value_is_shown_confirmed_restored_and_undone(world):
+    """Without a terminal and --yes nothing is written, and values cannot control the terminal."""
+    good = world.make(app=b"host=a\nport=1\n")
+    world.make(app=b"host=\x1b[2Jb\nport=1\n", app_new=b"")
+    refused = world.run("revert", "/app", "--to", good, code=exits.REFUSED)
+    assert [line.strip() for line in refused.stdout.splitlines()[:7]] == [
+        "change   /app  (value: 18 -> 14 bytes)",
+        "@@ -1,2 +1,2 @@",
+        "-host=\\x1b[2Jb",
+        "+host=a",
+        "port=1",
+        "",
+        f"to reach revision {good}: 1 to change",
+    ]
+    assert "--yes" in refused.stderr
+    assert "--recursive" in refused.stderr
+    bad = world.tree()
+    world.revert("/app", good, "--dry-run")
+    assert world.tree() == bad
+
+    undo = world.revert("/app", good).stdout.splitlines()[-1]
+    assert world.tree() == {**bad, "/app": (b"host=a\nport=1\n", OPEN)}
+    assert "nothing to revert" in world.revert("/app", good).stdout
+    world.run(*shlex.split(undo)[1:], "--yes")
+    assert world.tree() == bad
+
+
+def test_a_subtree_is_restored_at_one_revision(world):
+    """Values, ACLs, deletions and creations together."""
+    world.make(app_a_x=b"\xff\x00", app_b=b"b", app_c=b"c", apple=b"old")
+    world.client.set_acl("/app/a/x", LOCAL)
+    good, before = world.client.sync(), world.tree()
+    world.client.delete("/app/a", recursive=True)
+    world.client.set_acl("/app/c", LOCAL)
+    world.make(app_b=b"bad", app_new_deep=b"n", apple=b"new")
+    assert {path: it[0] for path, it in world.plan("/app", good, "-r").items()} == {
+        **dict.fromkeys(["/app/a", "/app/a/x"], "create"),
+        **dict.fromkeys(["/app/b", "/app/c"], "change"),
+        **dict.fromkeys(["/app/new", "/app/new/deep"], "delete"),
+    }
+    assert json.loads(world.revert("/app", good, "-r", "--json").stdout.splitlines()[-1])["atomic"]
+    assert world.tree() == before
+    assert world.client.exists("/app/a").czxid == world.client.exists("/app/b").mzxid
+    assert world.client.get("/apple").data == b"new"
+
+
+def test_only_recursive_deletes(world):
+    """Also when PATH itself is the new znode."""
+    good = world.make(app=b"")
+    world.make(app_new=b"")
+    assert "--recursive deletes it" in world.revert("/app/new", good).stdout
+    assert world.client.exists("/app/new")
+
+
+@pytest.mark.parametrize("chroot", ["", "/app"])
+def test_missing_parents_come_back_without_their_other_children(world, chroot):
+    """With their values, and the undo removes them again."""
+    good = world.make(app=b"top", app_a=b"mid", app_a_x=b"x", app_b=b"b")
+    world.client.delete("/app", recursive=True)
+    done = world.revert("/app/a/x".removeprefix(chroot), good, chroot=chroot)
+    assert [data for data, _ in world.tree().values()] == [b"top", b"mid", b"x"]
+    world.run(*shlex.split(done.stdout.splitlines()[-1])[1:], "--yes", chroot=chroot)
+    assert world.tree() == {}
+
+
+def test_ephemerals_locks_and_system_znodes_are_left_alone(world):
+    """So is a new parent that holds one."""
+    client = world.client
+    world.make(app=b"")
+    client.create("/app/was", mode=CreateMode.EPHEMERAL)
+    with client.lock("/app/old-lock"):
+        good = client.sync()
+    client.delete("/app/was")
+    client.delete("/app/old-lock", recursive=True)
+    client.create("/app/dir/is", mode=CreateMode.EPHEMERAL, make_parents=True)
+    client.create("/zookeeper/quota/app")
+    hold = client.lock("/app/lock").acquire()
+    plan, before = world.plan("/", good, "-r"), world.tree()
+    assert {action for action, _ in plan.values()} == {"skip"}
+    assert plan["/app/was"][1] == plan["/app/dir/is"][1] == "ephemeral znode"
+    assert plan["/app/lock"][1] == plan["/app/old-lock"][1] == "lock or election"
+    assert plan["/zookeeper/quota/app"][1] == "system znode"
+    assert "children that stay" in plan["/app/dir"][1]
+    world.revert("/", good, "-r")
+    assert world.tree() == before
+    assert hold.is_held
+
+
+def test_container_and_ttl_types_are_restored(world):
+    """Also where a znode of another type has taken the path."""
+    client = world.client
+    client.create("/app/box", mode=CreateMode.CONTAINER, make_parents=True)
+    client.create("/app/box/item")
+    client.create("/app/ttl", mode=CreateMode.PERSISTENT_TTL, ttl_s=3_600)
+    good = client.sync()
+    client.delete("/app/box/item")
+    world.run("delete", "--force", "--recursive", "/app")
+    empty = world.make(app_ttl=b"")
+    assert world.plan("/app", good, "-r")["/app/ttl"][0] == "replace"
+    world.revert("/app", good, "-r")
+    lines = world.revert("/app", empty, "-r", "--json", "--dry-run").stdout.splitlines()
+    types = {it["path"]: it["current"] for it in map(json.loads, lines) if "current" in it}
+    assert types["/app/box"]["type"] == "container"
+    assert (types["/app/ttl"]["type"], types["/app/ttl"]["ttl_ms"]) == ("persistent_ttl", 3_600_000)
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_sequential_names_are_not_reused(world, is_recreated):
+    """Not even those that were handed out after the target revision."""
+
+    def enqueue():
+        mode = CreateMode.PERSISTENT_SEQUENTIAL
+        return world.client.create("/app/q/job-", mode=mode, make_parents=True).path
+
+    names = [enqueue() for _ in range(3)]
+    world.client.delete(names[0])
+    good = world.client.sync()
+    names += [enqueue() for _ in range(2)]
+    world.client.delete("/app", recursive=True)
+    if is_recreated:
+        world.make(app_q=b"")
+    world.revert("/app", good, "-r")
+    assert list(world.tree())[2:] == names[1:3]
+    assert enqueue() == "/app/q/job-0000000005"
+
+
+def test_acls_are_restored_in_an_order_that_permits_the_writes(world):
+    """An ACL that opens a znode comes first, and one that closes it last."""
+    closed = (Acl(READ | ADMIN, "world", "anyone"),)
+    world.make(app_open=b"1", app_open_x=b"", app_shut=b"1", app_shut_x=b"")
+    world.client.set_acl("/app/shut", closed)
+    good, before = world.client.sync(), world.tree()
+    world.client.set_acl("/app/shut", OPEN)
+    for name in ("open", "shut"):
+        world.client.delete(f"/app/{name}/x")
+        world.make(**{f"app_{name}": b"2"})
+    world.client.set_acl("/app/open", closed)
+    world.revert("/app", good, "-r")
+    assert world.tree() == before
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+@pytest.mark.parametrize("how", ["set", "recreate", "acl"])
+def test_a_change_during_the_prompt_is_not_overwritten(world, monkeypatch, request, how, is_large):
+    """Nothing else is written either, even if the revert takes several transactions."""
+    if is_large:
+        request.getfixturevalue("small_batches")
+    good = world.make(app_a=b"1", app_b=b"1", app_c=b"1", app_z=b"1")
+    world.make(app_a=b"2", app_b=b"2", app_c=b"2", app_z=b"2")
+    world.client.set_acl("/app/z", LOCAL)
+    seen = {}
+
+    def meanwhile(_question):
+        if how == "recreate":
+            world.client.delete("/app/z")
+            world.client.create("/app/z")
+        if how == "acl":
+            world.client.set_acl("/app/z", (*LOCAL, Acl(READ, "world", "anyone")))
+        else:
+            world.client.set("/app/z", b"3")
+        seen.update(world.tree())
+
+    monkeypatch.setattr(command, "_confirm", meanwhile)
+    failed = world.run("revert", "/app", "--to", good, "-r", code=exits.REFUSED)
+    assert "nothing was changed" in failed.stderr
+    assert "/app/z" in failed.stderr
+    assert world.tree() == seen
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_a_revert_that_stops_halfway_can_be_finished(world, monkeypatch):
+    """The error gives the command. The pages also split one revision here."""
+    names = [f"/app/n{number}" for number in range(9)]
+    good = world.make(**{name[1:]: name.encode() for name in names})
+    before = world.tree()
+    with world.client.transaction() as txn:
+        for name in [*names, "/app"]:
+            txn.delete(name)
+
+    def interfere(_self, stage, _count):
+        if "applied" in stage:
+            world.client.put(names[-1], b"other")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(command.Progress, "progress", interfere)
+        failed = world.revert("/app", good, "-r", code=exits.UNKNOWN)
+    assert "not atomic" in failed.stderr
+    assert world.client.get(names[-1]).data == b"other"
+    world.run(*shlex.split(failed.stderr.split("To finish it, run `")[1].split("`")[0])[1:], "-y")
+    assert world.tree() == before
+
+
+def test_the_largest_value_is_restored(world):
+    """With its path it exceeds the size of a transaction."""
+    good = world.make(app_a=b"a" * DATA_BYTES_MAX, app_b=b"\xff" * DATA_BYTES_MAX)
+    before = world.tree()
+    world.client.delete("/app/b")
+    world.make(app_a=b"short")
+    assert len(world.revert("/app", good, "-r").stdout) < 2_000
+    assert world.tree() == before
+
+
+def test_what_cannot_be_read_stops_the_revert(world):
+    """Before any write, and without revealing values or the names in a protected znode."""
+    world.make(app_a=b"1")
+    world.client.create("/app/secret", b"hunter2", acl=OWN)
+    world.client.create("/app/secret/hidden-name")
+    world.client.create("/app/shared", acl=(*OWN, Acl(READ, "world", "anyone")))
+    good, before = world.client.sync(), world.tree()
+    world.client.delete("/app", recursive=True)
+    denied = world.revert("/app", good, "-r", code=exits.REFUSED).output
+    assert "does not allow reading" in denied
+    assert "hunter2" not in denied
+    assert "hidden-name" not in denied
+    assert "ADMIN" in world.revert("/app/shared", good, code=exits.REFUSED).stderr
+    assert world.tree() == {}
+    world.revert("/app", good, "-r", COORD_AUTH="digest:ann:pw")
+    assert world.tree() == before
+
+
+def test_a_time_selects_the_revision_that_was_current(world):
+    """A change is included from the millisecond in which it was made."""
+    world.make(app=b"1")
+    first = world.client.history("/app")[0]
+    while time.time_ns() // 1_000_000 <= first["wall_ms"] + 1:
+        world.client.sync()
+    world.make(app=b"2")
+    world.revert("/app", command.output.moment(first["wall_ms"]))
+    assert world.client.get("/app").data == b"1"
+
+
+def test_a_target_outside_the_history_is_refused(world, monkeypatch):
+    """The error names the revisions that are available."""
+    good = world.make(app=b"1")
+    world.make(app=b"2")
+    assert "older than the retained" in world.revert("/app", "1d", code=exits.REFUSED).stderr
+    future = world.revert("/app", HISTORY_ENTRIES_MAX, code=exits.REFUSED)
+    assert "does not exist yet" in future.stderr
+    monkeypatch.setattr(reader, "floor_of", lambda _block: good + 1)
+    assert f"starts at revision {good + 1}" in world.revert("/app", good, code=exits.REFUSED).stderr
+    assert world.client.get("/app").data == b"2"
