@@ -138,7 +138,8 @@ class Admin:
 
     # --- users, roles and tokens ----------------------------------------------------------------
 
-    async def _change_accounts(self, action: str, **arguments: object) -> str:
+    async def _change_accounts(self, action: str, force: bool = False, **arguments: object) -> str:
+        arguments["force"] = force or None
         given = {key: value for key, value in arguments.items() if value is not None}
         (token,) = await self._call(rq.ACCOUNT_CHANGE, {"action": action, **given}, kind=Kind.ONCE)
         return str(token)
@@ -188,13 +189,15 @@ class Admin:
         remove_roles: Iterable[str] = (),
         sasl: bool | None = None,
         certificate: str | None = None,
+        force: bool = False,
     ) -> None:
         """Change a user atomically. None keeps a value; "" disables a password or certificate.
 
-        Enabling ``sasl`` requires ``password``.
+        Enabling ``sasl`` requires ``password``. For ``force``, see :meth:`delete_user`.
         """
         await self._change_accounts(
             "update_user",
+            force,
             name=name,
             password=password,
             add_roles=_names(add_roles),
@@ -203,9 +206,13 @@ class Admin:
             certificate=certificate,
         )
 
-    async def delete_user(self, name: str) -> None:
-        """Delete a user and its tokens, and close its connections."""
-        await self._change_accounts("delete_user", name=name)
+    async def delete_user(self, name: str, *, force: bool = False) -> None:
+        """Delete a user and its tokens, and close its connections.
+
+        Without ``force``, a change that locks out the last administrator raises BadArgumentsError,
+        unless the server has a configured superuser.
+        """
+        await self._change_accounts("delete_user", force, name=name)
 
     async def roles(self) -> list[dict[str, Any]]:
         """Return the roles: name, and grants as {path: access}."""
@@ -219,13 +226,13 @@ class Admin:
         pairs = [list(pair) for pair in (grants or {}).items()]
         await self._change_accounts("add_role", role=name, grants=pairs)
 
-    async def grant(self, role: str, access: str, path: str) -> None:
+    async def grant(self, role: str, access: str, path: str, *, force: bool = False) -> None:
         """Set the role's access to ``path`` and its descendants: "read", "write" or "admin"."""
-        await self._change_accounts("grant", role=role, access=access, path=path)
+        await self._change_accounts("grant", force, role=role, access=access, path=path)
 
-    async def revoke(self, role: str, path: str) -> None:
+    async def revoke(self, role: str, path: str, *, force: bool = False) -> None:
         """Remove the role's grant on ``path``. Raises NoNodeError if there is none."""
-        await self._change_accounts("revoke", role=role, path=path)
+        await self._change_accounts("revoke", force, role=role, path=path)
 
     async def delete_role(self, name: str) -> None:
         """Delete a role. Raises BadArgumentsError while a user has it."""
@@ -246,9 +253,9 @@ class Admin:
             "create_token", name=user, ttl_ms=ttl_ms, description=description
         )
 
-    async def revoke_token(self, token_id: str) -> None:
+    async def revoke_token(self, token_id: str, *, force: bool = False) -> None:
         """Revoke a token and close its connections. A token has the form coord_ID_SECRET."""
-        await self._change_accounts("revoke_token", id=token_id)
+        await self._change_accounts("revoke_token", force, id=token_id)
 
 
 def _names(roles: Iterable[str]) -> list[str]:

@@ -14,7 +14,7 @@ from coord.model import passwords
 from coord.model.accounts import ADMIN_ROLE, Accounts, Edit, Grants, Token, User, edit
 from coord.model.acl import ALL, CREATE, DELETE, READ, WRITE
 from coord.model.errors import BadArgumentsError, LimitError, NodeExistsError, NoNodeError
-from coord.model.paths import check_path
+from coord.model.paths import ROOT, check_path
 
 ACCESS: Final = {"read": READ, "write": READ | WRITE | CREATE | DELETE, "admin": ALL}
 RECORDS_MAX: Final = 10_000
@@ -50,6 +50,34 @@ def edits_of(accounts: Accounts, change: Change) -> list[Edit]:
     if action is None:
         raise BadArgumentsError(f"action must be one of {', '.join(_ACTIONS)}")
     return action(accounts, change)
+
+
+def require_administrator(accounts: Accounts, edits: list[Edit], change: Change) -> None:
+    """Raise BadArgumentsError if ``edits`` remove the last administrator, or the last way to log in
+    as one, unless the request is forced."""
+    force = change.arguments.get("force")
+    if force is not None and type(force) is not bool:
+        raise BadArgumentsError("force must be true or false")
+    before = _administrators(accounts, change.wall_ms)
+    if force or not before:
+        return
+    after = _administrators(accounts.edited(edits), change.wall_ms)
+    if not after or (any(before.values()) and not any(after.values())):
+        raise BadArgumentsError(
+            "this would leave no administrator who can log in, and no superuser is configured."
+            " Give another user the admin role first, or force the change (coord: --force)"
+        )
+
+
+def _administrators(accounts: Accounts, wall_ms: int) -> dict[str, bool]:
+    """The users with admin access to the root, and whether each can log in."""
+    roles = {name for name, grants in accounts.roles.items() if grants.get(ROOT) == ALL}
+    with_token = {it.user for it in accounts.tokens.values() if not 0 < it.expires_ms <= wall_ms}
+    return {
+        name: bool(user.password or user.certificate) or name in with_token
+        for name, user in accounts.users.items()
+        if not roles.isdisjoint(user.roles)
+    }
 
 
 def text_of(arguments: Mapping[str, Any], key: str) -> str:

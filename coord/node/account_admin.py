@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import authorization, commands, passwords
-from coord.model.account_changes import ACCESS, Change, edits_of, text_of
+from coord.model.account_changes import ACCESS, Change, edits_of, require_administrator, text_of
 from coord.model.accounts import Accounts, method_of, value_of
 from coord.model.acl import USER
 from coord.model.errors import (
@@ -164,6 +164,8 @@ class AccountAdmin:
             try:
                 self._check(request)
                 edits = edits_of(accounts, request.change)
+                if not self._super_digest:
+                    require_administrator(accounts, edits, request.change)
             except CoordError as error:
                 request.done(error)
                 continue

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import click
 
 from coord.cli.common import context, output
 from coord.cli.common.context import Target
@@ -13,6 +15,10 @@ if TYPE_CHECKING:
     from coord_client.admin import Admin
 
 T = TypeVar("T")
+
+force_option: Final = click.option(
+    "--force", is_flag=True, help="Proceed even if no administrator could log in afterwards."
+)
 
 
 def call(target: Target, body: Callable[[Admin], Awaitable[T]]) -> T:

@@ -49,20 +49,22 @@ def add_command(target: Target, name: str, **paths: tuple[str, ...]) -> None:
 @click.argument("name")
 @click.argument("access", type=click.Choice(["read", "write", "admin"]))
 @path_argument
+@accounts.force_option
 @context.data_options
-def grant_command(target: Target, name: str, access: str, path: str) -> None:
+def grant_command(target: Target, name: str, access: str, path: str, force: bool) -> None:
     """Give the role NAME access to PATH, replacing its previous grant on PATH."""
-    accounts.call(target, lambda admin: admin.grant(name, access, path))
+    accounts.call(target, lambda admin: admin.grant(name, access, path, force=force))
     accounts.report(target, "role", name, "updated")
 
 
 @role_group.command("revoke")
 @click.argument("name")
 @path_argument
+@accounts.force_option
 @context.data_options
-def revoke_command(target: Target, name: str, path: str) -> None:
+def revoke_command(target: Target, name: str, path: str, force: bool) -> None:
     """Remove the grant on PATH from the role NAME. Open connections are affected immediately."""
-    accounts.call(target, lambda admin: admin.revoke(name, path))
+    accounts.call(target, lambda admin: admin.revoke(name, path, force=force))
     accounts.report(target, "role", name, "updated")
 
 

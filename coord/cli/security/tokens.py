@@ -46,14 +46,15 @@ def create_command(target: Target, user: str, ttl_s: float | None, description: 
 
 @token_group.command("revoke")
 @click.argument("key", metavar="ID")
+@accounts.force_option
 @context.data_options
-def revoke_command(target: Target, key: str) -> None:
+def revoke_command(target: Target, key: str, force: bool) -> None:
     """Revoke a token and disconnect its clients.
 
     ID is shown by `coord token list`. It is also the middle part of the token: coord_ID_SECRET.
     """
     key = token_id(key.encode(errors="replace")) or key
-    accounts.call(target, lambda admin: admin.revoke_token(key))
+    accounts.call(target, lambda admin: admin.revoke_token(key, force=force))
     accounts.report(target, "token", key, "revoked")
 
 

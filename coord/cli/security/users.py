@@ -98,8 +98,9 @@ def passwd_command(target: Target, name: str, password_file: Path | None, sasl: 
 @click.option("--no-certificate", is_flag=True, help="Disable login by certificate.")
 @click.option("--no-password", is_flag=True, help="Disable login by password.")
 @click.option("--no-sasl", is_flag=True, help="Disable SASL and delete its password hash.")
+@accounts.force_option
 @context.data_options
-def update_command(target: Target, name: str, **given: Any) -> None:
+def update_command(target: Target, name: str, force: bool, **given: Any) -> None:
     """Change the roles or login methods of NAME. Open connections are affected immediately."""
     if not any(given.values()):
         raise click.UsageError("nothing to change: give at least one option")
@@ -114,6 +115,7 @@ def update_command(target: Target, name: str, **given: Any) -> None:
             certificate="" if given["no_certificate"] else given["certificate"],
             password="" if given["no_password"] else None,
             sasl=False if given["no_sasl"] else None,
+            force=force,
         ),
     )
     accounts.report(target, "user", name, "updated")
@@ -121,10 +123,11 @@ def update_command(target: Target, name: str, **given: Any) -> None:
 
 @user_group.command("delete")
 @click.argument("name")
+@accounts.force_option
 @context.data_options
-def delete_command(target: Target, name: str) -> None:
+def delete_command(target: Target, name: str, force: bool) -> None:
     """Delete NAME and its tokens, and disconnect its clients."""
-    accounts.call(target, lambda admin: admin.delete_user(name))
+    accounts.call(target, lambda admin: admin.delete_user(name, force=force))
     accounts.report(target, "user", name, "deleted")
 
 

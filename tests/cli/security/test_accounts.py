@@ -84,7 +84,7 @@ async def test_a_client_reports_that_its_token_was_revoked(coord_cluster, caplog
         await operator.admin.add_user("ann", roles=["admin"])
         token = await operator.admin.create_token("ann")
         async with connect(host, auth=[("token", token)]) as ann:
-            await operator.admin.revoke_token(token.split("_")[1])
+            await operator.admin.revoke_token(token.split("_")[1], force=True)
             while "still trying: the token credential was refused" not in caplog.text:
                 await asyncio.sleep(0.01)
             with pytest.raises(OperationTimeoutError, match="token credential was refused"):
@@ -200,3 +200,28 @@ def test_unusable_files_are_refused_without_quoting_them(tmp_path):
     with pytest.raises(ConfigError, match="line 1: expected") as caught:
         credentials.credentials_of(None, None, {"COORD_AUTH": "hunter2"})
     assert "hunter2" not in str(caught.value)
+
+
+def test_the_last_administrator_is_kept_unless_forced(coord_cluster):
+    """Every way to remove one used to succeed silently, and lock the operator out."""
+    host = next(iter(coord_cluster.servers.values()))
+    ready(host)
+    env = {"COORD_HOSTS": host}
+    run("role", "add", "ops", "--admin", "/", **env)
+    run("user", "add", "ann", "--role", "ops", "--no-password", **env)
+    run("user", "add", "no-login", "--role", "ops", "--no-password", **env)
+    token = run("token", "create", "ann", **env).stdout.strip().split("_")[1]
+    for change in (
+        ("user", "delete", "ann"),
+        ("user", "update", "ann", "--remove-role", "ops"),
+        ("role", "revoke", "ops", "/"),
+        ("role", "grant", "ops", "write", "/"),
+        ("token", "revoke", token),
+    ):
+        assert "no administrator" in run(*change, code=exits.REFUSED, **env).stderr
+    run("user", "add", "bob", "--role", "admin", "--certificate", "CN=bob", **env)
+    run("user", "delete", "ann", **env)
+    run("user", "update", "bob", "--no-certificate", code=exits.REFUSED, **env)
+    run("user", "delete", "bob", "--force", **env)
+    run("role", "revoke", "ops", "/", code=exits.REFUSED, **env)
+    run("role", "revoke", "ops", "/", "--force", **env)
