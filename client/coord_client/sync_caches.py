@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Generic, Protocol, Self, TypeVar
 
 from coord_client.background import Background
 from coord_client.caches import (
@@ -24,6 +24,9 @@ from coord_client.caches.config import Source
 from coord_client.client import Client
 
 T = TypeVar("T")
+R = TypeVar("R")
+U_co = TypeVar("U_co", covariant=True)
+R_co = TypeVar("R_co", covariant=True)
 C = TypeVar("C", bound=Cache)
 
 
@@ -60,21 +63,41 @@ class SyncChanges(Generic[T]):
         return self.next()
 
 
-class SyncCache(Generic[C]):
-    """See coord_client.caches.Cache."""
+class Follower(Protocol[U_co, R_co]):
+    """A cache, view or LiveConfig. Its changes are ``U_co``; ``wait_for`` returns ``R_co``."""
 
-    def __init__(self, background: Background, inner: C) -> None:
+    @property
+    def revision(self) -> int:
+        """See Cache.revision."""
+
+    @property
+    def is_stale(self) -> bool:
+        """See Cache.is_stale."""
+
+    async def __aenter__(self) -> object: ...
+
+    async def close(self) -> None:
+        """See Cache.close."""
+
+    def changes(self) -> AsyncIterator[U_co]:
+        """See Cache.changes."""
+
+    async def wait_for(self, revision: int | None, timeout_s: float | None) -> R_co:
+        """See Cache.wait_for."""
+
+    def on_change(self, callback: Callable[[U_co], object]) -> Callable[[], None]:
+        """See Cache.on_change."""
+
+
+class SyncFollower(Generic[T, R]):
+    """The methods that blocking caches, views and LiveConfig share."""
+
+    def __init__(self, background: Background, inner: Follower[T, R]) -> None:
         self._background = background
         self._inner = inner
-        self.path: Final = inner.path
-
-    def start(self, timeout_s: float | None = None, *, wait: bool = True) -> Self:
-        """See Cache.start."""
-        self._background.run(self._inner.start(timeout_s, wait=wait))
-        return self
 
     def close(self) -> None:
-        """See Cache.close."""
+        """Stop following changes and end the iterators."""
         self._background.finish(self._inner.close())
 
     def __enter__(self) -> Self:
@@ -84,16 +107,16 @@ class SyncCache(Generic[C]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def changes(self) -> SyncChanges[CacheUpdate]:
-        """See Cache.changes."""
+    def changes(self) -> SyncChanges[T]:
+        """See ``changes`` of the asyncio class."""
         return SyncChanges(self._background, self._background.read(self._inner.changes))
 
-    def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> int:
-        """See Cache.wait_for."""
+    def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> R:
+        """See ``wait_for`` of the asyncio class."""
         return self._background.run(self._inner.wait_for(revision, timeout_s))
 
-    def on_change(self, callback: Callable[[CacheUpdate], object]) -> Callable[[], None]:
-        """See Cache.on_change."""
+    def on_change(self, callback: Callable[[T], object]) -> Callable[[], None]:
+        """See ``on_change`` of the asyncio class."""
         return self._inner.on_change(callback)
 
     @property
@@ -105,6 +128,21 @@ class SyncCache(Generic[C]):
     def is_stale(self) -> bool:
         """See Cache.is_stale. Always true in a forked child, which receives no changes."""
         return self._inner.is_stale
+
+
+class SyncCache(SyncFollower[CacheUpdate, int], Generic[C]):
+    """See coord_client.caches.Cache."""
+
+    _inner: C
+
+    def __init__(self, background: Background, inner: C) -> None:
+        super().__init__(background, inner)
+        self.path: Final = inner.path
+
+    def start(self, timeout_s: float | None = None, *, wait: bool = True) -> Self:
+        """See Cache.start."""
+        self._background.run(self._inner.start(timeout_s, wait=wait))
+        return self
 
     def snapshot(self) -> Snapshot:
         """See Cache.snapshot."""
@@ -144,51 +182,19 @@ class SyncTreeCache(SyncCache[TreeCache]):
         return self._inner.children(path)
 
 
-class SyncLiveConfig(Generic[T]):
+class SyncLiveConfig(SyncFollower[T, T]):
     """See coord_client.LiveConfig."""
 
+    _inner: LiveConfig[T]
+
     def __init__(self, background: Background, inner: LiveConfig[T]) -> None:
-        self._background = background
-        self._inner = inner
+        super().__init__(background, inner)
         self.path: Final = inner.path
 
     def start(self, timeout_s: float | None = None) -> Self:
         """See LiveConfig.start."""
         self._background.run(self._inner.start(timeout_s))
         return self
-
-    def close(self) -> None:
-        """See LiveConfig.close."""
-        self._background.finish(self._inner.close())
-
-    def __enter__(self) -> Self:
-        self._background.run(self._inner.__aenter__())
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def changes(self) -> SyncChanges[T]:
-        """See LiveConfig.changes."""
-        return SyncChanges(self._background, self._background.read(self._inner.changes))
-
-    def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
-        """See LiveConfig.wait_for."""
-        return self._background.run(self._inner.wait_for(revision, timeout_s))
-
-    def on_change(self, callback: Callable[[T], object]) -> Callable[[], None]:
-        """See LiveConfig.on_change."""
-        return self._inner.on_change(callback)
-
-    @property
-    def revision(self) -> int:
-        """See LiveConfig.revision."""
-        return self._inner.revision
-
-    @property
-    def is_stale(self) -> bool:
-        """See LiveConfig.is_stale. Always true in a forked child, which receives no changes."""
-        return self._inner.is_stale
 
     @property
     def value(self) -> T:

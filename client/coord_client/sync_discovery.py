@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Generic, Self, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import Self, TypeVar
 
 from coord_client.background import Background
 from coord_client.client import Client
 from coord_client.discovery import Catalog, Instance, Service, ServiceState, ServiceView
 from coord_client.discovery.views import View
-from coord_client.sync_caches import SyncChanges
+from coord_client.sync_caches import SyncFollower
 
 T = TypeVar("T")
 
@@ -78,50 +78,15 @@ class SyncService:
         self._client.clean_up(service.close())
 
 
-class SyncView(Generic[T]):
+class SyncView(SyncFollower[T, T]):
     """See coord_client.discovery.views.View. Reads do not go through the client's thread."""
 
-    def __init__(self, background: Background, inner: View[T]) -> None:
-        self._background = background
-        self._inner = inner
+    _inner: View[T]
 
     def start(self, timeout_s: float | None = None, *, wait: bool = True) -> Self:
         """See View.start."""
         self._background.run(self._inner.start(timeout_s, wait=wait))
         return self
-
-    def close(self) -> None:
-        """See View.close."""
-        self._background.finish(self._inner.close())
-
-    def __enter__(self) -> Self:
-        self._background.run(self._inner.__aenter__())
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    @property
-    def revision(self) -> int:
-        """See View.revision."""
-        return self._inner.revision
-
-    @property
-    def is_stale(self) -> bool:
-        """See View.is_stale."""
-        return self._inner.is_stale
-
-    def on_change(self, callback: Callable[[T], object]) -> Callable[[], None]:
-        """See View.on_change."""
-        return self._inner.on_change(callback)
-
-    def changes(self) -> SyncChanges[T]:
-        """See View.changes."""
-        return SyncChanges(self._background, self._background.read(self._inner.changes))
-
-    def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
-        """See View.wait_for."""
-        return self._background.run(self._inner.wait_for(revision, timeout_s))
 
 
 class SyncServiceView(SyncView[ServiceState]):
