@@ -155,3 +155,9 @@ def test_old_losses_are_forgotten():
     for name, at_ms in (("a", 0), ("b", 100_000), ("c", 110_000)):
         roster.put(name, None, at_ms)
     assert roster.state(110_000).available == (B, C)
+
+
+def test_a_service_name_is_not_a_view():
+    """The first pick used to fail with an AttributeError."""
+    with pytest.raises(TypeError, match="needs a ServiceView, not str"):
+        Balancer("web")

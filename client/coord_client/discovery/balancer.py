@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import random
 import threading
@@ -83,6 +84,12 @@ class Balancer:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Only instances with all ``tags`` are used. ``eject_s=0`` turns ejection off."""
+        # Reading the attribute would raise for a view that has not been started yet.
+        if inspect.getattr_static(view, "state", None) is None and not hasattr(view, "state"):
+            raise TypeError(
+                f"Balancer needs a ServiceView, not {type(view).__name__}: pass"
+                " ServiceView(client, NAME), or client.service_view(NAME) of a blocking client"
+            )
         if policy not in POLICIES:
             raise BadArgumentsError(f"unknown policy {policy!r}: use one of {', '.join(POLICIES)}")
         if not (eject_after >= 1 and 0 <= eject_s < math.inf):
