@@ -17,6 +17,7 @@ LIST = rq.Children("/d", False, 1, "", 0, 0)
 
 @pytest.fixture
 def single():
+    """A server with the directory /d, which holds a and b."""
     single = Single()
     writer = single.client()
     for path in ("/d", "/d/a", "/d/b"):
@@ -25,12 +26,14 @@ def single():
 
 
 def zookeeper_names(peer):
+    """List /d over ZooKeeper's protocol."""
     reader = peer.ok(zk.children("/d")).reader()
     return reader.vector(reader.text)
 
 
 @pytest.mark.uncompiled
 def test_an_unchanged_directory_is_read_once(single, monkeypatch):
+    """Both protocols share one list."""
     scans, children = [], TreeReader.children
     monkeypatch.setattr(TreeReader, "children", lambda *it: scans.append(it) or children(*it))
     native, other = single.client(), zk.zoo(single)
@@ -53,6 +56,7 @@ def test_an_unchanged_directory_is_read_once(single, monkeypatch):
     ],
 )
 def test_changes_replace_the_cached_list(single, writes, expected):
+    """Also when the number of children stays the same."""
     native, other = single.client(), zk.zoo(single)
     assert zookeeper_names(other) == ["a", "b"]
     for write in writes:
@@ -61,6 +65,7 @@ def test_changes_replace_the_cached_list(single, writes, expected):
 
 
 def test_a_cached_list_respects_limits_and_the_acl(single):
+    """Only the names are shared between callers."""
     native = single.client()
     native.call(LIST)
     page = native.call(LIST._replace(limit=1)).body
@@ -71,6 +76,7 @@ def test_a_cached_list_respects_limits_and_the_acl(single):
 
 @pytest.mark.uncompiled
 def test_the_cache_is_bounded(single, monkeypatch):
+    """A full cache makes room for the newest list."""
     monkeypatch.setattr(short_listings, "CACHE_BYTES_MAX", 1_000)
     cache, reader = short_listings.ShortListings(), TreeReader(single.store.tree)
     for path in ("/d", "/d/a", "/d/b", "/d", "/d"):
