@@ -1,4 +1,4 @@
-# With Python 3.11, 3.12 or 3.13. Each target creates .venv and installs what it needs.
+# With Python 3.11 or later. Each target creates .venv and installs what it needs.
 #
 #   make run              start a three-server cluster (PORT=2181 DIR=.coord)
 #   make demo             a web site behind HAProxy that survives failures (PORT=2181 WEB_PORT=8000)
@@ -10,6 +10,7 @@
 # Long tests:
 #
 #   make test-long        simulation sweeps, the browser, other languages' clients and fault tests
+#   make test-lowest      test with the oldest allowed version of each dependency; use Python 3.11
 #   make sim              SCHEDULES=6500 new simulated schedules, line coverage and planted bugs;
 #                         up to an hour. LEDGER=FILE records the results
 #   make sim SEED=17      replay one schedule; PLAN=FILE replays the plans in a file
@@ -50,8 +51,8 @@
 #
 # PYTHON=python3.12 selects the interpreter, VENV=dir the environment's directory.
 
-USABLE := import sys; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 14))
-PYTHON ?= $(shell for p in python3 python3.13 python3.12 python3.11; do \
+USABLE := import sys; sys.exit(sys.version_info < (3, 11))
+PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; do \
 	"$$p" -c '$(USABLE)' >/dev/null 2>&1 && { echo "$$p"; exit; }; done; echo python3)
 VENV ?= .venv
 PORT ?= 2181
@@ -78,7 +79,7 @@ unexport PYTHONDONTWRITEBYTECODE
 INSTALL := $(BIN)/python -m pip install --quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test test-long test-all check lint types format imports fast-test sim simulator campaign crash \
+.PHONY: help docs run test test-long test-lowest test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress apps
@@ -89,7 +90,7 @@ help:
 # --- environments -------------------------------------------------------------------------------
 
 $(MADE):
-	@$(PYTHON) -c '$(USABLE)' || { echo "coord needs Python 3.11 to 3.13; \
+	@$(PYTHON) -c '$(USABLE)' || { echo "coord needs Python 3.11 or later; \
 	name one with PYTHON=…" >&2; exit 1; }
 	@$(PYTHON) -m venv --clear $(VENV) || { echo "the venv module is missing; \
 	on Debian: apt-get install python3-venv" >&2; exit 1; }
@@ -160,6 +161,22 @@ COMPILED_SUITES := $(addprefix tests/,app behaviour migrate model node protocol 
 fast-test: $(VENV)/.has-test
 	@$(PYTEST) -m '$(UNIT)'
 
+LOWEST := build/lowest
+LOWEST_SUITES := $(addprefix tests/,agent app cli/cluster cli/common cli/security \
+	jepsen_lite/test_clients.py protocol server/http store/engine testing tls)
+
+# The second installation adds the test tools and keeps the versions that the first one chose.
+test-lowest: $(MADE)
+	@$(INSTALL) 'uv>=0.13,<1'
+	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python $(LOWEST)
+	@$(BIN)/uv pip install --quiet --python $(LOWEST) --resolution lowest-direct \
+	  -e '.[agent,jepsen,server,testing]'
+	@$(BIN)/uv pip install --quiet --python $(LOWEST) \
+	  hypothesis pure-sasl pytest-timeout pytest-xdist requests
+	@$(LOWEST)/bin/python -m pytest -q -n $(WORKERS) --dist loadfile $(LOWEST_SUITES) \
+	  -m 'not slow and not simulation and not fuzz and not long' \
+	  --ignore tests/server/http/api/test_openapi.py --ignore tests/server/http/ui/browser
+
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
 
@@ -183,8 +200,14 @@ lint: $(VENV)/.has-test
 	@$(BIN)/ruff check .
 	@$(BIN)/lint-imports --no-cache
 
+# What Windows refuses to run: see POSIX_COMMANDS in coord/cli/root.py.
+POSIX_COMMANDS := ^coord/cli/(agent/(?!services)|dev/|locks/|migrate/|mirror/|server/(?!config))
+
 types: $(VENV)/.has-test
 	@$(BIN)/mypy
+	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 client/coord_client \
+	  $(addprefix coord/,cli model protocol tls) --exclude '$(POSIX_COMMANDS)'
 
 format: $(VENV)/.has-test
 	@$(BIN)/ruff check --fix --quiet . ; $(BIN)/ruff format .

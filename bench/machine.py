@@ -6,6 +6,7 @@ import os
 import platform
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -48,9 +49,12 @@ def versions() -> dict[str, str]:
 def describe() -> dict[str, str]:
     """Processor, cores, memory, kernel, the file system the data lies on, and when."""
     kib = int(_field("/proc/meminfo", "MemTotal").split()[0])
+    cores = os.cpu_count()
+    if sys.platform == "linux":
+        cores = len(os.sched_getaffinity(0))
     return {
         "processor": _field("/proc/cpuinfo", "model name"),
-        "cores": str(len(os.sched_getaffinity(0))),
+        "cores": str(cores),
         "memory": f"{kib / 2**20:.0f} GiB",
         "kernel": platform.release(),
         "file system": _said("df", "--output=fstype", tempfile.gettempdir()).split()[-1],

@@ -6,6 +6,7 @@ Exit codes are listed in ``exits.py`` and in ``docs/reference/cli.md``.
 from __future__ import annotations
 
 import importlib
+import os
 from typing import Any, Final, NamedTuple
 
 import click
@@ -45,6 +46,7 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         ),
         "mirror": Entry("mirror.command", "mirror_group", "Copy files to or from a subtree."),
         "history": Entry("data.history", "history_command", "Show a znode's past changes."),
+        "revert": Entry("data.revert.command", "revert_command", "Undo changes from history."),
     },
     "Coordination": {
         "elect": Entry("locks.commands", "elect_command", "Run a command as the elected leader."),
@@ -110,6 +112,10 @@ EXTRA_OF_MODULE: Final = {
     "uvloop": "server",
 }
 POSIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "termios"})
+POSIX_COMMANDS: Final = frozenset({
+    "agent", "cron", "dev", "dns", "elect", "export", "handover", "import", "lock", "mirror",
+    "register", "render", "repair", "restore", "serve", "vip",
+})  # fmt: skip
 
 
 class Root(click.Group):
@@ -124,6 +130,8 @@ class Root(click.Group):
         entry = COMMANDS.get(cmd_name)
         if entry is None:
             return None
+        if cmd_name in POSIX_COMMANDS and os.name != "posix":
+            raise _needs_posix(cmd_name)
         try:
             module = importlib.import_module(f"coord.cli.{entry.module}")
         except ModuleNotFoundError as error:
@@ -191,10 +199,14 @@ class MissingExtraError(click.ClickException):
     exit_code = exits.CONFIG
 
 
+def _needs_posix(command: str) -> MissingExtraError:
+    return MissingExtraError(f"'coord {command}' needs Linux or macOS; on Windows, use WSL")
+
+
 def _missing_extra(command: str, error: ModuleNotFoundError) -> MissingExtraError:
     """Say which extra to install; a missing module of our own is a fault and stays one."""
     if error.name in POSIX_MODULES:
-        return MissingExtraError(f"'coord {command}' needs Linux or macOS; on Windows, use WSL")
+        return _needs_posix(command)
     extra = EXTRA_OF_MODULE.get((error.name or "").partition(".")[0])
     if extra is None:
         raise error
