@@ -21,6 +21,9 @@ class Bounds(NamedTuple):
     path_bytes: int
     value_bytes: int
     acl_entries: int
+    acl_bytes: int
+    acl_repeats: bool
+    """Equal entries are kept. ZooKeeper keeps those that the scheme ``auth`` expands to."""
     permissions: range
     txn_operations: int
     txn_bytes: int
@@ -32,6 +35,8 @@ LEVEL_1: Final = Bounds(
     path_bytes=16 * limits.KIB,
     value_bytes=limits.DATA_BYTES_MAX,
     acl_entries=256,
+    acl_bytes=0xFFFF,
+    acl_repeats=False,
     permissions=range(32),
     txn_operations=1_000,
     txn_bytes=1 * limits.MIB,
@@ -42,6 +47,8 @@ LEVEL_2: Final = Bounds(
     path_bytes=limits.PATH_BYTES_MAX,
     value_bytes=limits.VALUE_BYTES_MAX,
     acl_entries=limits.ACL_ENTRIES_MAX,
+    acl_bytes=limits.ACL_BYTES_MAX,
+    acl_repeats=True,
     permissions=range(-(2**31), 2**31),
     txn_operations=limits.MULTI_OPERATIONS_MAX,
     txn_bytes=limits.WRITE_BYTES_MAX,

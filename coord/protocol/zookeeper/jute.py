@@ -121,7 +121,10 @@ class Body:
         return OPEN if found == OPEN else found
 
     def _acl_entry(self) -> Acl:
-        return Acl(self.integer(), self.string_or_none() or "", self.string_or_none() or "")
+        perms, scheme, name = self.integer(), self.string_or_none() or "", self.string_or_none()
+        if name is None and scheme in ("world", "digest", "ip"):  # As in ZooKeeper.
+            raise ProtocolError("expected an ACL id, got null")
+        return Acl(perms, scheme, name or "")
 
 
 # --- writing --------------------------------------------------------------------------------------

@@ -33,7 +33,7 @@ from coord.store.tables.schema import (
     verify,
 )
 from coord.store.tables.write_behind import BehindWriter
-from coord.store.tables.znode_record import PATH_AT, Node, is_at
+from coord.store.tables.znode_record import Node, is_at, raw_path_of
 
 COUNTED_AT_ONCE: Final = 2_000
 STATS_SUFFIX: Final = "/zookeeper_stats"
@@ -46,8 +46,8 @@ _NUMBER: Final = re.compile(
     rb"(?:^|[,;])(count|bytes|countHardLimit|byteHardLimit)=(-?[0-9]{1,18})(?==?(?:[,;]|\Z))"
 )
 
-_counted: Final = struct.Struct(">I52xii19xH").unpack_from
-"""Of a node's record: checksum, data length, child count, path length."""
+_counted: Final = struct.Struct(">I52xii").unpack_from
+"""Of a node's record: checksum, data length, child count."""
 
 _Child = tuple[bytes, int, int]
 """Path, data length, child count."""
@@ -237,9 +237,9 @@ def _stored_children(
     """A node's children whose names sort after ``after``. Raises CorruptionError."""
     stem = parent + b"/"
     for key, record in txn.scan(tables.nodes, *children_range(keys.prefix(parent), after)):
-        crc, size, children, length = _counted(record)
+        crc, size, children = _counted(record)
         if crc32(record[CRC_BYTES:], crc32(key)) != crc:
             verify("nodes", key, record)
-        path = record[PATH_AT : PATH_AT + length]
+        path = raw_path_of(record)
         if path.startswith(stem) and path.rfind(b"/") == len(parent):
             yield path, size, children

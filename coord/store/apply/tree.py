@@ -6,7 +6,6 @@ several apply. Times come from the entry, never from a clock.
 
 from __future__ import annotations
 
-import struct
 from typing import Any, Final, NamedTuple, cast
 
 from coord.model import authorization, requests
@@ -51,7 +50,6 @@ from coord.store.tables.znode_record import (
     CONTAINER,
     FLAGS_AT,
     INT32_MAX,
-    NODE,
     NULL,
     PATH_AT,
     REWRITTEN,
@@ -66,6 +64,7 @@ from coord.store.tables.znode_record import (
     children_created,
     is_at,
     pack_acl,
+    pack_shape,
     packed_acl_of,
     wrap32,
 )
@@ -86,9 +85,6 @@ _join: Final = b"".join
 _pack_stamped: Final = STAMPED.pack
 _unpack_children: Final = CHILDREN.unpack_from
 _pack_children: Final = CHILDREN.pack
-
-
-_SHAPE: Final = struct.Struct(">BHH")
 
 
 class _Mode(NamedTuple):
@@ -134,6 +130,7 @@ class Tree:
         "_prefixes",
         "_store",
         "accounts",
+        "acl_bytes",
         "blobs",
         "bounds",
         "buried",
@@ -174,6 +171,8 @@ class Tree:
         accounts: Accounts,
     ) -> None:
         self.accounts = accounts
+        self.acl_bytes = 0
+        """Of the ACLs checked since the last pause. A short command can meet a large one."""
         self.bounds: Bounds = LEVEL_1
         self.txn = txn
         self.tables = tables
@@ -224,7 +223,8 @@ class Tree:
         czxid, ctime, current, kept, counts, changed, flags, acl_length, path_length = (
             _unpack_written(record)
         )
-        if path_length != len(raw) or not record.startswith(raw, PATH_AT):
+        is_other = path_length != len(raw) or not record.startswith(raw, PATH_AT)
+        if is_other and not is_at(record, raw):  # The first test fails for a WIDE record.
             raise NoNodeError(path)
         acl = b""
         if acl_length:
@@ -328,7 +328,7 @@ class Tree:
         fields = node._replace(
             aversion=wrap32(node.aversion + 1), changed=self.index, acl_length=len(packed)
         )
-        head = NODE.pack(*fields) + record[PATH_AT : node.acl_at]
+        head = fields.head() + record[node.path_at : node.acl_at]
         new = head + packed + record[node.ttl_at :]
         self._store(key, new)
         self.row.append(pack_change(ACL, node.changed, record, new))
@@ -399,7 +399,7 @@ class Tree:
         node = Node.of(record)
         self._bury_blob(record, node)
         fields = node._replace(data_length=len(data), flags=node.flags & ~(BLOB | NULL))
-        self._store(key, NODE.pack(*fields) + record[PATH_AT : node.data_at] + data)
+        self._store(key, fields.head() + record[node.path_at : node.data_at] + data)
 
     def require(self, path: str, record: bytes, wanted: int) -> None:
         """Raises NoAuthError unless the caller holds one of the ``wanted`` permissions.
@@ -412,6 +412,7 @@ class Tree:
         row = self.sessions.get(self.session)
         if row is not None:
             who += identities_of_address(row.address)
+        self.acl_bytes += len(record)
         authorization.require_acl(path, acl_of(record), wanted, who)
 
     def require_role(self, kind: int, arguments: list[Any]) -> None:
@@ -502,7 +503,7 @@ class Tree:
             flags |= BLOB
             tail = self._bear_blob(data)
         extra = TTL_FIELDS.pack(ttl_ms, self.log_ms) if flags & TTL else b""
-        shape = _SHAPE.pack(flags, len(acl), len(raw))
+        shape = pack_shape(flags, len(acl), len(raw))
         record = stamped + shape + raw + acl + extra + tail
         self._store(key, record)
         if flags & TTL:
@@ -580,7 +581,7 @@ class Tree:
         node = Node.of(record)
         due = self.due_of(record, node)
         if due is not None:
-            path = record[PATH_AT : node.acl_at]
+            path = record[node.path_at : node.acl_at]
             self._put_new(self.reap, U64.pack(due) + key, path)
 
     def _unlist(self, key: bytes, record: bytes, node: Node) -> None:

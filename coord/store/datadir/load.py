@@ -141,8 +141,10 @@ class Loader:
         touched_ms = min(max(stat.mtime_ms, 0), self._wall_ms) if ttl_ms else 0
         if ttl_ms:
             data = records.TTL_FIELDS.pack(ttl_ms, touched_ms) + data
-        head = records.NODE.pack(0, *stat, stat.mzxid, flags, len(packed_acl), len(raw))
-        record = head + raw + packed_acl + data
+        head = records.STAMPED.pack(0, *stat, stat.mzxid)
+        record = (
+            head + records.pack_shape(flags, len(packed_acl), len(raw)) + raw + packed_acl + data
+        )
         self._put(tables.nodes, key, record[CRC_BYTES:])
         if stat.ephemeral_owner:
             self._put(tables.ephemerals, session_key(stat.ephemeral_owner) + key, raw)

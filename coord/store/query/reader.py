@@ -54,11 +54,15 @@ from coord.store.tables.znode_record import (
     STAT_END,
     TTL,
     TTL_FIELDS,
+    WIDE,
     Node,
+    acl_of,
+    is_at,
+    offsets_of,
+    raw_path_of,
 )
 
-_SHAPE: Final = struct.Struct(">BHH")
-_shape_of: Final = _SHAPE.unpack_from
+_shape_of: Final = struct.Struct(">BHH").unpack_from
 _head_of: Final = struct.Struct(">I76xBHH").unpack_from
 
 
@@ -143,7 +147,8 @@ class TreeReader:
         crc, flags, acl_length, length = _head_of(record)
         if not is_recent and crc32(record[CRC_BYTES:], crc32(key)) != crc:
             verify("nodes", key, record)
-        if length != len(raw) or not record.startswith(raw, PATH_AT):
+        is_other = length != len(raw) or not record.startswith(raw, PATH_AT)
+        if is_other and not is_at(record, raw):  # The first test fails for a WIDE record.
             return None
         self.is_restricted = acl_length > 0
         if flags:
@@ -162,11 +167,7 @@ class TreeReader:
     def acl(self, path: str) -> tuple[tuple[Acl, ...], bytes] | None:
         """(ACL, packed Stat) of a node, or None."""
         record = self._find(path)
-        if record is None:
-            return None
-        _, acl_length, length = _shape_of(record, FLAGS_AT)
-        at = PATH_AT + length
-        return acls.unpack(record[at : at + acl_length]), record[STAT_AT:STAT_END]
+        return None if record is None else (acl_of(record), record[STAT_AT:STAT_END])
 
     def children(
         self, path: str, after: str = "", limit: int = 0, bytes_max: int = 0
@@ -235,8 +236,7 @@ class TreeReader:
         record = self._find(path)
         if record is None or not record[FLAGS_AT] & TTL:
             return 0
-        _, acl_length, length = _shape_of(record, FLAGS_AT)
-        return int(TTL_FIELDS.unpack_from(record, PATH_AT + length + acl_length)[0])
+        return int(TTL_FIELDS.unpack_from(record, offsets_of(record)[2])[0])
 
     def childless_with_ttl(
         self, ttl_ms: int, cursor: bytes | None, limit: int
@@ -342,13 +342,15 @@ class TreeReader:
             verify("nodes", key, record)
         _, acl_length, length = _shape_of(record, FLAGS_AT)
         self.is_restricted = acl_length > 0
-        return record if length == len(raw) and record.startswith(raw, PATH_AT) else None
+        if length == len(raw) and record.startswith(raw, PATH_AT):
+            return record
+        return record if is_at(record, raw) else None
 
     def _data(self, record: bytes) -> bytes:
-        flags, acl_length, length = _shape_of(record, FLAGS_AT)
+        flags = record[FLAGS_AT]
         if flags & NULL:
             return NULL_DATA
-        tail = record[PATH_AT + length + acl_length + (TTL_FIELDS.size if flags & TTL else 0) :]
+        tail = record[offsets_of(record)[2] + (TTL_FIELDS.size if flags & TTL else 0) :]
         return self.blob(tail) if flags & BLOB else tail
 
     @staticmethod
@@ -366,13 +368,15 @@ class TreeReader:
         stem = parent + b"/"
         expected = len(stem)
         for key, record in self._txn.scan(self._nodes, start, stop):
-            crc, _, _, length = _head_of(record)
+            crc, flags, _, length = _head_of(record)
             if crc32(record[CRC_BYTES:], crc32(key)) != crc:
                 verify("nodes", key, record)
             name = key[skip:]
             if len(name) > SHORT_NAME_BYTES_MAX:
-                name = record[PATH_AT : PATH_AT + length].rpartition(b"/")[2]
-            if length == expected + len(name) and record.startswith(stem, PATH_AT):
+                name = raw_path_of(record).rpartition(b"/")[2]
+            if (length == expected + len(name) and record.startswith(stem, PATH_AT)) or (
+                flags & WIDE and is_at(record, stem + name)
+            ):
                 yield name.decode(), record
 
     def _walk(

@@ -12,7 +12,13 @@ from zlib import crc32
 
 from coord.store.engine.kv import Table, WriteTxn
 from coord.store.tables.digest import Totals, mix64
-from coord.store.tables.journal_rows import CHANGES_INLINE_MAX, block_key, block_of, spill_key
+from coord.store.tables.journal_rows import (
+    CHANGE_INLINE_BYTES_MAX,
+    CHANGES_INLINE_MAX,
+    block_key,
+    block_of,
+    spill_key,
+)
 from coord.store.tables.schema import CRC_BYTES, U64, seal
 
 _HEAD_BYTES: Final = U64.size + CRC_BYTES
@@ -62,7 +68,8 @@ class JournalWriter:
 
     def spill(self, index: int, changes: list[bytes]) -> tuple[int, bytes]:
         """(whether they lie apart, what the row holds) of an entry's changes."""
-        if len(changes) <= CHANGES_INLINE_MAX:
+        is_few = len(changes) <= CHANGES_INLINE_MAX
+        if is_few and max(map(len, changes), default=0) <= CHANGE_INLINE_BYTES_MAX:
             return 0, b"".join(changes)
         key = spill_key(index)
         record = seal(key, b"".join(changes))

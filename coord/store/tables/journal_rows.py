@@ -48,6 +48,8 @@ CHANGE: Final = struct.Struct(">BQII")
 CHANGE_HEAD: Final = struct.Struct(">B8sII")
 """``CHANGE`` with the previous revision as it was read."""
 CHANGES_INLINE_MAX: Final = 8
+CHANGE_INLINE_BYTES_MAX: Final = 256 * 1_024
+"""Also stored separately: a larger change, which feature level 1 cannot produce."""
 ADDRESS_CHARS_MAX: Final = 63
 """Its UTF-8 form fits the byte that holds the length."""
 

@@ -4,10 +4,11 @@ offset  bytes
 0       4      CRC-32 of key ‖ the remaining bytes
 4       68     Stat, as every reply carries it
 72      8      revision of the last change that history recorded (data or ACL)
-80      1      flags: BLOB, TTL, CONTAINER, NULL
+80      1      flags: BLOB, TTL, CONTAINER, NULL, WIDE
 81      2      length of the ACL
 83      2      length of the path
-85             path, ACL (msgpack; empty: world:anyone may do everything),
+85             with WIDE: the two lengths as u32, in place of those above, which are 65,535,
+               path, ACL (msgpack; empty: world:anyone may do everything),
                with TTL: ttl_ms u64, log_ms of the last write u64,
                data, or with BLOB the 10-byte key of the data in table ``blobs``
 """
@@ -29,6 +30,8 @@ TTL: Final = 2
 CONTAINER: Final = 4
 NULL: Final = 8
 """The data is empty, and null to ZooKeeper clients."""
+WIDE: Final = 16
+"""The path or the ACL is longer than 65,535 bytes."""
 
 NODE: Final = struct.Struct(">IqqqqiiiQiiqQBHH")
 """crc, the eleven fields of Stat, changed, flags, ACL length, path length."""
@@ -43,6 +46,8 @@ are only passed on stay bytes."""
 CHILDREN: Final = struct.Struct(">iiQiiq")
 """cversion, aversion, ephemeral owner, data length, child count, pzxid: at CHILDREN_AT."""
 TTL_FIELDS: Final = struct.Struct(">QQ")
+_SHAPE: Final = struct.Struct(">BHH")
+_WIDE_LENGTHS: Final = struct.Struct(">II")
 
 STAT_AT: Final = 4
 STAT_END: Final = 72
@@ -81,17 +86,29 @@ class Node(NamedTuple):
     @classmethod
     def of(cls, record: bytes) -> Node:
         """Take a record apart."""
-        return tuple.__new__(cls, NODE.unpack_from(record))
+        fields = NODE.unpack_from(record)
+        if record[FLAGS_AT] & WIDE:
+            fields = fields[:-2] + _WIDE_LENGTHS.unpack_from(record, PATH_AT)
+        return tuple.__new__(cls, fields)
+
+    def head(self) -> bytes:
+        """The record up to its path."""
+        return STAMPED.pack(*self[:-3]) + pack_shape(self.flags, self.acl_length, self.path_length)
+
+    @property
+    def path_at(self) -> int:
+        """Offset of the path."""
+        return PATH_AT + _WIDE_LENGTHS.size if self.flags & WIDE else PATH_AT
 
     @property
     def acl_at(self) -> int:
         """Offset of the ACL."""
-        return PATH_AT + self.path_length
+        return self.path_at + self.path_length
 
     @property
     def ttl_at(self) -> int:
         """Offset of the time to live, if it has one."""
-        return PATH_AT + self.path_length + self.acl_length
+        return self.path_at + self.path_length + self.acl_length
 
     @property
     def data_at(self) -> int:
@@ -99,16 +116,41 @@ class Node(NamedTuple):
         return self.ttl_at + (TTL_FIELDS.size if self.flags & TTL else 0)
 
 
+def pack_shape(flags: int, acl_length: int, path_length: int) -> bytes:
+    """The record from FLAGS_AT up to its path. The lengths decide the flag WIDE."""
+    if acl_length <= _U16_MAX and path_length <= _U16_MAX:
+        return _SHAPE.pack(flags & ~WIDE, acl_length, path_length)
+    short = _SHAPE.pack(flags | WIDE, _U16_MAX, _U16_MAX)
+    return short + _WIDE_LENGTHS.pack(acl_length, path_length)
+
+
+def offsets_of(record: bytes) -> tuple[int, int, int]:
+    """Where the path starts, where the ACL starts, and where it ends."""
+    flags, acl_length, path_length = _SHAPE.unpack_from(record, FLAGS_AT)
+    at = PATH_AT
+    if flags & WIDE:
+        acl_length, path_length = _WIDE_LENGTHS.unpack_from(record, at)
+        at += _WIDE_LENGTHS.size
+    return at, at + path_length, at + path_length + acl_length
+
+
 def is_at(record: bytes, path: bytes) -> bool:
     """Whether a record is that of the node at ``path`` and not of one whose key collides."""
+    if record[FLAGS_AT] & WIDE:
+        return raw_path_of(record) == path
     length = record[PATH_AT - 2] << 8 | record[PATH_AT - 1]
     return length == len(path) and record.startswith(path, PATH_AT)
 
 
+def raw_path_of(record: bytes) -> bytes:
+    """The node's path as it is stored."""
+    start, end, _ = offsets_of(record)
+    return record[start:end]
+
+
 def path_of(record: bytes) -> str:
     """The node's path."""
-    node = Node.of(record)
-    return record[PATH_AT : node.acl_at].decode()
+    return raw_path_of(record).decode()
 
 
 def acl_of(record: bytes) -> tuple[Acl, ...]:
@@ -118,13 +160,13 @@ def acl_of(record: bytes) -> tuple[Acl, ...]:
 
 def packed_acl_of(record: bytes) -> bytes:
     """The node's ACL as it is stored."""
-    node = Node.of(record)
-    return record[node.acl_at : node.ttl_at]
+    _, start, end = offsets_of(record)
+    return record[start:end]
 
 
 def pack_acl(entries: Any, bounds: Bounds = LEVEL_2) -> bytes:
-    """The stored form of an ACL as it came in a command: duplicates removed, open ones empty.
-    ``acl.unpack`` is the inverse.
+    """The stored form of an ACL as it came in a command; an open one is empty. ``acl.unpack`` is
+    the inverse.
 
     Raises InvalidAclError if it is empty, too long, has an entry that is none, or is a text: the
     gateway's reason why the caller's ACL does not stand for one (it could not refuse it at once,
@@ -136,15 +178,17 @@ def pack_acl(entries: Any, bounds: Bounds = LEVEL_2) -> bytes:
         raise InvalidAclError(entries)
     if not isinstance(entries, list | tuple) or not 0 < len(entries) <= bounds.acl_entries:
         raise InvalidAclError(f"an ACL has 1 to {bounds.acl_entries} entries")
-    kept: dict[tuple[int, str, str], None] = {}
+    kept: list[tuple[int, str, str]] = []
     for entry in entries:
         if not _is_entry(entry, bounds):
             raise InvalidAclError(f"not an ACL entry (permissions, scheme, id): {entry!r}")
-        kept[entry[0], entry[1], entry[2]] = None
-    packed: bytes = msgpack.packb(list(kept))
-    if len(packed) > _U16_MAX:
-        raise InvalidAclError(f"the ACL is longer than {_U16_MAX} bytes")
-    return b"" if list(kept) == [tuple(_OPEN_WIRE[0])] else packed
+        kept.append((entry[0], entry[1], entry[2]))
+    if not bounds.acl_repeats:
+        kept = list(dict.fromkeys(kept))
+    packed: bytes = msgpack.packb(kept)
+    if len(packed) > bounds.acl_bytes:
+        raise InvalidAclError(f"the ACL is longer than {bounds.acl_bytes} bytes")
+    return b"" if kept == [tuple(_OPEN_WIRE[0])] else packed
 
 
 def _is_entry(entry: Any, bounds: Bounds) -> bool:
