@@ -114,6 +114,8 @@ def hello_of(config: Config, store: MemberStore) -> Hello:
         peer=config.node.advertise_peer,
         client=config.node.advertise_client,
         http=_http_of(config),
+        observer=config.cluster.observer,
+        publish_client=config.zookeeper.publish_addresses == "true",
     )
 
 
