@@ -22,7 +22,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import coord
-from coord.app import binding, fatal_signals, http_listener, logs, wiring, words
+from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, wiring, words
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
 from coord.app.parts import Parts
@@ -159,7 +159,7 @@ class Application:
         self._audit = audit
         self._tls = tls
         self._acceptors = tls.acceptors if tls else {}
-        self._waiting = WaitingResponder(config.node.id, self._acceptors)
+        self._waiting = WaitingResponder(config, self._acceptors)
         self._reloading: asyncio.Task[None] | None = None
         self._config = config
         self._parts = parts
@@ -355,6 +355,7 @@ class Application:
             serves_zookeeper=zookeeper.enabled,
             request_bytes_max=zookeeper.request_bytes_max,
         )
+        diagnostics.attach(self._config, node, listener)
         if zookeeper.words:
             listener.words = words.make_desk(self._config, node, listener).answer
         return listener

@@ -29,11 +29,11 @@ from coord.model.acl import (
     permits,
     unpack,
 )
-from coord.model.errors import NoAuthError
+from coord.model.errors import CoordError, NoAuthError
 from coord.model.events import ChangeKind, WatchEvent
 from coord.model.limits import PATH_BYTES_MAX
 from coord.model.networks import is_loopback
-from coord.model.paths import QUOTA, ROOT, join, parent_of
+from coord.model.paths import QUOTA, ROOT, check_path, join, parent_of
 
 Who = tuple[Identity, ...]
 
@@ -236,6 +236,11 @@ def session_viewer(who: Who, address: str, super_digest: str) -> Who:
     return (SUPER,)
 
 
+def may_see_clients(who: Who) -> bool:
+    """Whether the caller may see other clients' addresses together with their request rates."""
+    return is_superuser(who) or not is_confined(who)
+
+
 # --- the current tree ---------------------------------------------------------------------------
 
 
@@ -273,6 +278,23 @@ def visible_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
                 at = parent_of(at)
         listable.update(dict.fromkeys(chain, listable[at]))
     return [path for path in paths if path == ROOT or listable[parent_of(path)]]
+
+
+def visible_requested_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
+    """Of the paths in other clients' requests, those that the caller may both list and read."""
+    if is_superuser(who):
+        return list(paths)
+    readable = [path for path in paths if _is_valid(path) and may_read(tree, path, who)]
+    listable = set(visible_paths(tree, readable, who))
+    return [path for path in readable if path in listable or _is_grant_root(path, who)]
+
+
+def _is_valid(path: str) -> bool:
+    try:
+        check_path(path)
+    except CoordError:
+        return False
+    return True
 
 
 def _is_grant_root(path: str, who: Who) -> bool:

@@ -29,12 +29,14 @@ from coord.node.gateway.liveness import Liveness
 from coord.node.gateway.logins import Logins
 from coord.node.gateway.queries import Questions
 from coord.node.gateway.reads import ReadRounds, ReadServer
+from coord.node.gateway.sampler import ADJUST_MS
 from coord.node.gateway.sasl import SaslLogins
 from coord.node.gateway.streams import Streams
 from coord.node.gateway.time_slices import Turns
 from coord.node.gateway.traffic import NodeTraffic
 from coord.node.gateway.verifier import Verifier
 from coord.node.gateway.watch_requests import WatchRequests
+from coord.node.inspection import BASELINE_MS, Inspector
 from coord.node.peer_router import PeerRouter
 from coord.node.periodic import PeriodicTasks
 from coord.node.reconfig import Reconfigurer
@@ -145,6 +147,7 @@ class Node:
             self.keeper,
             self.features,
         )
+        self.inspector = Inspector(self, jitter)
         self._membership = raft.membership
         self._periodic = PeriodicTasks(self._upkeep_table())
 
@@ -244,6 +247,8 @@ class Node:
             (self.settings.reap_interval_ms, self._reap),
             (REAP_AGAIN_MS, self._reap_more),
             (BOOKMARK_MS // 2, self._bookmark),
+            (ADJUST_MS, self.inspector.sampler.adjust),
+            (BASELINE_MS, self.inspector.take_baseline),
         )
 
     # --- life -----------------------------------------------------------------------------------

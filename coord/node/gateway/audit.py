@@ -42,9 +42,10 @@ ITEMS_MAX: Final = 256
 _DENIALS: Final = frozenset({NoAuthError.code, AuthFailedError.code})
 _WRITES: Final = frozenset({"create", "delete", "set", "set_acl", "multi", "reconfig"})
 _LOGINS: Final = frozenset({"auth", "sasl"})
-_ADMIN_READS: Final = frozenset(
-    {rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SESSIONS}
-)
+_ADMIN_READS: Final = frozenset({
+    rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SESSIONS,
+    rq.DIAGNOSTICS, rq.ACTIVITY,
+})  # fmt: skip
 """Every other administrative call is always recorded, including any added later."""
 _ADMIN_ARGUMENTS: Final = frozenset({
     "access", "action", "add_roles", "certificate", "dry_run", "force", "grants", "id", "joining",

@@ -408,7 +408,7 @@ def _admin(op: int) -> Callable[[Arguments], requests.Admin]:
 ADMIN_OPERATIONS: Final = (
     requests.HISTORY, requests.WHY_SESSION, requests.RESULT_OF, requests.STATUS, requests.DIGEST,
     requests.MEMBERS, requests.MEMBER_CHANGE, requests.TRANSFER, requests.SNAPSHOT,
-    requests.BACKUP, requests.BACKUP_READ,
+    requests.BACKUP, requests.BACKUP_READ, requests.DIAGNOSTICS, requests.ACTIVITY,
     requests.LOG_TAIL, requests.SESSIONS, requests.ACCOUNTS, requests.ACCOUNT_CHANGE,
 )  # fmt: skip
 

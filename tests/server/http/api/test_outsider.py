@@ -197,6 +197,8 @@ def admin_options(scene):
         rq.TRANSFER: {"to": (0,)},
         rq.LOG_TAIL: {"from": (scene.first,)},
         rq.SESSIONS: {"after": (0, 1)},
+        rq.DIAGNOSTICS: {"server": (1, 2)},
+        rq.ACTIVITY: {"server": (1, 2), "interval_ms": (1, 10_000)},
         rq.ACCOUNTS: {"kind": ["users", "roles", "tokens"]},
         rq.ACCOUNT_CHANGE: {"action": ["add_user", "create_token"], "name": ["bob"]},
     }

@@ -1,0 +1,71 @@
+"""Adds what only the process knows to a server's diagnostics: settings, files and connections."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.config.options import OPTIONS
+from coord.server.words import machine
+from coord.store.engine.file_system import is_remote, kind_of
+
+if TYPE_CHECKING:
+    from coord.config import Config
+    from coord.node.node import Node
+    from coord.server.listener import ClientListener
+
+COMPARED: Final = (
+    "auth.", "limits.", "raft.", "sessions.", "storage.quota_bytes", "tls.client_auth", "tree.",
+    "zookeeper.enabled", "zookeeper.read_only", "zookeeper.reconfig", "zookeeper.request_bytes_max",
+    "zookeeper.publish_addresses", "zookeeper.words",
+)  # fmt: skip
+"""Prefixes of the keys that should be equal on all servers, because clients or elections depend on
+them. It lists what to send instead of what to omit, so that a new secret or path is not sent."""
+
+
+def shared_settings(config: Config) -> dict[str, str]:
+    """The effective values of the settings that should be equal on all servers."""
+    shown = {
+        key: option.show(config.plain[key])
+        for key, option in OPTIONS.items()
+        if key.startswith(COMPARED) and not option.is_secret
+    }
+    tls = config.tls
+    return {**shown, "tls.peers": tls.peers, "tls.clients": tls.clients}
+
+
+def security_settings(config: Config) -> dict[str, str]:
+    """Like ``shared_settings``, for operators only. Of a secret or path, only whether it is set."""
+    return {
+        "zookeeper.super_digest": "set" if config.zookeeper.super_digest else "not set",
+        "audit.file": "set" if config.audit.file else "not set",
+        "audit.reads": OPTIONS["audit.reads"].show(config.audit.reads),
+    }
+
+
+def attach(config: Config, node: Node, listener: ClientListener) -> None:
+    """Complete the node's diagnostics."""
+    limits, file_system = config.limits, kind_of(config.node.dir)
+    fixed = {
+        "settings": shared_settings(config),
+        "security": security_settings(config),
+        "file_system": file_system,
+        "is_remote": is_remote(file_system or ""),
+        "reserve_bytes": config.storage.reserve_bytes,
+        # A low open file limit reduces the limit in ``usage`` below the configured one.
+        "connections_configured": config.plain["limits.connections_max"],
+    }
+
+    def facts() -> dict[str, Any]:
+        usage = {
+            "connections": [listener.connections, limits.connections_max],
+            "quota": [node.store.machine.data_bytes, config.storage.quota_bytes],
+        }
+        if (per_address := limits.connections_per_address_max) < limits.connections_max:
+            hosts = Counter(conn.address.rpartition(":")[0] for conn in node.gateway.connections)
+            usage["connections_per_address"] = [max(hosts.values(), default=0), per_address]
+        files = [machine.open_descriptors(), machine.descriptors_max()]
+        return {**fixed, "usage": usage, "open_files": files}
+
+    node.inspector.process_facts = facts
+    node.inspector.refused_connections = lambda: listener.refused

@@ -1,0 +1,192 @@
+"""Serves the requests of ``coord doctor`` and ``coord top``.
+
+A server also fetches these reports from its peers, for clients that cannot reach every member. A
+peer sends its full report, and the server that the client is connected to filters it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+from coord.model import authorization
+from coord.model import requests as rq
+from coord.model.errors import BadArgumentsError, ConnectionLostError, CoordError
+from coord.model.histogram import Histogram
+from coord.node.gateway.sampler import READS, WRITES, Sampler
+from coord.node.gateway.traffic import LATENCY_BOUNDS_MS
+from coord.node.status import StatusSource, describe
+from coord.raft.types import NodeId
+from coord.store.log.log_writer import MeasuredLogWriter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.admin import Admin, Done
+    from coord.node.gateway.connection import Connection
+    from coord.store.log.log_writer import LogWriter
+
+BASELINE_MS: Final = 5 * 60_000
+"""Diagnostics cover the last one to two of these periods, so that a solved problem disappears."""
+REUSE_MS: Final = 1_000
+"""Measuring usage visits every session and connection, so it is done at most this often."""
+INTERVAL_MS_MAX: Final = 3_600_000
+
+
+class Inspected(StatusSource, Protocol):
+    """The components of a server that reports are read from."""
+
+    admin: Admin
+    log_writer: LogWriter
+
+
+class _Totals(NamedTuple):
+    """Counters since the server started."""
+
+    at_ms: int
+    log_writes: list[int]
+    loop_lag: list[int]
+    limit_hits: Counter[str]
+
+
+class Inspector:
+    """The diagnostics and activity reports of one server."""
+
+    def __init__(self, node: Inspected, jitter: Callable[[int], int]) -> None:
+        self.sampler = Sampler(node.gateway.traffic, node.clock, jitter)
+        self.process_facts: Callable[[], dict[str, Any]] = dict
+        """What only the process knows: settings, files and the client listener."""
+        self.refused_connections: Callable[[], int] = int
+        self._node = node
+        writer = node.log_writer
+        self._log_writes = (
+            writer.durations if isinstance(writer, MeasuredLogWriter) else Histogram(())
+        )
+        self._baselines = deque([self._totals()], maxlen=2)
+        self._measured: tuple[int, dict[str, Any]] | None = None
+        self._reports = {rq.DIAGNOSTICS: self._diagnostics, rq.ACTIVITY: self._activity}
+        for op, report in self._reports.items():
+            node.admin.register(op, self._call, report)
+
+    def take_baseline(self) -> None:
+        """Called every BASELINE_MS."""
+        self._baselines.append(self._totals())
+
+    def _call(self, conn: Connection, request: rq.Admin, done: Done) -> None:
+        node = self._node
+
+        def answer(outcome: list[Any] | CoordError) -> None:
+            done(outcome if isinstance(outcome, CoordError) else [self._visible(conn, outcome[0])])
+
+        server = NodeId(_integer(request.arguments, "server", node.id, 2**32))
+        interval_ms = _interval_ms(request.arguments)
+        if server == node.id:
+            answer(self._reports[request.op](request.arguments))
+        elif node.is_linked(server):
+            passed_on = rq.Admin(request.op, {"interval_ms": interval_ms})
+            node.admin.ask_member(conn, server, passed_on, answer)
+        else:
+            raise ConnectionLostError(f"server {node.id} is not connected to server {server}")
+
+    def _visible(self, conn: Connection, report: dict[str, Any]) -> dict[str, Any]:
+        who = authorization.session_viewer(
+            conn.identities_here, conn.address, self._node.settings.super_digest
+        )
+        if "paths" not in report:
+            return report if authorization.is_superuser(who) else {**report, "security": None}
+        paths = [row[0] for row in report["paths"]]
+        visible = authorization.visible_requested_paths(self._node.admin.reader, paths, who)
+        return {
+            **report,
+            "paths": [row for row in report["paths"] if row[0] in visible],
+            "clients": report["clients"] if authorization.may_see_clients(who) else None,
+            "is_filtered": not authorization.is_superuser(who),
+        }
+
+    # --- coord doctor ---------------------------------------------------------------------------
+
+    def _diagnostics(self, arguments: dict[str, Any]) -> list[Any]:
+        del arguments
+        node, before, now = self._node, self._baselines[0], self._totals()
+        if self._measured is None or now.at_ms - self._measured[0] >= REUSE_MS:
+            facts = self.process_facts()
+            self._measured = now.at_ms, {**facts, "usage": self._usage() | facts.get("usage", {})}
+        return [
+            {
+                **self._measured[1],
+                "status": describe(node).as_dict(),
+                "wall_ms": node.clock.wall_ms(),
+                "window_ms": now.at_ms - before.at_ms,
+                "log_writes": _in_ms(self._log_writes, _less(now.log_writes, before.log_writes)),
+                "loop_lag": _in_ms(node.gateway.slices.lag_s, _less(now.loop_lag, before.loop_lag)),
+                "limit_hits": dict(now.limit_hits - before.limit_hits),
+            }
+        ]
+
+    def _totals(self) -> _Totals:
+        gateway = self._node.gateway
+        hits = Counter(gateway.traffic.limits.counts, connections=self.refused_connections())
+        return _Totals(
+            self._node.clock.monotonic_ms(),
+            list(self._log_writes.counts),
+            list(gateway.slices.lag_s.counts),
+            hits,
+        )
+
+    def _usage(self) -> dict[str, list[int]]:
+        """[highest use, limit] by the name of the limit."""
+        node = self._node
+        settings, sessions = node.settings, node.store.machine.sessions
+        ephemerals = max((row.ephemerals for row in sessions), default=0)
+        watches = max(map(node.registry.count_of, node.gateway.connections), default=0)
+        return {
+            "sessions": [len(sessions), settings.sessions_max],
+            "ephemerals": [ephemerals, settings.ephemerals_per_session_max],
+            "watches": [watches, settings.watches_per_connection_max],
+        }
+
+    # --- coord top ------------------------------------------------------------------------------
+
+    def _activity(self, arguments: dict[str, Any]) -> list[Any]:
+        node = self._node
+        busiest = self.sampler.report(_interval_ms(arguments))
+        asked, lag = node.gateway.traffic.asked, node.gateway.slices.lag_s
+        return [
+            {
+                "status": describe(node).as_dict(),
+                "reads": sum(asked.get(kind, 0) for kind in READS),
+                "writes": sum(asked.get(kind, 0) for kind in WRITES),
+                "read_latency": self._latency(READS),
+                "write_latency": self._latency(WRITES),
+                "log_writes": _in_ms(self._log_writes, self._log_writes.counts),
+                "loop_lag": _in_ms(lag, lag.counts),
+                "sampled_ms": busiest.span_ms,
+                "paths": [[path, *counts] for path, counts in busiest.paths.items()],
+                "clients": [[*client, *counts] for client, counts in busiest.clients.items()],
+            }
+        ]
+
+    def _latency(self, kinds: frozenset[type]) -> list[list[Any]]:
+        timed = self._node.gateway.traffic.by_kind
+        rows = [timed[kind].counts for kind in kinds if kind in timed]
+        counts = [sum(row[at] for row in rows) for at in range(len(LATENCY_BOUNDS_MS) + 1)]
+        return [list(LATENCY_BOUNDS_MS), counts]
+
+
+def _in_ms(seconds: Histogram, counts: list[int]) -> list[list[Any]]:
+    return [[round(bound * 1_000, 3) for bound in seconds.bounds], list(counts)]
+
+
+def _less(now: list[int], before: list[int]) -> list[int]:
+    return [count - earlier for count, earlier in zip(now, before, strict=True)]
+
+
+def _interval_ms(arguments: dict[str, Any]) -> int:
+    return _integer(arguments, "interval_ms", 1_000, INTERVAL_MS_MAX)
+
+
+def _integer(arguments: dict[str, Any], name: str, default: int, highest: int) -> int:
+    value = arguments.get(name, default)
+    if type(value) is not int or not 1 <= value <= highest:
+        raise BadArgumentsError(f"{name} must be an integer from 1 to {highest}")
+    return value

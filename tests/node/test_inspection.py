@@ -1,0 +1,141 @@
+"""The diagnostics and activity requests, on a hand-driven node."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import ALL, Acl
+from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthError
+from coord.model.features import FEATURE_LEVEL
+from coord.node.gateway import sampler
+from tests.node.accounts import change, logged_in
+from tests.node.single import Peer, Single, create, get, put
+
+LOCAL = "127.0.0.1:5000"
+
+
+def _report(peer, op=rq.ACTIVITY, **arguments):
+    reply = peer.call(rq.Admin(op, arguments))
+    assert reply.code == 0, reply
+    return reply.body[0]
+
+
+def _paths(report):
+    return {path: (reads, writes) for path, reads, writes in report["paths"]}
+
+
+def test_requests_are_sampled_only_while_someone_asks():
+    """Without coord top, a request pays nothing and no path is remembered."""
+    single = Single()
+    client, watcher = single.client(), Peer(single, LOCAL)
+    client.call(create("/before"))
+    assert _report(watcher)["paths"] == []
+
+    client.call(get("/before"))
+    client.call(put("/before", b"x"))
+    client.call(rq.Multi((create("/a"),)))
+    single.pass_ms(500)
+
+    report = _report(watcher)
+    assert _paths(report) == {"/before": (1, 1), "/a": (0, 1)}
+    assert [(row[0], *row[3:]) for row in report["clients"]] == [("198.51.100.7:4000", 1, 2)]
+    assert (report["reads"], report["writes"], report["sampled_ms"]) == (1, 3, 500)
+    single.pass_ms(sampler.LINGER_MS + 2_000)
+    assert single.node.gateway.traffic.sample is None
+
+
+def test_heavy_load_is_estimated_from_few_samples():
+    """A periodic pattern does not bias the estimate, and distinct paths do not use up memory."""
+    single = Single()
+    client, watcher = single.client(), Peer(single, LOCAL)
+    _report(watcher, interval_ms=4_000)
+    conn = next(iter(single.node.gateway.attached.values()))
+    hot = (0, get("/hot"), 0, 0)
+    for batch in range(300):
+        cold = [(0, get(f"/cold/{batch}/{n}"), 0, 0) for n in range(250)]
+        items = [item for each in cold for item in (hot, hot, hot, each)]
+        single.node.gateway.traffic.sample(conn, items)
+        single.pass_ms(10)
+    del client
+
+    report = _report(watcher, interval_ms=4_000)
+
+    path, reads, _ = report["paths"][0]
+    assert path == "/hot"
+    assert reads * 1_000 / report["sampled_ms"] == pytest.approx(75_000, rel=0.1)
+    assert len(report["paths"]) == sampler.ROWS_MAX
+    assert len(single.node.inspector.sampler._samples) <= sampler.SAMPLES_KEPT
+
+
+def test_paths_and_clients_are_filtered_by_access():
+    """ACLs and roles hide paths, and a user with limited roles sees no other client."""
+    single = Single(feature_level=FEATURE_LEVEL)
+    operator = Peer(single, LOCAL)
+    operator.connect()
+    private = (Acl(ALL, "ip", "127.0.0.1"),)
+    for request in create("/app"), create("/other"), rq.Create("/private", b"", private, 0, 0):
+        assert operator.call(request).code == 0
+    operator.call(create("/private/name"))
+    change(operator, "add_role", role="app", grants=[["/app", "read"]])
+    change(operator, "add_user", name="ann", password="secret-of-ann", add_roles=["app"])
+    ann, anonymous = logged_in(single, b"ann:secret-of-ann"), Peer(single)
+    _report(operator)
+    everything = {"/app", "/other", "/private", "/private/name", "/private/missing"}
+    for path in everything:
+        operator.call(get(path))
+    single.pass_ms(200)
+
+    assert set(_paths(_report(operator))) == everything
+    assert set(_paths(_report(anonymous))) == {"/app", "/other"}
+    assert set(_paths(_report(ann))) == {"/app"}
+    assert _report(ann)["clients"] is None
+    assert _report(ann)["is_filtered"]
+
+
+def test_a_long_path_is_shortened():
+    """A sample's size is bounded, whatever the client sends."""
+    single = Single()
+    client, watcher = single.client(), Peer(single, LOCAL)
+    _report(watcher)
+    client.call(get("/" + "x" * 60_000))
+    single.pass_ms(200)
+
+    assert [len(path) for path in _paths(_report(watcher))] == [sampler.TEXT_CHARS_MAX + 1]
+
+
+def test_diagnostics_report_usage_and_forget_old_refusals():
+    """A limit that was hit once must not fail every later coord doctor."""
+    single = Single(sessions_max=1)
+    single.client().call(create("/a")._replace(mode=1))
+    refused, watcher = Peer(single), Peer(single)
+    assert refused.connect().code != 0
+
+    report = _report(watcher, rq.DIAGNOSTICS)
+    assert report["usage"]["sessions"] == [1, 1]
+    assert report["usage"]["ephemerals"][0] == 1
+    assert report["limit_hits"] == {"sessions": 1}
+    single.node.inspector.take_baseline()
+    assert _report(watcher, rq.DIAGNOSTICS)["limit_hits"] == {"sessions": 1}
+    single.node.inspector.take_baseline()
+    assert _report(watcher, rq.DIAGNOSTICS)["limit_hits"] == {}
+
+
+def test_security_settings_are_for_operators():
+    """An anonymous client does not learn whether it is audited."""
+    single = Single()
+    single.node.inspector.process_facts = lambda: {"security": {"audit.file": "set"}}
+
+    assert _report(Peer(single, LOCAL), rq.DIAGNOSTICS)["security"] == {"audit.file": "set"}
+    assert _report(Peer(single), rq.DIAGNOSTICS)["security"] is None
+
+
+@pytest.mark.parametrize("op", [rq.DIAGNOSTICS, rq.ACTIVITY])
+def test_bad_requests_are_refused(op):
+    """Malformed arguments, an unknown server and a missing login each get their error."""
+    peer = Peer(Single())
+    for arguments in {"server": "1"}, {"interval_ms": 0}, {"interval_ms": 2**60}:
+        assert peer.call(rq.Admin(op, arguments)).code == BadArgumentsError.code
+    assert peer.call(rq.Admin(op, {"server": 9})).code == ConnectionLostError.code
+    stranger = Peer(Single(feature_level=FEATURE_LEVEL, auth_required=True))
+    assert stranger.call(rq.Admin(op, {})).code == NoAuthError.code
