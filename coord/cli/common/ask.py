@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import ssl
 from collections.abc import Iterable, Sequence
@@ -36,6 +37,67 @@ def addresses_of(hosts: str) -> list[str]:
     return [str(host) for host in parse_connect_string(hosts).hosts]
 
 
+class Channel:
+    """A connection for one request at a time. It connects and logs in when needed."""
+
+    def __init__(
+        self, address: str, auth: Iterable[tuple[str, str]] = (), tls: ssl.SSLContext | None = None
+    ) -> None:
+        self.address = address
+        self._auth = tuple(auth)
+        self._tls = tls
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._codec, self._xids = ClientCodec(), count(1)
+
+    async def ask(
+        self, op: int, arguments: dict[str, Any] | None = None, *, anonymous: bool = False
+    ) -> tuple[Any, ...]:
+        """See :func:`ask`. After a timeout or a lost connection, the next request reconnects."""
+        try:
+            if self._streams is None:
+                await self._connect()
+            reply = await self._exchange(Admin(op, arguments or {}))
+        except BaseException:
+            self.close()
+            raise
+        if reply.code:
+            raise reply.error()
+        if not reply.body:
+            raise ProtocolError(f"{self.address} sent an empty reply")
+        if op == STATUS and reply.body[0].get("login_required") and not anonymous:
+            raise NoAuthError(LOGIN_REQUIRED)
+        return reply.body
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self._streams is not None:
+            self._streams[1].close()
+            self._streams = None
+
+    async def _connect(self) -> None:
+        host, port = parse_host(self.address)
+        try:
+            self._streams = await _open(host, port, self._tls)
+        except OSError as error:
+            raise ConnectionLostError(f"{self.address}: {_reason(error)}", definite=True) from error
+        self._codec, self._xids = ClientCodec(), count(1)
+        self._streams[1].write(OPENING)
+        for scheme, credential in self._auth:
+            reply = await self._exchange(Auth(scheme, credential.encode()))
+            if reply.code:
+                raise reply.error()
+
+    async def _exchange(self, request: Request) -> Reply:
+        assert self._streams is not None
+        (reader, writer), xid = self._streams, next(self._xids)
+        try:
+            writer.write(encode_request(xid, request))
+            return await _reply(reader, self._codec, xid, self.address)
+        except OSError as error:
+            text, refused = f"{self.address}: {_reason(error)}", isinstance(error, HandshakeError)
+            raise ConnectionLostError(text, definite=refused) from error
+
+
 async def ask(
     address: str,
     op: int,
@@ -51,36 +113,8 @@ async def ask(
     server gives without a login. Raises CoordError as the node answered it, ConnectionLostError if
     it did not.
     """
-    host, port = parse_host(address)
-    try:
-        reader, writer = await _open(host, port, tls)
-    except OSError as error:
-        raise ConnectionLostError(f"{address}: {_reason(error)}", definite=True) from error
-    codec, xids = ClientCodec(), count(1)
-
-    async def answer(request: Request) -> Reply:
-        xid = next(xids)
-        writer.write(encode_request(xid, request))
-        reply = await _reply(reader, codec, xid, address)
-        if reply.code:
-            raise reply.error()
-        return reply
-
-    try:
-        writer.write(OPENING)
-        for scheme, credential in auth:
-            await answer(Auth(scheme, credential.encode()))
-        reply = await answer(Admin(op, arguments or {}))
-    except OSError as error:
-        refused = isinstance(error, HandshakeError)
-        raise ConnectionLostError(f"{address}: {_reason(error)}", definite=refused) from error
-    finally:
-        writer.close()
-    if not reply.body:
-        raise ProtocolError(f"{address} sent an empty reply")
-    if op == STATUS and reply.body[0].get("login_required") and not anonymous:
-        raise NoAuthError(LOGIN_REQUIRED)
-    return reply.body
+    with contextlib.closing(Channel(address, auth, tls)) as channel:
+        return await channel.ask(op, arguments, anonymous=anonymous)
 
 
 async def _open(

@@ -1,0 +1,1 @@
+"""``coord doctor`` and ``coord top``: checks and live statistics over all servers."""

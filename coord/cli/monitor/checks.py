@@ -1,0 +1,433 @@
+"""The rules of ``coord doctor``: from the servers' reports to findings, without I/O."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from coord.cli.cluster import diagnosis, tls_report
+from coord.cli.common.output import elapsed, listed, moment
+from coord.cli.monitor.reports import Report
+from coord.model.histogram import quantile
+from coord.model.limits import MIB, SPACE_RESERVE_BYTES
+
+OK: Final = "ok"
+NOT_CHECKED: Final = "not-checked"
+WARNING: Final = "warning"
+CRITICAL: Final = "critical"
+LEVELS: Final = (OK, NOT_CHECKED, WARNING, CRITICAL)
+
+NEARLY: Final = 0.8
+LOG_WRITES_MIN: Final = 20
+TICKS_MIN: Final = 50
+OFFSET_MS_MAX: Final = 1_000
+DAY_MS: Final = 86_400_000
+FREE_BYTES_MIN: Final = 1_024 * MIB
+
+_LIMITS: Final = {
+    "connections": ("connections", "limits.connections_max"),
+    "connections_per_address": (
+        "connections from one address",
+        "limits.connections_per_address_max",
+    ),
+    "sessions": ("sessions", "limits.sessions_max"),
+    "ephemerals": ("ephemeral znodes in one session", "limits.ephemerals_per_session_max"),
+    "watches": ("watches on one connection", "limits.watches_per_connection_max"),
+}
+_SETTING_OF_HIT: Final = {name: key for name, (_, key) in _LIMITS.items()} | {
+    "connections": "limits.connections_max or limits.connections_per_address_max",
+    "request_bytes": "zookeeper.request_bytes_max",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The outcome of a check on ``servers``, or on the whole cluster if there are none."""
+
+    level: str
+    message: str
+    remedy: str = ""
+    servers: tuple[int, ...] = ()
+
+
+Results = Iterator[Result]
+Check = Callable[[Sequence[Report]], Results]
+
+
+def examine(reports: Sequence[Report], skipped: Sequence[str] = ()) -> dict[str, list[Result]]:
+    """Every check's results, worst first. Servers with the same result share one."""
+    found = {}
+    for name, check in CHECKS.items():
+        if name in skipped:
+            continue
+        merged: dict[Result, list[int]] = defaultdict(list)
+        for result in check(reports):
+            merged[replace(result, servers=())] += result.servers
+        results = [replace(result, servers=tuple(ids)) for result, ids in merged.items()]
+        results.sort(key=lambda result: -LEVELS.index(result.level))
+        found[name] = results or [Result(NOT_CHECKED, "no server answered")]
+    return found
+
+
+def servers_text(ids: Sequence[int]) -> str:
+    """As "server 1" or "servers 1 and 2"."""
+    return f"server{'s' * (len(ids) > 1)} {listed(ids)}"
+
+
+def _missing(report: Report) -> Result:
+    return Result(NOT_CHECKED, report.error if report.status else "no answer", "", (report.id,))
+
+
+def _each(rule: Callable[[Report], Results], *, needs_details: bool = True) -> Check:
+    """Apply a rule to every server that gave the data for it."""
+
+    def check(reports: Sequence[Report]) -> Results:
+        for report in reports:
+            if report.details if needs_details else report.status:
+                yield from (replace(result, servers=(report.id,)) for result in rule(report))
+            elif report.id:
+                yield _missing(report)
+
+    return check
+
+
+def _size(count: float) -> str:
+    return f"{count / 1_024 / MIB:.1f} GiB" if count >= 1_024 * MIB else f"{count / MIB:.1f} MiB"
+
+
+# --- the cluster --------------------------------------------------------------------------------
+
+
+def health(reports: Sequence[Report]) -> diagnosis.Diagnosis:
+    """The verdict of ``coord status``, without the alarms, which are checks of their own here."""
+    # The peer connections of a frozen process stay open for a while.
+    frozen = {report.id for report in reports if report.is_frozen}
+    views = [
+        replace(
+            view,
+            alarms=(),
+            members=tuple(
+                replace(it, reachable=False) if it.id in frozen else it for it in view.members
+            ),
+        )
+        for view in (report.view for report in reports)
+    ]
+    found = diagnosis.diagnose(views, believe_links=True)
+    if not found.serving:
+        return found
+    # A member that only its peers can reach is not a fault of the cluster. Assume that it is like
+    # the others; ``_members`` reports it as not checked.
+    model = max(views, key=lambda view: view.applied)
+    assumed = [
+        replace(model, id=server, role="leader" if server == found.leader else "follower")
+        for server in _connected_but_silent(reports)
+    ]
+    return diagnosis.diagnose(views + assumed, believe_links=True)
+
+
+def _connected_but_silent(reports: Sequence[Report]) -> list[int]:
+    linked = {member.id for it in reports for member in it.view.members if member.reachable}
+    return [it.id for it in reports if it.id in linked and not it.status and not it.is_frozen]
+
+
+def _members(reports: Sequence[Report]) -> Results:
+    found, silent = health(reports), _connected_but_silent(reports)
+    if not found.healthy:
+        message = "; ".join([found.headline, *found.reasons])
+        yield Result(WARNING if found.serving else CRITICAL, message, "; ".join(found.advice))
+    elif not silent:
+        yield Result(OK, found.headline)
+    if not found.serving:
+        return
+    answered = {report.id for report in reports if report.status}
+    for report in reports:
+        if report.id in silent:
+            message = f"connected to the cluster, but no answer at {report.address}: {report.error}"
+            remedy = "list an address of this server that works from here in --hosts"
+            yield Result(NOT_CHECKED, message, remedy, (report.id,))
+        elif report.is_frozen:
+            message = f"connected to its peers, but {report.error}"
+            remedy = "check whether the process is stopped, swapping or overloaded"
+            yield Result(WARNING, message, remedy, (report.id,))
+        elif not report.id:
+            yield Result(
+                WARNING, f"{report.address}: {report.error}", "check this entry of --hosts"
+            )
+        for member in report.view.members:
+            if member.id in answered and not member.reachable and member.error:
+                message = f"cannot connect to server {member.id}: {member.error}"
+                remedy = f"check the network path to {member.peer} and both servers' logs"
+                yield Result(WARNING, message, remedy, (report.id,))
+
+
+def _voters(reports: Sequence[Report]) -> Results:
+    members = diagnosis.members_of([report.view for report in reports])
+    count = sum(member.voter for member in members)
+    if not count:
+        yield Result(NOT_CHECKED, "no server knows the membership")
+    elif count % 2:
+        yield Result(OK, f"{count} voter{'s' * (count > 1)}, of which {count // 2} may fail")
+    else:
+        message = f"{count} voters tolerate no more failures than {count - 1}"
+        yield Result(WARNING, message, "add or remove a voter with `coord member`")
+
+
+def _alarms(report: Report) -> Results:
+    status, found = report.status, []
+    if status.get("digest_alarm"):
+        remedy = "run `coord digest`, and see docs/operations/recovery.md"
+        found.append(Result(CRITICAL, "its data differs from the other replicas", remedy))
+    if not status.get("writes_allowed", True):
+        remedy = "free disk space, delete znodes or raise storage.quota_bytes"
+        found.append(Result(CRITICAL, "writes are refused: the disk or the quota is full", remedy))
+    if error := status.get("last_snapshot_error"):
+        remedy = "fix the cause, then run `coord snapshot` on this server"
+        found.append(Result(WARNING, f"the last snapshot failed: {error}", remedy))
+    yield from found or [Result(OK, "none")]
+
+
+def _differences(values: Mapping[int, str]) -> str:
+    """Which server has which value; empty if they agree."""
+    groups: dict[str, list[int]] = defaultdict(list)
+    for server, value in values.items():
+        groups[value].append(server)
+    texts = [f"{value or 'empty'} on {servers_text(ids)}" for value, ids in groups.items()]
+    return "; ".join(texts) if len(texts) > 1 else ""
+
+
+def _versions(reports: Sequence[Report]) -> Results:
+    yield from (_missing(report) for report in reports if report.id and not report.status)
+    versions = {report.id: report.view.version for report in reports if report.status}
+    if text := _differences(versions):
+        yield Result(WARNING, text, "finish the rolling upgrade: see docs/operations/upgrade.md")
+    elif versions:
+        yield Result(OK, next(iter(versions.values())), "", tuple(versions))
+
+
+def _settings(reports: Sequence[Report]) -> Results:
+    yield from (_missing(report) for report in reports if report.id and not report.details)
+    told = {report.id: report.details for report in reports if "settings" in report.details}
+    if len(told) < 2:
+        if len([report for report in reports if report.id]) == 1 and told:
+            yield Result(OK, "there is only one server")
+        elif any(report.details for report in reports):
+            yield Result(NOT_CHECKED, "fewer than two servers reported their settings")
+        return
+    if any(details["security"] is None for details in told.values()):
+        remedy = "log in as an operator to compare them"
+        yield Result(NOT_CHECKED, "the audit and superuser settings are hidden", remedy)
+    values: dict[str, dict[int, str]] = defaultdict(dict)
+    for server, details in told.items():
+        for key, value in (details["settings"] | (details["security"] or {})).items():
+            values[key][server] = value
+    differing = {key: text for key in sorted(values) if (text := _differences(values[key]))}
+    for key, text in differing.items():
+        remedy = "use the same value on every server, and restart them one at a time"
+        yield Result(WARNING, f"{key} is {text}", remedy)
+    if not differing:
+        yield Result(OK, f"{len(values)} settings are equal", "", tuple(told))
+
+
+def _clocks(reports: Sequence[Report]) -> Results:
+    """A server read its clock at some time during the round trip, which bounds its offset."""
+    yield from (_missing(report) for report in reports if report.id and not report.details)
+    upper = {it.id: it.details["wall_ms"] - it.sent_ms for it in reports if it.details}
+    lower = {it.id: upper[it.id] - it.round_trip_ms for it in reports if it.details}
+    if not upper:
+        return
+    offsets = "; ".join(
+        f"server {server} {(lower[server] + upper[server]) / 2_000:+z.1f} s" for server in upper
+    )
+    why = "with NTP: token and certificate expiry, schedules and timestamps depend on it"
+    if max(lower.values()) - min(upper.values()) > OFFSET_MS_MAX:
+        message = f"the servers' clocks differ; relative to this host: {offsets}"
+        yield Result(WARNING, message, f"synchronize every server's clock {why}")
+    elif min(lower.values()) > OFFSET_MS_MAX or max(upper.values()) < -OFFSET_MS_MAX:
+        message = f"the servers' clocks differ from this host's: {offsets}"
+        yield Result(WARNING, message, f"synchronize this host's clock and the servers' {why}")
+    elif (spread_ms := max(upper.values()) - min(lower.values())) > OFFSET_MS_MAX:
+        yield Result(NOT_CHECKED, "the round trip is too slow to tell whether the clocks agree")
+    else:
+        yield Result(OK, f"within {elapsed(max(1, spread_ms))} of each other", "", tuple(upper))
+
+
+# --- each server --------------------------------------------------------------------------------
+
+
+def _slower_than(histogram: Sequence[Sequence[Any]], bound_ms: float) -> int:
+    bounds, counts = histogram
+    return int(sum(counts[sum(bound <= bound_ms for bound in bounds) :]))
+
+
+def _window(report: Report) -> str:
+    return f"in the last {elapsed(report.details['window_ms'])}"
+
+
+def lacks_log_writes(report: Report) -> bool:
+    """Whether the server has written too little lately to judge its disk."""
+    return bool(report.details) and sum(report.details["log_writes"][1]) < LOG_WRITES_MIN
+
+
+def _disk_latency(report: Report) -> Results:
+    histogram = report.details["log_writes"]
+    total = sum(histogram[1])
+    if lacks_log_writes(report):
+        yield Result(NOT_CHECKED, f"fewer than {LOG_WRITES_MIN} recent log writes")
+        return
+    for bound_ms, allowed in (50, max(2, total / 100)), (10, total / 2):
+        if (slow := _slower_than(histogram, bound_ms)) > allowed:
+            message = f"{slow} of {total} log writes took over {bound_ms} ms {_window(report)}"
+            remedy = "put the data directory on a local SSD that no other busy process uses"
+            yield Result(WARNING, message, remedy)
+            return
+    yield Result(OK, f"median log write within {quantile(histogram[0], histogram[1], 0.5):g} ms")
+
+
+def _event_loop(report: Report) -> Results:
+    histogram = report.details["loop_lag"]
+    total = sum(histogram[1])
+    # A stall is one late tick however long it lasts, and one is enough to cause an election.
+    for bound_ms, allowed in (400, 0), (100, max(2, total / 100)):
+        if (late := _slower_than(histogram, bound_ms)) > allowed:
+            message = f"{late} of {total} ticks ran over {bound_ms} ms late {_window(report)}"
+            remedy = (
+                "check for CPU contention, CPU limits and swapping, and look for 'slow time slice'"
+                " in the log"
+            )
+            yield Result(WARNING, message, remedy)
+            return
+    if total < TICKS_MIN:
+        yield Result(NOT_CHECKED, "the server has just started")
+    else:
+        yield Result(OK, "no stalls lately")
+
+
+def _disk_space(report: Report) -> Results:
+    disk = report.status.get("disk")
+    if not disk or not report.view.members:
+        yield Result(NOT_CHECKED, "the server has not joined a cluster")
+        return
+    reserve = report.details.get("reserve_bytes", SPACE_RESERVE_BYTES)
+    # Room for a new snapshot, and for one received from the leader.
+    wanted = max(FREE_BYTES_MIN, 2 * disk["tree"] + 2 * reserve)
+    message = f"{_size(disk['free'])} free"
+    if disk["free"] >= wanted:
+        yield Result(OK, message)
+    else:
+        remedy = f"free space or enlarge the volume, so that at least {_size(wanted)} is free"
+        yield Result(CRITICAL if disk["free"] < reserve else WARNING, message, remedy)
+
+
+def _quota(report: Report) -> Results:
+    if "quota" not in report.details["usage"]:
+        yield Result(NOT_CHECKED, "the server does not report its quota")
+        return
+    used, quota = report.details["usage"]["quota"]
+    message = f"{_size(used)} of {_size(quota)} used"
+    if used < NEARLY * quota:
+        yield Result(OK, message)
+    else:
+        remedy = "delete znodes, or raise storage.quota_bytes on every server"
+        yield Result(CRITICAL if used >= quota else WARNING, message, remedy)
+
+
+def _file_system(report: Report) -> Results:
+    kind = report.details.get("file_system")
+    remedy = "move the data directory to a local disk: see docs/operations/membership.md"
+    if not kind:
+        yield Result(NOT_CHECKED, "the operating system does not name the file system")
+    elif kind in ("tmpfs", "ramfs"):
+        yield Result(CRITICAL, f"the data is on {kind}: restarting the host erases it", remedy)
+    elif report.details["is_remote"]:
+        yield Result(
+            WARNING, f"the data is on {kind}, where fsync and locks are unreliable", remedy
+        )
+    else:
+        yield Result(OK, kind)
+
+
+def _open_files(report: Report) -> Results:
+    details = report.details
+    used, limit = details.get("open_files", (None, None))
+    remedy = "raise the limit (LimitNOFILE in systemd, ulimits in Compose, ulimit -n) and restart"
+    _, accepted = details["usage"].get("connections", (0, 0))
+    if accepted < (configured := details.get("connections_configured", 0)):
+        message = f"the limit of {limit} open files allows {accepted} of {configured} connections"
+        yield Result(WARNING, message, f"{remedy}, or lower limits.connections_max")
+    elif used is None:
+        yield Result(NOT_CHECKED, "the server cannot count its open files")
+    elif limit is not None and used >= NEARLY * limit:
+        yield Result(WARNING, f"{used} of {limit} files are open", remedy)
+    else:
+        yield Result(OK, f"under {NEARLY:.0%} of {limit}" if limit else "unlimited")
+
+
+def _limits(report: Report) -> Results:
+    usage = report.details["usage"]
+    found = [
+        Result(
+            CRITICAL if used >= limit else WARNING,
+            f"{used} of {limit} {_LIMITS[name][0]}",
+            f"check the clients for a leak, or raise {_LIMITS[name][1]}",
+        )
+        for name, (used, limit) in usage.items()
+        if name in _LIMITS and used >= NEARLY * limit
+    ]
+    yield from found or [Result(OK, f"all under {NEARLY:.0%}")]
+
+
+def _limit_hits(report: Report) -> Results:
+    hits = report.details["limit_hits"]
+    for name, count in sorted(hits.items()):
+        line = "too many connections" if name == "connections" else "a request exceeded a limit"
+        remedy = f"find the client in the log ('{line}')"
+        if name in _SETTING_OF_HIT:
+            remedy += f", or raise {_SETTING_OF_HIT[name]}"
+        message = f"{count} refused by the {name} limit {_window(report)}"
+        yield Result(WARNING, message, remedy)
+    if not hits:
+        yield Result(OK, "none lately")
+
+
+def _certificates(report: Report) -> Results:
+    tls = report.status.get("tls")
+    if not report.view.members and not tls:
+        yield Result(NOT_CHECKED, "the server has not joined a cluster")
+        return
+    if not tls:
+        yield Result(OK, "TLS is off")
+        return
+    found = []
+    for name, at_ms in ("certificate", tls["expires_ms"]), ("CA", tls["ca_expires_ms"]):
+        if at_ms is not None and (left_ms := at_ms - report.sent_ms) < tls_report.WARNING_S * 1_000:
+            message = (
+                f"the {name} {'expires' if left_ms > 0 else 'expired'} at {moment(at_ms)[:16]} UTC"
+            )
+            remedy = f"renew the {name}: see docs/operations/security.md"
+            found.append(Result(CRITICAL if left_ms < 2 * DAY_MS else WARNING, message, remedy))
+    if tls["reload_error"]:
+        message = f"cannot load the new certificate files: {tls['reload_error']}"
+        found.append(Result(WARNING, message, "fix the files before the server restarts"))
+    first_ms = min(tls["expires_ms"], tls["ca_expires_ms"] or tls["expires_ms"])
+    yield from found or [Result(OK, f"valid until {moment(first_ms)[:10]}")]
+
+
+CHECKS: Final[dict[str, Check]] = {
+    "members": _members,
+    "voters": _voters,
+    "alarms": _each(_alarms, needs_details=False),
+    "versions": _versions,
+    "settings": _settings,
+    "clocks": _clocks,
+    "certificates": _each(_certificates, needs_details=False),
+    "disk-latency": _each(_disk_latency),
+    "disk-space": _each(_disk_space, needs_details=False),
+    "file-system": _each(_file_system),
+    "quota": _each(_quota),
+    "event-loop": _each(_event_loop),
+    "open-files": _each(_open_files),
+    "limits": _each(_limits),
+    "limit-hits": _each(_limit_hits),
+}

@@ -1,0 +1,150 @@
+"""``coord doctor``: collect the servers' diagnostics, apply the checks and print the results."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import sys
+import textwrap
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, replace
+from typing import Final
+
+import click
+
+from coord.cli.common import context, exits, output
+from coord.cli.common.context import Opener, Target
+from coord.cli.monitor import checks
+from coord.cli.monitor.checks import CRITICAL, LEVELS, NOT_CHECKED, OK, WARNING, Result
+from coord.cli.monitor.poller import Poller
+from coord.cli.monitor.reports import Report
+from coord.model.errors import CoordError
+from coord.model.requests import DIAGNOSTICS
+from coord.model.text import printable
+
+PROBE_S: Final = 3.0
+_COLOURS: Final = {
+    OK: output.GOOD, NOT_CHECKED: None, WARNING: output.DOUBTFUL, CRITICAL: output.BAD
+}  # fmt: skip
+_LEVEL_COLUMNS: Final = 13
+_NAME_COLUMNS: Final = 14
+
+
+@click.command("doctor")
+@click.option(
+    "--fail-on",
+    type=click.Choice(LEVELS[1:]),
+    default=WARNING,
+    show_default=True,
+    help="Exit with 1 if a result is at least this severe.",
+)
+@click.option(
+    "--skip",
+    type=click.Choice(list(checks.CHECKS)),
+    multiple=True,
+    metavar="CHECK",
+    help=f"Leave out a check; may be repeated. The checks are {', '.join(checks.CHECKS)}.",
+)
+@click.option("-q", "--quiet", is_flag=True, help="Print only the results that reach --fail-on.")
+@context.data_options
+def doctor_command(target: Target, fail_on: str, skip: Sequence[str], *, quiet: bool) -> None:
+    """Check every server for problems, and suggest a remedy for each.
+
+    One reachable server is enough: it fetches the reports of the others. On an idle cluster, a few
+    sessions are opened and closed to time the disks. No znode is changed.
+
+    Exits with 1 if there are findings, and with 69 if the cluster has no quorum or is unreachable.
+    """
+    opener = None if "disk-latency" in skip else context.opener()
+    reports = context.run(_collect(target, opener))
+    results = checks.examine(reports, skip)
+    worst = max(
+        (it.level for each in results.values() for it in each), key=LEVELS.index, default=OK
+    )
+    if quiet:
+        results = {
+            name: [it for it in each if LEVELS.index(it.level) >= LEVELS.index(fail_on)]
+            for name, each in results.items()
+        }
+    if target.as_json:
+        output.json_line({
+            "level": worst,
+            "servers": [
+                {"id": it.id or None, "address": it.address, "via": it.via or None,
+                 "error": it.error or None}
+                for it in reports
+            ],
+            "results": [{"check": name, **asdict(it)} for name in results for it in results[name]],
+        })  # fmt: skip
+    else:
+        _show(results, [report.id for report in reports if report.id])
+        if not quiet:
+            output.echo("")
+            output.echo(_summary(results))
+    if not checks.health(reports).serving:
+        click.get_current_context().exit(exits.UNAVAILABLE)
+    if LEVELS.index(worst) >= LEVELS.index(fail_on):
+        click.get_current_context().exit(exits.REFUSED)
+
+
+async def _collect(target: Target, opener: Opener | None) -> list[Report]:
+    with contextlib.closing(Poller(target, DIAGNOSTICS)) as poller:
+        reports = await poller.poll()
+        if opener and any(map(checks.lacks_log_writes, reports)) and checks.health(reports).serving:
+            await _write_to_log(target, opener, reports)
+        # The first round included connecting and logging in, which would blur the clock offsets.
+        # Asking all servers at once also makes their log positions comparable.
+        return list(await asyncio.gather(*map(poller.again, reports)))
+
+
+async def _write_to_log(target: Target, opener: Opener, reports: Sequence[Report]) -> None:
+    """Opening and closing a session makes every server sync its log twice, and needs no ACL."""
+    address = next(report.address for report in reports if report.status and not report.via)
+    # If this fails, the disk latency is reported as not checked.
+    with contextlib.suppress(CoordError, TimeoutError):
+        async with asyncio.timeout(min(target.timeout_s, PROBE_S)):
+            for _ in range(checks.LOG_WRITES_MIN * 3 // 4):
+                async with opener(replace(target, hosts=address)):
+                    pass
+
+
+def _show(results: Mapping[str, Sequence[Result]], everyone: Sequence[int]) -> None:
+    for name, each in results.items():
+        for result in each:
+            is_general = not result.servers or (
+                result.level == OK and list(result.servers) == everyone
+            )
+            about = "" if is_general else f"{checks.servers_text(result.servers)}: "
+            lines = _wrapped(about + result.message, "")
+            if result.remedy:
+                lines += _wrapped(f"→ {result.remedy}", "  ")
+            level = result.level.replace("-", " ").ljust(_LEVEL_COLUMNS)
+            click.echo(
+                f"{output.styled(level, _COLOURS[result.level])}{name:{_NAME_COLUMNS}}{lines[0]}"
+            )
+            for line in lines[1:]:
+                click.echo(" " * (_LEVEL_COLUMNS + _NAME_COLUMNS) + line)
+
+
+def _wrapped(text: str, indent: str) -> list[str]:
+    """Escaped lines. A pipe gets whole lines, for grep."""
+    if not sys.stdout.isatty():
+        return [printable(text)]
+    width = max(30, shutil.get_terminal_size().columns - _LEVEL_COLUMNS - _NAME_COLUMNS)
+    return textwrap.wrap(
+        printable(text), width, subsequent_indent=indent, break_on_hyphens=False
+    ) or [""]
+
+
+def _summary(results: Mapping[str, Sequence[Result]]) -> str:
+    """Each check counts once, under its worst result."""
+    levels = [each[0].level for each in results.values()]
+    names = {
+        CRITICAL: "critical",
+        WARNING: "with warnings",
+        NOT_CHECKED: "incomplete",
+        OK: "passed",
+    }
+    counts = [f"{levels.count(level)} {name}" for level, name in names.items() if level in levels]
+    return f"{len(levels)} checks: {', '.join(counts)}"

@@ -1,0 +1,131 @@
+"""Collects a report from every member, also from those that this host cannot connect to."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from coord.cli.cluster import diagnosis
+from coord.cli.cluster.diagnosis import MemberView
+from coord.cli.common import ask
+from coord.cli.common.context import Target
+from coord.cli.monitor.reports import Report
+from coord.model.errors import (
+    AuthFailedError,
+    ConnectionLostError,
+    CoordError,
+    NoAuthError,
+    UnimplementedError,
+)
+from coord.model.requests import STATUS
+
+PATIENCE_S: Final = 2.0
+"""How long one server may take before it counts as down."""
+TOO_OLD: Final = "not reported by this version of the server"
+
+
+class Poller:
+    """Keeps its connections open, so that polling does not repeat handshakes and logins."""
+
+    def __init__(self, target: Target, op: int, arguments: dict[str, Any] | None = None) -> None:
+        self._target = target
+        self._op = op
+        self._arguments = arguments or {}
+        self._patience_s = min(target.timeout_s, PATIENCE_S)
+        self._named = list(dict.fromkeys(ask.addresses_of(target.hosts)))
+        self._channels: dict[tuple[str, int], ask.Channel] = {}
+        self._ids: dict[str, int] = {}
+        """The server that last answered at each named address."""
+        self._members: Sequence[MemberView] = ()
+        """Remembered, so that the others are still found when every named server is down."""
+        self._cluster = ""
+
+    def close(self) -> None:
+        """Close all connections."""
+        for channel in self._channels.values():
+            channel.close()
+
+    async def poll(self) -> list[Report]:
+        """One report per server, by id. Raises ConfigError if the named servers span clusters."""
+        named = await asyncio.gather(*map(self._fetch, self._named))
+        up = {report.id: report for report in named if report.status}
+        views = [report.view for report in named if report.status]
+        diagnosis.require_one_cluster(views)
+        self._ids.update({report.address: report.id for report in named if report.status})
+        self._members = diagnosis.members_of(views) or self._members
+        self._cluster = next((view.cluster for view in views if view.cluster), self._cluster)
+        ids = {member.client: member.id for member in self._members} | self._ids
+        failed = [replace(it, id=ids.get(it.address, 0)) for it in named if not it.status]
+        known = {report.id: report for report in failed if report.id}
+        others = await asyncio.gather(*(
+            self._find(member, list(up.values()), known.get(member.id))
+            for member in self._members
+            if member.id not in up
+        ))  # fmt: skip
+        found = known | up | {report.id: report for report in others}
+        return [*(found[server] for server in sorted(found)), *(it for it in failed if not it.id)]
+
+    async def again(self, report: Report) -> Report:
+        """A new report by the same route, or the old one if that fails."""
+        if not report.status:
+            return report
+        new = await self._fetch(report.via or report.address, report.id if report.via else 0)
+        return replace(new, address=report.address, via=report.via) if new.status else report
+
+    async def _find(self, member: MemberView, up: list[Report], failed: Report | None) -> Report:
+        """Prefer a peer link: advertised addresses often work only inside a container network."""
+        for relay in up:
+            is_linked = any(it.id == member.id and it.reachable for it in relay.view.members)
+            if relay.details and is_linked:
+                report = await self._fetch(relay.address, member.id)
+                if report.status or report.has_timed_out:
+                    return replace(report, id=member.id, address=member.client, via=relay.address)
+                break
+        if failed is not None or not member.client:
+            return failed or Report("", member.id, error="it advertises no client address")
+        report = await self._fetch(member.client)
+        if report.status and (
+            report.id != member.id or report.view.cluster not in ("", self._cluster)
+        ):
+            return Report(member.client, member.id, error="another server answers at this address")
+        return replace(report, id=member.id)
+
+    async def _fetch(self, address: str, server: int = 0) -> Report:
+        """Ask ``address`` for its own report, or for that of ``server``."""
+        if (address, server) not in self._channels:
+            target = self._target
+            self._channels[address, server] = ask.Channel(address, target.auth, target.tls)
+        channel = self._channels[address, server]
+        try:
+            async with asyncio.timeout(self._patience_s):
+                try:
+                    return await self._request(channel, server)
+                except ConnectionLostError as error:
+                    if error.definite:
+                        raise
+                    # A server closes idle connections, and those of a long interval are idle.
+                    return await self._request(channel, server)
+        except TimeoutError:
+            error_text = f"no answer within {self._patience_s:g} s"
+            return Report(address, error=error_text, has_timed_out=True)
+        except CoordError as error:
+            return Report(address, error=str(error).removeprefix(f"{address}: "))
+
+    async def _request(self, channel: ask.Channel, server: int) -> Report:
+        arguments = {**self._arguments, "server": server} if server else self._arguments
+        sent_ms, began_s = time.time() * 1_000, time.monotonic()
+        try:
+            details, why = (await channel.ask(self._op, arguments))[0], ""
+            status = details["status"]
+        except (ConnectionLostError, NoAuthError, AuthFailedError):
+            raise
+        except CoordError as error:
+            if server:
+                raise
+            details, why = {}, TOO_OLD if isinstance(error, UnimplementedError) else str(error)
+            status = (await channel.ask(STATUS))[0]
+        took_ms = (time.monotonic() - began_s) * 1_000
+        return Report(channel.address, status["node"], status, details, why, "", sent_ms, took_ms)

@@ -1,0 +1,40 @@
+"""One server's answer to a diagnostics or activity request."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from coord.cli.cluster.diagnosis import NodeView
+from coord.cli.common.ask import Answer
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """``status`` is empty if the server did not answer, and ``details`` if it gave only its status.
+    ``error`` then says why."""
+
+    address: str
+    id: int = 0
+    """0 for an address that did not answer and is not known as a member's."""
+    status: Mapping[str, Any] = field(default_factory=dict)
+    details: Mapping[str, Any] = field(default_factory=dict)
+    error: str = ""
+    via: str = ""
+    """The address of the server that fetched the report; empty if it came directly."""
+    sent_ms: float = 0
+    """This host's wall clock when the request was sent."""
+    round_trip_ms: float = 0
+    has_timed_out: bool = False
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether it failed to answer even a peer that is connected to it."""
+        return self.has_timed_out and bool(self.via)
+
+    @property
+    def view(self) -> NodeView:
+        """The status in the form that ``diagnosis`` takes."""
+        body = (dict(self.status),) if self.status else None
+        return NodeView.of(Answer(self.address, body, self.error))

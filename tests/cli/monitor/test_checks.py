@@ -1,0 +1,153 @@
+"""The rules of coord doctor."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.cli.monitor.checks import CHECKS, CRITICAL, DAY_MS, NOT_CHECKED, OK, WARNING, examine
+from coord.cli.monitor.reports import Report
+from tests.cli.monitor.reports import BOUNDS, GIB, NOW_MS, old, report, status_of
+
+
+def _problems(*reports):
+    return [(name, it) for name, each in examine(reports).items() for it in each if it.level != OK]
+
+
+def _tls(days, ca_days=1_000, error=""):
+    expiries = {"expires_ms": NOW_MS + days * DAY_MS, "ca_expires_ms": NOW_MS + ca_days * DAY_MS}
+    return {"status": status_of(3, tls={**expiries, "reload_error": error})}
+
+
+def _disk(free, tree=0):
+    return {"status": status_of(3, disk={"tree": tree, "free": free})}
+
+
+def _usage(**usage):
+    return {"usage": {"connections": [5, 10_000], "quota": [0, GIB], **usage}}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {},
+        _tls(15),
+        _usage(sessions=[79, 100], a_later_limit=[1, 1]),
+        {"wall_ms": NOW_MS + 900},
+        {"log_writes": (BOUNDS, [30, 0, 0, 2, 0, 0])},
+        {"settings": {"raft.heartbeat_ms": "100ms", "limits.only_in_a_later_version": "1"}},
+    ],
+)
+def test_a_healthy_cluster_passes_every_check(changes):
+    """Values just inside a threshold, and keys of later versions, are no findings."""
+    assert _problems(report(1), report(2), report(3, **changes)) == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "check", "level", "text"),
+    [
+        ({"log_writes": (BOUNDS, [980, 0, 0, 20, 0, 0])}, "disk-latency", WARNING, "20 of 1000"),
+        ({"log_writes": (BOUNDS, [40, 0, 60, 0, 0, 0])}, "disk-latency", WARNING, "over 10 ms"),
+        ({"log_writes": (BOUNDS, [3, 0, 0, 0, 0, 0])}, "disk-latency", NOT_CHECKED, "fewer"),
+        ({"loop_lag": (BOUNDS, [9_000, 0, 0, 0, 0, 1])}, "event-loop", WARNING, "over 400 ms"),
+        ({"loop_lag": (BOUNDS, [900, 0, 0, 0, 20, 0])}, "event-loop", WARNING, "over 100 ms"),
+        ({"open_files": [9_000, 10_512]}, "open-files", WARNING, "9000 of 10512"),
+        ({"open_files": [None, 10_512]}, "open-files", NOT_CHECKED, "cannot count"),
+        (_usage(connections=[1, 512]), "open-files", WARNING, "512 of 10000 connections"),
+        ({"wall_ms": NOW_MS - 5_000}, "clocks", WARNING, "server 3 -5.0 s"),
+        ({"wall_ms": NOW_MS + 1_500, "round_trip_ms": 1_900}, "clocks", NOT_CHECKED, "too slow"),
+        (_tls(13), "certificates", WARNING, "the certificate expires"),
+        (_tls(-1), "certificates", CRITICAL, "the certificate expired"),
+        (_tls(100, ca_days=1), "certificates", CRITICAL, "the CA expires"),
+        (_tls(100, error="bad key"), "certificates", WARNING, "bad key"),
+        (_disk(GIB // 2), "disk-space", WARNING, "512.0 MiB free"),
+        (_disk(5 * GIB, tree=3 * GIB), "disk-space", WARNING, "5.0 GiB free"),
+        (_disk(2**20), "disk-space", CRITICAL, "1.0 MiB free"),
+        (_usage(quota=[0.9 * GIB, GIB]), "quota", WARNING, "of 1.0 GiB"),
+        (_usage(quota=[GIB, GIB]), "quota", CRITICAL, "of 1.0 GiB"),
+        (_usage(sessions=[80, 100]), "limits", WARNING, "80 of 100 sessions"),
+        (_usage(watches=[100, 100]), "limits", CRITICAL, "100 of 100 watches"),
+        ({"limit_hits": {"path": 4}}, "limit-hits", WARNING, "4 refused by the path limit"),
+        ({"file_system": "tmpfs"}, "file-system", CRITICAL, "erases"),
+        ({"file_system": "nfs", "is_remote": True}, "file-system", WARNING, "nfs"),
+        ({"file_system": None}, "file-system", NOT_CHECKED, "does not name"),
+        ({"settings": {"raft.heartbeat_ms": "50ms"}}, "settings", WARNING, "50ms on server 3"),
+        ({"security": {"audit.file": "not set"}}, "settings", WARNING, "set on servers 1 and 2"),
+        ({"security": None}, "settings", NOT_CHECKED, "hidden"),
+        ({"status": status_of(3, version="0.3.0")}, "versions", WARNING, "0.3.0 on server 3"),
+        ({"status": status_of(3, digest_alarm=True)}, "alarms", CRITICAL, "differs"),
+        ({"status": status_of(3, writes_allowed=False)}, "alarms", CRITICAL, "refused"),
+        ({"status": status_of(3, applied_term=1)}, "members", WARNING, "catching up"),
+    ],
+)
+def test_one_fault_gives_one_result(changes, check, level, text):
+    """Each fault is reported by its own check alone, and a finding has a remedy."""
+    ((name, result),) = _problems(report(1), report(2), report(3, **changes))
+
+    assert (name, result.level) == (check, level)
+    assert text in result.message
+    assert result.servers in ((), (3,))
+    assert result.remedy or level == NOT_CHECKED
+
+
+def test_this_hosts_clock_is_not_blamed_on_one_server():
+    """Servers that agree with each other are compared with the host as a group."""
+    ((_, result),) = _problems(*(report(n, sent_ms=NOW_MS + 60_000) for n in (1, 2, 3)))
+
+    assert "differ from this host's" in result.message
+
+
+def test_an_even_number_of_voters_is_a_warning():
+    """Learners and observers do not count."""
+    assert [name for name, _ in _problems(*(report(n, status_of(n, 2)) for n in (1, 2)))] == [
+        "voters"
+    ]
+    statuses = [status_of(n, 4) for n in (1, 2, 3, 4)]
+    for status in statuses:
+        status["members"][3]["role"] = "learner"
+    assert _problems(*(report(it["node"], it) for it in statuses)) == []
+
+
+def test_old_servers_pass_only_what_their_status_shows():
+    """Everything else is not checked."""
+    results = examine([old(1), old(2), old(3)])
+
+    passed = {name for name, each in results.items() if {it.level for it in each} == {OK}}
+    assert passed == {"members", "voters", "alarms", "versions", "certificates", "disk-space"}
+    assert {it.level for name in CHECKS.keys() - passed for it in results[name]} == {NOT_CHECKED}
+
+
+def test_a_member_that_only_its_peers_reach_is_not_a_finding():
+    """As for a 0.1.0 compose cluster seen from the host."""
+    hidden = [Report(f"n{n}:2181", n, error="Name or service not known") for n in (2, 3)]
+
+    assert {it.level for _, it in _problems(old(1), *hidden)} == {NOT_CHECKED}
+
+
+def test_a_dead_member_is_a_finding_and_passes_nothing():
+    """Every check of a server names it as not checked."""
+    up = [report(n, status_of(n, down=[3])) for n in (1, 2)]
+
+    results = examine([*up, Report("n3:2181", 3, error="Connection refused")])
+
+    assert [it.level for it in results.pop("members")] == [WARNING]
+    del results["voters"]
+    for each in results.values():
+        assert [it.level for it in each if 3 in it.servers] == [NOT_CHECKED]
+
+
+def test_a_frozen_member_is_a_finding():
+    """Its peer connections are still open, which once made it look merely unreachable from here."""
+    frozen = Report("n3:2181", 3, error="no answer", via="n1:2181", has_timed_out=True)
+
+    results = examine([report(1), report(2), frozen])["members"]
+
+    assert {it.level for it in results} == {WARNING}
+    assert "members missing" in results[0].message
+
+
+def test_nothing_passes_without_an_answer():
+    """An unreachable cluster is critical, and all else is not checked."""
+    results = examine([Report("a:1", error="Connection refused")])
+
+    assert [it.level for it in results.pop("members")] == [CRITICAL]
+    assert {it.level for each in results.values() for it in each} == {NOT_CHECKED}

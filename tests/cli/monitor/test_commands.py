@@ -1,0 +1,134 @@
+"""coord doctor and coord top against running servers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import pty
+import select
+import subprocess
+import sys
+import termios
+
+import pytest
+from click.testing import CliRunner
+
+from coord.app.diagnostics import security_settings, shared_settings
+from coord.cli.common.context import Target
+from coord.cli.monitor.poller import TOO_OLD, Poller
+from coord.cli.root import root
+from coord.config import load
+from coord.model import requests as rq
+from coord.protocol.native import requests as decoders
+from tests.integration.processes import Cluster, free_port
+
+
+def _run(*arguments):
+    return CliRunner().invoke(root, arguments, catch_exceptions=False)
+
+
+@pytest.mark.integration
+def test_one_reachable_server_is_enough(tmp_path):
+    """The advertised client addresses lead nowhere, as from outside a container network."""
+    cluster = Cluster(tmp_path, 2)
+    nodes = list(cluster.nodes.values())
+    initial = ",".join(f"{it.id}={it.peer}/127.0.0.1:{free_port()}" for it in nodes)
+    with contextlib.closing(cluster):
+        nodes[0].start(initial)
+        nodes[1].start(initial, "--set", "limits.sessions_max=777")
+        for node in nodes:
+            node.wait_ready()
+        hosts = "--hosts", nodes[0].client
+        doctor = _run("doctor", *hosts, "--json")
+        quiet = _run("doctor", *hosts, "-q", "--fail-on", "critical", "--skip", "file-system")
+        top = _run("top", *hosts, "--json", "--count", "2", "--interval", "200ms")
+
+    answer = json.loads(doctor.stdout)
+    assert doctor.exit_code == 1
+    assert [it["via"] for it in answer["servers"]] == [None, nodes[0].client]
+    assert [it["message"] for it in answer["results"] if it["check"] == "settings"] == [
+        "limits.sessions_max is 200000 on server 1; 777 on server 2"
+    ]
+    assert (quiet.exit_code, quiet.stdout) == (0, "")
+    frames = [json.loads(line) for line in top.stdout.splitlines()]
+    assert [[it["reads_per_s"] for it in frame["servers"]] for frame in frames] == [[0, 0]] * 2
+
+
+@pytest.mark.parametrize("command", ["doctor", "top"])
+def test_an_unreachable_cluster_exits_with_69(command):
+    """The output names the address."""
+    address = f"127.0.0.1:{free_port()}"
+
+    result = _run(command, "--hosts", address)
+
+    assert result.exit_code == 69
+    assert f"{address}: Connection refused" in result.output
+
+
+async def test_polling_survives_the_death_of_the_named_server(coord_cluster):
+    """The other members are remembered and asked directly."""
+    with contextlib.closing(Poller(Target(coord_cluster.servers[1], 10, False), rq.ACTIVITY)) as it:
+        await it.poll()
+        await asyncio.to_thread(coord_cluster.kill, 1)
+        reports = await it.poll()
+
+    assert [(each.id, bool(each.details)) for each in reports] == [(1, False), (2, True), (3, True)]
+
+
+async def test_a_server_without_the_request_gives_its_status(coord_cluster, monkeypatch):
+    """This is how 0.1.0 answers."""
+    monkeypatch.delitem(decoders.OTHERS, rq.DIAGNOSTICS)
+    target = Target(coord_cluster.servers[1], 10, False)
+
+    with contextlib.closing(Poller(target, rq.DIAGNOSTICS)) as poller:
+        reports = await poller.poll()
+
+    assert [(it.status["node"], it.error) for it in reports] == [(n, TOO_OLD) for n in (1, 2, 3)]
+
+
+def test_no_secret_path_or_address_is_sent(tmp_path):
+    """They would leak, or be reported as differences."""
+    flags = {
+        "node.id": 7,
+        "node.dir": str(tmp_path),
+        "audit.file": str(tmp_path / "audit"),
+        "cluster.initial": "7=127.0.0.1:2281/127.0.0.1:2181",
+    }
+    secret = {"COORD_ZOOKEEPER_SUPER_DIGEST": "boss:" + "A" * 27 + "="}
+    config = load({key: (value, key) for key, value in flags.items()}, secret, None)
+
+    sent = shared_settings(config) | security_settings(config)
+
+    assert (sent["zookeeper.super_digest"], sent["audit.file"]) == ("set", "set")
+    for private in "boss", "AAAA", str(tmp_path), "127.0.0.1", "node.id":
+        assert private not in json.dumps(sent)
+
+
+@pytest.mark.integration
+def test_q_quits_and_restores_the_terminal(coord_cluster):
+    """The full-screen view shows the servers, and leaves the screen and the echo as they were."""
+    ours, theirs = pty.openpty()
+    before = termios.tcgetattr(theirs)
+    command = [sys.executable, "-m", "coord", "top", "--interval", "0.2"]
+    environment = {**os.environ, "TERM": "xterm", "COORD_HOSTS": coord_cluster.hosts}
+
+    def read_until(text):
+        seen = b""
+        while text not in seen:
+            assert select.select([ours], [], [], 60)[0], seen
+            seen += os.read(ours, 65_536)
+
+    process = subprocess.Popen(command, stdin=theirs, stdout=theirs, env=environment)
+    try:
+        read_until(b"follower")
+        os.write(ours, b"q")
+        read_until(b"\x1b[?1049l")
+        assert process.wait(60) == 0
+        assert termios.tcgetattr(theirs) == before
+    finally:
+        process.kill()
+        process.wait()
+        os.close(ours)
+        os.close(theirs)
