@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import authorization
@@ -79,16 +80,17 @@ def _revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
     """The revision that was current at a wall-clock time. Raises CompactedError."""
 
     def superseded_ms(revision: int) -> int:
-        row = next(journal.rows_after(revision), None)
-        return time_ms + 1 if row is None else row.wall_ms
+        # The entry of a membership change has no time.
+        times = (row.wall_ms for row in journal.rows_after(revision) if row.wall_ms)
+        return next(times, time_ms + 1)
 
     revisions = range(journal.floor, until)
     passed = bisect_right(revisions, time_ms, key=superseded_ms)
     if not passed:
-        seconds = (superseded_ms(journal.floor) - time_ms + 999) // 1_000
+        start = datetime.fromtimestamp(superseded_ms(journal.floor) / 1_000, UTC)
         raise CompactedError(
-            f"that time is older than the retained history, which starts {seconds:,} s later, at"
-            f" revision {max(journal.floor, 1)}"
+            "that time is older than the retained history, which starts at revision"
+            f" {max(journal.floor, 1)} ({start:%Y-%m-%dT%H:%M:%SZ})"
         )
     return journal.floor + passed
 

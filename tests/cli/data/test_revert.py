@@ -348,6 +348,7 @@ def test_a_target_outside_the_history_is_refused(world, monkeypatch):
     good = world.make(app=b"1")
     world.make(app=b"2")
     assert "older than the retained" in world.revert("/app", "1d", code=exits.REFUSED).stderr
+    world.revert("/typo", good, code=exits.NO_NODE)
     future = world.revert("/app", HISTORY_ENTRIES_MAX, code=exits.REFUSED)
     assert "does not exist yet" in future.stderr
     monkeypatch.setattr(reader, "floor_of", lambda _block: good + 1)

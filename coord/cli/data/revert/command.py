@@ -97,7 +97,7 @@ def revert_command(
     """
     chroot = parse_connect_string(target.hosts).chroot or ""
     job = _Revert(target, path, chroot, recursive, Progress())
-    past = context.call(target, lambda client: job.read(client, moment))
+    past = context.call(target, lambda client: job.read_existing(client, moment))
     job.progress.clear()
     plan = plan_revert(past, job.root, recursive=recursive, counters=not skip_counters)
     is_atomic = len(list(islice(writes_of(plan), 2))) < 2
@@ -163,6 +163,15 @@ class _Revert:
 
         await client.sync(self.path)
         return await read_past(ask, self.root, moment, self.recursive, on_page)
+
+    async def read_existing(self, client: Client, moment: Moment) -> Past:
+        """As ``read``. Raises NoNodeError for a path that is probably mistyped."""
+        past = await self.read(client, moment)
+        if self.root not in past.znodes and await client.exists(self.path) is None:
+            raise errors.NoNodeError(
+                f"{self.path} does not exist, and has not existed since revision {past.since}"
+            )
+        return past
 
     def present(self, past: Past, plan: Plan, *, is_atomic: bool, in_full: bool) -> None:
         """Print the plan, and then what the user should know before confirming it."""
