@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
@@ -22,15 +21,14 @@ from coord.store.tables.schema import CRC_BYTES, U64, Tables, missing, unseal, v
 from coord.store.tables.znode_record import (
     BLOB,
     FLAGS_AT,
-    PATH_AT,
     STAT_AT,
     STAT_END,
     Node,
     acl_of,
+    offsets_of,
 )
 
 _ACL: Final = int(ChangeKind.ACL)
-_LENGTHS: Final = struct.Struct(">HH")
 SKIPPED_MAX: Final = 500
 """Changes of a path passed over to find where its history is to begin: some 50 ms."""
 
@@ -149,9 +147,8 @@ def _change(journal: JournalReader, revision: int, row: ChangeRow, unread: Unrea
 
 def _path_and_acl(row: ChangeRow) -> tuple[str, bytes]:
     record = row.new or row.old or b""
-    acl_length, path_length = _LENGTHS.unpack_from(record, FLAGS_AT + 1)
-    end = PATH_AT + path_length
-    return record[PATH_AT:end].decode(), record[end : end + acl_length]
+    path_at, acl_at, end = offsets_of(record)
+    return record[path_at:acl_at].decode(), record[acl_at:end]
 
 
 def _blob_key(record: bytes | None) -> bytes:
