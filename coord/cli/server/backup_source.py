@@ -129,7 +129,8 @@ def _download(
             )
 
         def read(offset: int) -> bytes:
-            reporter.progress(f"of {backup.length >> 20:,} MiB downloaded", offset >> 20)
+            if offset >> 20:
+                reporter.progress(f"of {backup.length >> 20:,} MiB downloaded", offset >> 20)
             return client.call(lambda inner: inner.admin.backup_read(backup.checksum, offset))
 
         copy_checked(read, sink.write, backup)

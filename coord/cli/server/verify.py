@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -11,6 +12,9 @@ from coord.cli.common import exits, output, report
 from coord.model.errors import DirectoryInUseError, StorageError
 from coord.store.datadir.examine import Examined, examine_backup, examine_directory
 from coord.store.datadir.quarantine import holds_data
+
+_COMPRESSED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zX", b"BZh")
+"""How gzip, zstd, xz and bzip2 files begin."""
 
 
 @click.command("verify")
@@ -113,8 +117,16 @@ def _show(source: Path, found: Examined) -> None:
         if part.will_rebuild:
             output.echo(f"  {'note':<12}{part.path.name} {part.problem}")
     if not found.is_intact:
-        remedy = f"run `coord repair --dir {source}`" if source.is_dir() else "use another backup"
-        output.echo(f"  → {remedy}")
+        output.echo(f"  → {_remedy(source)}")
+
+
+def _remedy(source: Path) -> str:
+    if source.is_dir():
+        return f"run `coord repair --dir {source}`"
+    with suppress(OSError), source.open("rb") as file:
+        if file.read(4).startswith(_COMPRESSED):
+            return "the file is compressed: decompress it first"
+    return "use another backup"
 
 
 def _rows(fields: dict[str, Any]) -> list[tuple[str, object]]:

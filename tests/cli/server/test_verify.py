@@ -62,6 +62,11 @@ def test_backups_are_described_or_their_damage_is_named(tmp_path):
     assert good["tree"]["last_write_ms"] >= max(stat["mtime_ms"] for stat in stats)
 
 
+def test_a_compressed_backup_is_recognised():
+    """Its owner must not conclude that it is lost."""
+    assert "decompress it first" in verify(RELEASE / "backup.gz").stdout
+
+
 @pytest.mark.parametrize("ending", ["stopped", "killed"])
 def test_a_directory_is_not_changed(tmp_path, ending):
     """Not even by creating a missing lock or commit floor."""
