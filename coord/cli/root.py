@@ -81,6 +81,8 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         "status": Entry(
             "cluster.status", "status_command", "Show cluster health and diagnose problems."
         ),
+        "doctor": Entry("monitor.doctor", "doctor_command", "Check the servers for problems."),
+        "top": Entry("monitor.top", "top_command", "Show live load, latency and hot paths."),
         "digest": Entry("cluster.status", "digest_command", "Compare the replicas' contents."),
         "member": Entry("cluster.member", "member_group", "List and change the members."),
         "backup": Entry("server.backup", "backup_command", "Save a verified backup to a file."),
