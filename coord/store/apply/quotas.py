@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Final, Protocol
 from zlib import crc32
@@ -207,14 +207,24 @@ def _write_stats(tree: QuotaTree, root: bytes, stats: Numbers) -> None:
 
 def _measure(tree: QuotaTree, root: bytes) -> Iterator[None]:
     """Set ``measured`` to (root, znodes, bytes of data) of a subtree as the batch sees it."""
-    record = tree.nodes.load(tree.keys.key(root))
+    nodes, size = yield from count_subtree(tree.txn, tree.tables, tree.keys, root)
+    tree.measured = (root, nodes, size)
+
+
+def count_subtree(
+    txn: ReadTxn | WriteTxn, tables: Tables, keys: PathKeys, root: bytes
+) -> Generator[None, None, tuple[int, int]]:
+    """Count (znodes, bytes of data) of a subtree in steps. Raises CorruptionError."""
+    key = keys.key(root)
+    record = txn.get(key, None, tables.nodes)
+    if record is not None:
+        verify("nodes", key, record)
     if record is None or not is_at(record, root):
-        tree.measured = (root, 0, 0)
-        return
+        return 0, 0
     count, size, waiting, work = 1, Node.of(record).data_length, [(root, b"")], 0
     while waiting:
         parent, after = waiting.pop()
-        found = _stored_children(tree.txn, tree.tables, tree.keys, parent, after)
+        found = _stored_children(txn, tables, keys, parent, after)
         page = list(islice(found, COUNTED_AT_ONCE))
         del found  # Its cursor must not outlive a pause.
         if len(page) == COUNTED_AT_ONCE:
@@ -228,7 +238,7 @@ def _measure(tree: QuotaTree, root: bytes) -> Iterator[None]:
         if work >= COUNTED_AT_ONCE:
             work = 0
             yield
-    tree.measured = (root, count, size)
+    return count, size
 
 
 def _stored_children(
