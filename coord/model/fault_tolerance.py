@@ -17,6 +17,8 @@ class Seat:
     voter: bool
     up: bool | None = None
     leader: bool = False
+    joining: bool = False
+    """Not a voter yet, but it becomes one by itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,8 @@ class Strength:
     voters: int
     learners: int
     down: tuple[int, ...]
+    joining: int = 0
+    """Learners that become voters by themselves. The others are observers."""
 
     @property
     def majority(self) -> int:
@@ -39,8 +43,12 @@ class Strength:
 
     def describe(self) -> str:
         """A one-line summary."""
-        learners = f" and {_count(self.learners, 'learner')}" if self.learners else ""
-        text = f"{_count(self.voters, 'voter')}{learners}, majority {self.majority}"
+        text = _count(self.voters, "voter")
+        if self.joining:
+            text += f", {self.joining} joining"
+        if self.learners > self.joining:
+            text += f" and {_count(self.learners - self.joining, 'observer')}"
+        text += f", majority {self.majority}"
         if self.down:
             text += f", {len(self.down)} down"
         if self.survives < 0:
@@ -62,13 +70,14 @@ def strength(seats: Sequence[Seat]) -> Strength:
     """Count ``seats``; a voter counts as down only if it is known to be."""
     voters = [seat for seat in seats if seat.voter]
     down = tuple(seat.id for seat in voters if seat.up is False)
-    return Strength(len(voters), len(seats) - len(voters), down)
+    joining = sum(seat.joining and not seat.voter for seat in seats)
+    return Strength(len(voters), len(seats) - len(voters), down, joining)
 
 
 def added(seats: Sequence[Seat], member: int) -> Effect:
-    """The effect of adding a member, which joins as a learner."""
+    """The effect of adding a member, which joins as an observer."""
     assert all(seat.id != member for seat in seats), "a member is added once"
-    remarks = ["the server joins as a learner and does not vote; promote it when it has caught up"]
+    remarks = ["the server joins as an observer and does not vote unless you promote it"]
     return _effect(seats, [*seats, Seat(member, voter=False, up=True)], remarks)
 
 
@@ -76,6 +85,15 @@ def promoted(seats: Sequence[Seat], member: int) -> Effect:
     """The effect of promoting a learner to voter."""
     changed = [replace(seat, voter=True) if seat.id == member else seat for seat in seats]
     return _effect(seats, changed, [])
+
+
+def demoted(seats: Sequence[Seat], member: int) -> Effect:
+    """The effect of making a voter an observer."""
+    remarks = []
+    if any(seat.id == member and seat.leader for seat in seats):
+        remarks.append("the server is the leader: another takes over after the change commits")
+    changed = [replace(it, voter=False, joining=False) if it.id == member else it for it in seats]
+    return _effect(seats, changed, remarks)
 
 
 def removed(seats: Sequence[Seat], member: int) -> Effect:
@@ -95,7 +113,7 @@ def transferred(seats: Sequence[Seat], member: int) -> Effect:
     if target.leader:
         remark = "the server is already the leader"
     elif not target.voter:
-        remark = "a learner cannot lead: promote it first"
+        remark = "only a voter can lead: promote the server first"
     elif target.up is False:
         remark = "the server cannot be reached, so it cannot lead"
     else:

@@ -32,7 +32,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import FRAME_BYTES_MAX, REVISION_MAX, SESSION_ID_MAX
 from coord.model.paths import check_path
-from coord.node.core.replacement import tolerance
+from coord.node.core.replacement import Addresses, tolerance
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
@@ -61,7 +61,8 @@ HISTORY_BYTES_MAX: Final = LISTING_FRAME_BYTES_MAX // 2
 """Of values; the change that goes beyond is the answer's last."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
-(whether members that are not named stay), and optionally ``addresses`` ([[id, peer, client]])."""
+(whether members that are not named stay), and optionally ``addresses``
+([[id, peer, client, election port]])."""
 LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER})
 FOR_OPERATORS: Final = frozenset(
     {rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL, rq.BACKUP, rq.BACKUP_READ}
@@ -483,13 +484,13 @@ def _text(arguments: dict[str, Any], name: str) -> str:
     return text
 
 
-def _addresses(arguments: dict[str, Any]) -> dict[int, tuple[str, str]]:
+def _addresses(arguments: dict[str, Any]) -> dict[int, Addresses]:
     rows = arguments.get("addresses", [])
     if type(rows) is not list or not all(
-        type(it) is list and list(map(type, it)) == [int, str, str] for it in rows
+        type(it) is list and list(map(type, it)) == [int, str, str, int] for it in rows
     ):
-        raise BadArgumentsError("addresses must be a list of [id, peer, client]")
-    return {node: (peer, client) for node, peer, client in rows}
+        raise BadArgumentsError("addresses must be a list of [id, peer, client, election port]")
+    return {node: Addresses(*rest) for node, *rest in rows}
 
 
 def _reconfiguration(arguments: dict[str, Any]) -> tuple[dict[int, bool], list[int], bool]:

@@ -23,8 +23,9 @@ from coord.model.errors import (
 from coord.model.networks import is_everywhere
 from coord.model.paths import CONFIG
 from coord.node.admin import RECONFIGURE
+from coord.node.core.replacement import AWAITED
 from coord.node.gateway.connection import Pause, Phase
-from coord.raft.types import Membership
+from coord.raft.types import MemberRole, Membership
 
 if TYPE_CHECKING:
     from coord.node.admin import Admin
@@ -37,13 +38,18 @@ if TYPE_CHECKING:
 PARTICIPANT: Final = "participant"
 OBSERVER: Final = "observer"
 _IN_FORCE_MS_MAX: Final = 10_000
+_PROMOTION_MS_MAX: Final = 2_000
+"""How long the reply waits for a running server to catch up, to list it as a participant."""
 _LOOK_MS: Final = 50
 _CLIENT_PORT: Final = "2181"
 _HOST: Final = r"(?:\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)"
+_PORT: Final = r"[0-9]{1,5}"
 _SERVER: Final = re.compile(
-    rf"server\.(?P<id>[0-9]{{1,9}})=(?P<host>{_HOST}):(?P<port>[0-9]{{1,5}}):[0-9]{{1,5}}"
-    rf"(:(?P<role>{PARTICIPANT}|{OBSERVER}))?"
-    rf"(;((?P<client_host>{_HOST}):)?(?P<client_port>[0-9]{{1,5}}))?"
+    rf"(server\.)?(?P<id>[0-9]{{1,9}})\s*=\s*(?P<host>{_HOST}):(?P<port>{_PORT})"
+    rf":(?P<election_port>{_PORT})(:(?P<role>{PARTICIPANT}|{OBSERVER}))?"
+    # The client address, the TLS client address, or both. One port serves both here.
+    rf"(;;?((?P<client_host>{_HOST}):)?(?P<client_port>{_PORT}))?(;(({_HOST}:)?{_PORT})?)?",
+    re.IGNORECASE | re.ASCII,
 )
 _VERSION: Final = re.compile(rb"^version=([0-9a-f]+)$", re.MULTILINE)
 
@@ -80,7 +86,7 @@ class Reconfigurer:
             return
         conn.pause(Pause.RECONFIG)
         change = rq.Admin(rq.MEMBER_CHANGE, arguments)
-        self._admin.ask_leader(conn, change, partial(self._decided, conn, xid))
+        self._admin.ask_leader(conn, change, partial(self._decided, conn, xid, arguments))
 
     def _checked(self, conn: Connection, request: rq.Reconfig) -> dict[str, Any]:
         """What is to be changed. In ZooKeeper's order: the version, what is asked for, who asks."""
@@ -98,7 +104,9 @@ class Reconfigurer:
         authorization.require(CONFIG, acl[0], WRITE, conn.identities_here)
         return arguments
 
-    def _decided(self, conn: Connection, xid: int, outcome: list[Any] | CoordError) -> None:
+    def _decided(
+        self, conn: Connection, xid: int, arguments: dict[str, Any], outcome: list[Any] | CoordError
+    ) -> None:
         """The leader has proposed it or refused."""
         if conn.phase is Phase.CLOSED:
             return
@@ -106,32 +114,48 @@ class Reconfigurer:
             self.gateway.refuse(conn, xid, outcome)
             self.gateway.release(conn, Pause.RECONFIG)
         else:
-            ids = frozenset(outcome[0])
-            self._await(conn, xid, ids, self._clock.monotonic_ms() + _IN_FORCE_MS_MAX)
+            votes = dict.fromkeys(outcome[0]) | dict(arguments["joining"])
+            self._await(conn, xid, votes, self._clock.monotonic_ms())
 
-    def _await(self, conn: Connection, xid: int, ids: frozenset[int], deadline_ms: int) -> None:
+    def _await(
+        self, conn: Connection, xid: int, votes: dict[int, bool | None], since_ms: int
+    ) -> None:
+        """``votes``: for each expected member, whether it is to vote; None if it was not named."""
         if conn.phase is Phase.CLOSED:
             return
-        if self._is_in_force(ids):
+        waited_ms = self._clock.monotonic_ms() - since_ms
+        packed = self._store.machine.membership
+        applied = Membership.decode(packed) if packed else self._raft.membership
+        if is_in_force(applied, votes, needs_promotion=waited_ms < _PROMOTION_MS_MAX):
             reader = self._admin.reader
             body = reader.get(CONFIG)
             assert body is not None, "reserved nodes exist"
             self.gateway.send(conn, conn.codec.reply(xid, reader.revision, body))
-        elif self._clock.monotonic_ms() >= deadline_ms:
+        elif waited_ms >= _IN_FORCE_MS_MAX:
             late = ConnectionLostError(
                 "timed out waiting for the reconfig; it may still take effect"
             )
             self.gateway.refuse(conn, xid, late)
         else:
-            again = partial(self._await, conn, xid, ids, deadline_ms)
+            again = partial(self._await, conn, xid, votes, since_ms)
             self._scheduler.call_later(_LOOK_MS, again)
             return
         self.gateway.release(conn, Pause.RECONFIG)
 
-    def _is_in_force(self, ids: frozenset[int]) -> bool:
-        packed = self._store.machine.membership
-        applied = Membership.decode(packed) if packed else self._raft.membership
-        return not applied.is_joint and {int(member.id) for member in applied.members} == ids
+
+def is_in_force(
+    applied: Membership, votes: dict[int, bool | None], *, needs_promotion: bool
+) -> bool:
+    """Whether ``applied`` has exactly these members, in the requested roles."""
+    if applied.is_joint or {member.id for member in applied.members} != votes.keys():
+        return False
+    for member in applied.members:
+        if votes[member.id] is (member.role is MemberRole.LEARNER):
+            return False
+        is_catching_up = member.role is MemberRole.JOINING and member.incarnation != AWAITED
+        if votes[member.id] and is_catching_up and needs_promotion:
+            return False
+    return True
 
 
 def wanted(request: rq.Reconfig) -> dict[str, Any]:
@@ -152,8 +176,11 @@ def wanted(request: rq.Reconfig) -> dict[str, Any]:
 def _arguments(servers: list[re.Match[str]], leaving: list[int], *, keep: bool) -> dict[str, Any]:
     return {
         "action": RECONFIGURE,
-        "joining": [[int(it["id"]), it["role"] != OBSERVER] for it in servers],
-        "addresses": [[int(it["id"]), f"{it['host']}:{it['port']}", _client(it)] for it in servers],
+        "joining": [[int(it["id"]), (it["role"] or "").lower() != OBSERVER] for it in servers],
+        "addresses": [
+            [int(it["id"]), f"{it['host']}:{it['port']}", _client(it), int(it["election_port"])]
+            for it in servers
+        ],
         "leaving": leaving,
         "keep": keep,
     }
@@ -173,6 +200,8 @@ def _servers(text: str) -> list[re.Match[str]]:
     """Parse lines as /zookeeper/config has them."""
     found = []
     for line in _split(text):
+        if line.startswith(("version=", "#")):
+            continue
         match = _SERVER.fullmatch(line)
         if match is None:
             raise BadArgumentsError(f"{line[:80]!r} is not server.ID=HOST:PORT:PORT[:ROLE];PORT")

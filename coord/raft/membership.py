@@ -28,7 +28,7 @@ _EXPLANATIONS = {
     "duplicate_id": "a server id is listed twice",
     "incarnation_leads": "the leader cannot replace itself",
     "joint_is_automatic": "a joint configuration cannot be requested directly",
-    "learner_behind": "the learner has not caught up with the leader",
+    "learner_behind": "the server has not caught up with the leader",
     "no_voters": "no voter would remain",
     "not_a_learner": "a new voter must join as a learner first",
     "not_another_voter": "the target must be a voter other than the leader",

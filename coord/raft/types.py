@@ -6,7 +6,7 @@ Entries are opaque: a payload is bytes that only the state machine understands.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import NewType
 
@@ -62,8 +62,9 @@ class HardState:
 
 
 class MemberRole(IntEnum):
-    """Learners receive the log and neither vote nor count. One that is JOINING is promoted by
-    whichever node leads once it has caught up: the log remembers the intention."""
+    """Learners receive the log and neither vote nor count. A LEARNER, which the manual calls an
+    observer, stays one. One that is JOINING is promoted by whichever node leads once it has caught
+    up: the log remembers the intention."""
 
     VOTER = 0
     LEARNER = 1
@@ -80,6 +81,10 @@ class Member:
     peer: str = ""
     client: str = ""
     http: str = ""
+    publish_client: bool = True
+    """Whether /zookeeper/config may list client addresses."""
+    election_port: int = 0
+    """From the reconfig request that added a server which has not started yet; only displayed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,13 +124,21 @@ class Membership:
 
         Format byte, number of members, number of outgoing voters, then each of them: id,
         incarnation, role, and the addresses as length and UTF-8. Integers are big-endian.
+
+        Format 2 adds ``publish_client`` and ``election_port`` to each member. It needs feature
+        level 2, and is used only if one of them is not the default.
         """
-        parts = [_HEAD.pack(_FORMAT, len(self.members), len(self.outgoing))]
-        for member in (*self.members, *self.outgoing):
+        everybody = (*self.members, *self.outgoing)
+        is_extended = any(m.election_port or not m.publish_client for m in everybody)
+        form = _EXTENDED_FORMAT if is_extended else _FORMAT
+        parts = [_HEAD.pack(form, len(self.members), len(self.outgoing))]
+        for member in everybody:
             parts.append(_MEMBER.pack(member.id, member.incarnation, member.role))
             for address in (member.peer, member.client, member.http):
                 text = address.encode()
                 parts += (_LENGTH.pack(len(text)), text)
+            if is_extended:
+                parts.append(_EXTENSION.pack(member.publish_client, member.election_port))
         return b"".join(parts)
 
     @classmethod
@@ -133,12 +146,16 @@ class Membership:
         """Inverse of ``encode``. Raises ValueError on anything it cannot have produced."""
         try:
             form, incoming, outgoing = _HEAD.unpack_from(data, 0)
-            if form != _FORMAT:
+            if form not in (_FORMAT, _EXTENDED_FORMAT):
                 raise ValueError(f"membership has unknown format {form}")
             members = []
             offset = _HEAD.size
             for _ in range(incoming + outgoing):
                 member, offset = _decode_member(data, offset)
+                if form == _EXTENDED_FORMAT:
+                    publish, port = _EXTENSION.unpack_from(data, offset)
+                    member = replace(member, publish_client=publish, election_port=port)
+                    offset += _EXTENSION.size
                 members.append(member)
         except struct.error as error:
             raise ValueError("membership is truncated") from error
@@ -149,10 +166,15 @@ class Membership:
             ids = [member.id for member in group]
             if ids != sorted(set(ids)):
                 raise ValueError("member ids are not sorted and distinct")
-        return cls(*groups)
+        decoded = cls(*groups)
+        if form == _EXTENDED_FORMAT and decoded.encode() != data:
+            raise ValueError("membership is not in canonical form")
+        return decoded
 
 
 _FORMAT = 1
+_EXTENDED_FORMAT = 2
+_EXTENSION = struct.Struct(">?H")
 _HEAD = struct.Struct(">BHH")
 _MEMBER = struct.Struct(">QQB")
 _LENGTH = struct.Struct(">H")

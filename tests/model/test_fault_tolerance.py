@@ -36,7 +36,7 @@ def test_learners_do_not_count() -> None:
 
     assert effect.after.voters == effect.before.voters == 3
     assert effect.after.survives == effect.before.survives == 1
-    assert "learner" in effect.remarks[0]
+    assert "observer" in effect.remarks[0]
     assert not effect.fatal
 
 
@@ -104,3 +104,11 @@ def test_description_reads_as_a_sentence() -> None:
     assert ft.strength(_voters(3, down=2)).describe() == (
         "3 voters, majority 2, 2 down: no majority is up"
     )
+
+
+def test_demotion_is_fatal_if_no_majority_would_be_up():
+    """Two voters with one down cannot commit."""
+    effect = ft.demoted([*_voters(2), Seat(3, voter=True, up=False)], 1)
+
+    assert effect.fatal
+    assert effect.after.describe().startswith("2 voters and 1 observer, majority 2")

@@ -9,9 +9,10 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, MembershipError
+from coord.node.core.replacement import Addresses
 from coord.node.gateway.identity import digest_of
-from coord.node.reconfig import wanted
-from coord.raft.types import Incarnation, Member, MemberRole, NodeId
+from coord.node.reconfig import is_in_force, wanted
+from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
 from tests.node.core.test_replacement import MEMBERS, hello, keeper
 from tests.node.single import Single
 from tests.node.zookeeper import Request, ZooPeer, auth, exists, get, put, zoo
@@ -55,6 +56,8 @@ def single() -> Single:
         ("", "2, 3", "", ([], [2, 3], True)),
         ("", "", "server.1=h:1:2;3\nserver.2=h:1:2;3", ([[1, True], [2, True]], [], False)),
         ("server.4=[::1]:1:2;[::1]:3", "", "", ([[4, True]], [], True)),
+        ("4 = h:1:2:OBSERVER;3;0.0.0.0:4", "", "", ([[4, False]], [], True)),
+        ("", "", "server.1=h:1:2;;4\nversion=1f", ([[1, True]], [], False)),
     ],
 )
 def test_a_request_names_members(
@@ -129,10 +132,11 @@ def test_a_server_can_be_added_before_it_starts(line: str, role: MemberRole, cli
     """It cannot vote yet, and takes its place when it introduces itself."""
     raft, keeping = keeper()
     arguments = wanted(rq.Reconfig(line, "", "", -1))
-    addresses = {node: (peer, client) for node, peer, client in arguments["addresses"]}
+    addresses = {node: Addresses(*rest) for node, *rest in arguments["addresses"]}
     keeping.reconfigure(dict(arguments["joining"]), [], True, addresses)
     (raft.membership,) = raft.proposed
-    assert raft.membership.members[-1] == Member(NodeId(4), Incarnation(0), role, "h:1", client)
+    awaited = Member(NodeId(4), Incarnation(0), role, "h:1", client, election_port=2)
+    assert raft.membership.members[-1] == awaited
     keeping.introduced(NodeId(4), hello(44))
     keeping.upkeep()
 
@@ -166,14 +170,43 @@ def test_a_learner_is_promoted() -> None:
     assert raft.proposed[0].members[-1] == replace(learner, role=MemberRole.JOINING)
 
 
+def test_a_participant_and_an_observer_swap_roles_in_one_change():
+    """Even if no former voter remains."""
+    raft, keeping = keeper()
+    raft.membership = Membership((MEMBERS[0], replace(MEMBERS[1], role=MemberRole.LEARNER)))
+    raft.caught_up = [2]
+    keeping.reconfigure({1: False, 2: True}, [], keep=True)
+
+    assert [it.role for it in raft.proposed[0].members] == [MemberRole.LEARNER, MemberRole.VOTER]
+
+
+@pytest.mark.parametrize(
+    ("role", "votes", "at_first", "later"),
+    [
+        (MemberRole.VOTER, False, False, False),
+        (MemberRole.LEARNER, True, False, False),
+        (MemberRole.JOINING, True, False, True),
+        (MemberRole.JOINING, None, True, True),
+        (MemberRole.VOTER, True, True, True),
+        (MemberRole.LEARNER, False, True, True),
+    ],
+)
+def test_the_reply_waits_for_the_requested_role(role, votes, at_first, later):
+    """A role change keeps the ids, so comparing them would return the old configuration."""
+    applied = Membership((MEMBERS[0], replace(MEMBERS[1], role=role)))
+
+    assert is_in_force(applied, {1: None, 2: votes}, needs_promotion=True) is at_first
+    assert is_in_force(applied, {1: None, 2: votes}, needs_promotion=False) is later
+
+
 @pytest.mark.parametrize(
     ("joining", "leaving", "keep"),
-    [({4: True}, [], True), ({}, [1, 2, 3], True), ({1: False}, [], True), ({}, [], False)],
+    [({4: True}, [], True), ({}, [1, 2, 3], True), ({1: False}, [], False), ({}, [], False)],
 )
 def test_what_cannot_be_is_refused(
     joining: dict[int, bool], leaving: list[int], keep: bool
 ) -> None:
-    """An unknown node, nobody left to vote, a voter made an observer."""
+    """An unknown node, or nobody left to vote."""
     raft, keeping = keeper()
     with pytest.raises(BadArgumentsError):
         keeping.reconfigure(joining, leaving, keep=keep)
@@ -225,7 +258,7 @@ def test_a_change_under_way_is_told(single: Single, monkeypatch: pytest.MonkeyPa
     ("request_", "err"),
     [
         (reconfig(ONE, version=99), -103),
-        (reconfig("server.9=0.0.0.0:1:2;3"), -8),
+        (reconfig("server.9=h:1:70000;3"), -8),
         (reconfig(leaving="1"), -8),
         (reconfig(), -8),
     ],

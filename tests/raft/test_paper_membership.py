@@ -474,3 +474,14 @@ def test_a_voter_promoted_without_knowing_it_elects_the_new_configuration() -> N
     lab.elect(2, 1)
 
     assert lab[2].role is Role.LEADER
+
+
+def test_a_learner_does_not_report_a_silent_leader():
+    """It never campaigns, so its has_leader metric stayed 1 in a cluster without a quorum."""
+    lab = Lab(3)
+    grown(lab, 4)
+    assert lab[4].live_leader == 1
+
+    lab.tick(4, count=41)
+
+    assert lab[4].live_leader == 0

@@ -211,6 +211,17 @@ def test_the_format_of_a_membership_is_fixed() -> None:
     assert encoded.hex() == ("010001000000000000000000010000000000000007020003613a3100000002c3a9")
 
 
+def test_the_extended_format_of_a_membership_is_fixed():
+    """It has one encoding, and is not used where format 1 suffices."""
+    member = Member(NodeId(1), Incarnation(7), publish_client=False, election_port=258)
+    head = "020001000000000000000000010000000000000007" + "00" + "0000" * 3
+
+    assert Membership((member,)).encode().hex() == head + "000102"
+    assert Membership.decode(bytes.fromhex(head + "000102")).members == (member,)
+    with pytest.raises(ValueError, match="canonical"):
+        Membership.decode(bytes.fromhex(head + "010000"))
+
+
 def test_tags_on_the_wire_are_fixed() -> None:
     """Peers of another version know messages by these numbers."""
     assert {tag: cls.__name__ for tag, cls in MESSAGE_TYPES.items()} == {

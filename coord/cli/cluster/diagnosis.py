@@ -34,6 +34,11 @@ class MemberView:
     lag: int | None = None
     """Entries that it lacks. Only a leader knows."""
 
+    @property
+    def observer(self) -> bool:
+        """It does not vote, and is promoted only on request."""
+        return not self.voter and not self.joining
+
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
@@ -263,18 +268,24 @@ def _led(
         reasons.append(f"{_nodes(sorted(hidden))}: connected to the cluster, but no answer here")
         advice.append("to check every server, list addresses that work from here in --hosts")
     down = sorted(ids - hidden - {view.id for view in up})
+    observers = [member for member in members if member.observer]
+    if behind := _behind(up, leader, observers):
+        headline = f"serving, led by server {leader}, with observers catching up"
+        reasons += [f"observer {node} {why}" for node, why in behind.items()]
     if down:
-        headline = f"serving, led by server {leader}, with members missing"
+        missing = "observers" if {it.id for it in observers}.issuperset(down) else "members"
+        headline = f"serving, led by server {leader}, with {missing} missing"
         reasons.append(f"{_nodes(down)} cannot be reached from here")
         advice.append(f"start {_nodes(down)}, or use `coord member` to replace a lost server")
-    unsettled = _unsettled(up, leader, members)
+    unsettled = _unsettled(up, leader, [member for member in members if not member.observer])
     if unsettled:
         headline = unsettled[0]
         reasons += unsettled[1:]
         advice.append("wait for a healthy status before you stop or replace another server")
     advice += [f"server {node} is no longer a member: stop it" for node in removed]
     voters = {member.id for member in members if member.voter}
-    if (down or unsettled) and len(voters.intersection(down)) >= (len(voters) - 1) // 2:
+    lost = voters.intersection(down)
+    if (lost or unsettled) and len(lost) >= (len(voters) - 1) // 2:
         reasons.append("the cluster loses its quorum if one more voter fails")
     return Diagnosis(
         serving=True,
@@ -286,8 +297,8 @@ def _led(
     )
 
 
-def _unsettled(up: Sequence[NodeView], leader: int, members: Sequence[MemberView]) -> list[str]:
-    """Headline and reasons if a member that is up could not yet stand in for another one."""
+def _behind(up: Sequence[NodeView], leader: int, members: Sequence[MemberView]) -> dict[int, str]:
+    """Those of ``members`` that have not caught up, each with the reason."""
     views = {view.id: view for view in up}
     term, commit = max(view.term for view in up), max(view.commit for view in up)
     found = {}
@@ -303,7 +314,12 @@ def _unsettled(up: Sequence[NodeView], leader: int, members: Sequence[MemberView
             found[member.id] = f"has not applied an entry of term {term}"
         elif commit - view.applied > BEHIND_MAX:
             found[member.id] = f"has {commit - view.applied} committed entries to apply"
-    if found:
+    return found
+
+
+def _unsettled(up: Sequence[NodeView], leader: int, members: Sequence[MemberView]) -> list[str]:
+    """Headline and reasons if a member that is up could not yet stand in for another one."""
+    if found := _behind(up, leader, members):
         verb = "is" if len(found) == 1 else "are"
         return [
             f"{_nodes(list(found))} {verb} catching up: do not stop another server",

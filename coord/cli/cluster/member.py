@@ -47,7 +47,7 @@ def seats_of(views: Sequence[NodeView]) -> list[Seat]:
     by_id = {view.id: view for view in views if view.members}
     leader = diagnosis.diagnose(views).leader
     return [
-        Seat(member.id, member.voter, member.id in by_id, member.id == leader)
+        Seat(member.id, member.voter, member.id in by_id, member.id == leader, member.joining)
         for member in diagnosis.members_of(views)
     ]
 
@@ -63,12 +63,13 @@ def list_command(target: Target) -> None:
     table = output.Table(("server", "role", "client", "peer", "state", "applied"))
     for member in diagnosis.members_of(views):
         seat, view = seats[member.id], by_id.get(member.id)
-        role = "voter" if member.voter else "learner"
+        role = "voter" if member.voter else "observer" if member.observer else "joining"
         if target.as_json:
             output.json_line(
                 {
                     "id": member.id,
-                    "role": role,
+                    "role": "voter" if member.voter else "learner",
+                    "observer": member.observer,
                     "client": member.client,
                     "peer": member.peer,
                     "up": seat.up,
@@ -189,11 +190,11 @@ def _change(
 @dry_run_option
 @context.data_options
 def add_command(target: Target, member: int, dry_run: bool) -> None:
-    """Add server MEMBER as a learner.
+    """Add server MEMBER as an observer, which serves clients but does not vote.
 
     Start the server first, with an empty data directory, --join and this cluster's peer addresses;
-    `coord member list` then shows it as waiting. Once it has caught up, make it a voter with `coord
-    member promote`.
+    `coord member list` then shows it as waiting. It stays an observer unless you make it a voter
+    with `coord member promote`. A server started with --observer is added without this command.
     """
     seats = seats_of(_views(target))
     if any(seat.id == member for seat in seats):
@@ -209,9 +210,20 @@ def add_command(target: Target, member: int, dry_run: bool) -> None:
 @force_option
 @context.data_options
 def promote_command(target: Target, member: int, dry_run: bool, force: bool) -> None:
-    """Make the learner MEMBER a voter."""
+    """Make the observer MEMBER a voter."""
     effect_of = fault_tolerance.promoted
     _change(target, member, "promote", effect_of, dry_run=dry_run, force=force)
+
+
+@member_group.command("demote")
+@click.argument("member", type=click.IntRange(min=1))
+@dry_run_option
+@force_option
+@context.data_options
+def demote_command(target: Target, member: int, dry_run: bool, force: bool) -> None:
+    """Make the voter MEMBER an observer. It keeps its data and its clients."""
+    effect_of = fault_tolerance.demoted
+    _change(target, member, "demote", effect_of, dry_run=dry_run, force=force)
 
 
 @member_group.command("remove")

@@ -17,6 +17,7 @@ from coord.cli.cluster.diagnosis import Diagnosis, NodeView
 from coord.cli.common import ask, context, exits, output
 from coord.cli.common.context import Target
 from coord.model import requests
+from coord.model.networks import is_everywhere
 from coord.model.text import printable
 
 PATIENCE_S = 2.0
@@ -38,7 +39,9 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
     others = [
         member.client
         for member in diagnosis.members_of(views)
-        if member.id not in known_ids and member.client and member.client not in named
+        if member.id not in known_ids
+        and member.client not in ("", *named)
+        and not is_everywhere(member.client)
     ]
     answers += await answers_of(others, requests.STATUS)
     if op == requests.STATUS:
@@ -107,6 +110,7 @@ def _table(views: Sequence[NodeView], found: Diagnosis) -> output.Table:
     tls = ("tls", "expires") if any(view.tls for view in views) else ()
     counts = ("term", "applied", "sessions", "watches")
     table = output.Table(("server", "address", "role", *counts, "uptime", "version", *tls))
+    observers = {member.id for member in diagnosis.members_of(views) if member.observer}
     for view in views:
         if not view.is_up:
             table.add(
@@ -114,10 +118,11 @@ def _table(views: Sequence[NodeView], found: Diagnosis) -> output.Table:
             )
             continue
         leads = view.id == found.leader
+        role = "observer" if view.id in observers else view.role
         table.add(
             view.id,
             view.address,
-            output.Cell("leader" if leads else view.role, output.GOOD if leads else None),
+            output.Cell("leader" if leads else role, output.GOOD if leads else None),
             view.term,
             view.applied,
             view.sessions,

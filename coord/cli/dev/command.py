@@ -19,7 +19,7 @@ import click
 from coord.cli.common import context, exits, output, signals
 from coord.cli.dev import certificates
 from coord.cli.dev.control import served
-from coord.cli.dev.layout import CLIENT, NODES_MAX, TLS_PORT_OFFSET, Layout
+from coord.cli.dev.layout import CLIENT, NODES_MAX, OBSERVERS_MAX, TLS_PORT_OFFSET, Layout
 from coord.cli.dev.nodes import start_command, stop_command
 from coord.cli.dev.settings import check_settings
 from coord.cli.dev.supervisor import READY_WITHIN_S, Supervisor
@@ -35,7 +35,14 @@ PORT_MAX = 65_535
     type=click.IntRange(1, NODES_MAX),
     default=3,
     show_default=True,
-    help="Number of servers.",
+    help="Number of voting servers.",
+)
+@click.option(
+    "--observers",
+    type=click.IntRange(0, OBSERVERS_MAX),
+    default=0,
+    show_default=True,
+    help="Number of additional servers that serve clients without voting.",
 )
 @click.option(
     "--dir",
@@ -67,6 +74,7 @@ PORT_MAX = 65_535
 def dev_command(
     ctx: click.Context,
     nodes: int,
+    observers: int,
     directory: Path,
     port: int,
     tls: bool,
@@ -90,7 +98,7 @@ def dev_command(
             "'coord dev' needs the extra 'server'; in your coord checkout, run: pip install"
             " '.[server]'"
         )
-    layout = replace(Layout.of(directory, port, nodes, settings), tls=tls)
+    layout = replace(Layout.of(directory, port, nodes, settings, observers), tls=tls)
     check_settings(layout)
     layout.prepare()
     layout.check_ports()
@@ -206,6 +214,7 @@ async def _announce(supervisor: Supervisor, announced: asyncio.Event, *, as_json
                         "pid": one.pid,
                         "client": one.node.client,
                         "http": one.node.http,
+                        **({"observer": True} if one.node.is_observer else {}),
                     }
                     for one in supervisor.running
                 ],
@@ -222,6 +231,7 @@ def _greet(supervisor: Supervisor) -> None:
     for one in supervisor.running:
         click.echo(
             f"server {one.node.id}  {one.node.client}  {scheme}://{one.node.http}  pid {one.pid}"
+            + ("  observer" if one.node.is_observer else "")
         )
     directory = printable(str(layout.directory))
     click.echo(f"{output.styled('ready', output.GOOD)}: data in {directory}. Try:\n")

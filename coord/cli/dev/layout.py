@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from coord.model.errors import ConfigError
+from coord_client.files import replace_file
 
 HOST: Final = "127.0.0.1"
 PEER_PORT_OFFSET: Final = 100
@@ -19,6 +20,8 @@ TLS_PORT_OFFSET: Final = 300
 PORTS_APART: Final = 100
 """Room between two kinds of port: node numbers stay below it."""
 NODES_MAX: Final = 9
+OBSERVERS_MAX: Final = 9
+SERVERS_MAX: Final = NODES_MAX + OBSERVERS_MAX
 MEMORY: Final = "dev.json"
 CLIENT: Final = "client"
 """The name of the client certificate that --tls creates."""
@@ -31,6 +34,7 @@ class DevNode:
     id: int
     client_port: int
     directory: Path
+    is_observer: bool = False
 
     @property
     def client(self) -> str:
@@ -65,13 +69,27 @@ class Layout:
     tls: bool = False
 
     @classmethod
-    def of(cls, directory: Path, port: int, count: int, settings: tuple[str, ...] = ()) -> Layout:
-        """Node k serves clients on port+k−1, peers 100 above, HTTP 200 above."""
-        assert 1 <= count <= NODES_MAX < PORTS_APART
+    def of(
+        cls,
+        directory: Path,
+        port: int,
+        count: int,
+        settings: tuple[str, ...] = (),
+        observers: int = 0,
+    ) -> Layout:
+        """Node k serves clients on port+k−1, peers 100 above, HTTP 200 above. The observers are
+        numbered after the ``count`` voters."""
+        assert 1 <= count <= count + observers <= SERVERS_MAX < PORTS_APART
         nodes = tuple(
-            DevNode(k, port + k - 1, directory / f"node-{k}") for k in range(1, count + 1)
+            DevNode(k, port + k - 1, directory / f"node-{k}", is_observer=k > count)
+            for k in range(1, count + observers + 1)
         )
         return cls(directory, port, nodes, settings)
+
+    @property
+    def voters(self) -> tuple[DevNode, ...]:
+        """The initial members."""
+        return tuple(node for node in self.nodes if not node.is_observer)
 
     @property
     def hosts(self) -> str:
@@ -93,23 +111,33 @@ class Layout:
         """Make the directories, and refuse to run another cluster's data.
 
         Raises ConfigError: addresses and members are part of the data, so another port or number
-        of nodes needs another directory.
+        of voters needs another directory. Observers can be added.
         """
-        wanted = {"port": self.port, "nodes": len(self.nodes)}
+        wanted = {"port": self.port, "nodes": len(self.voters)}
+        if observers := len(self.nodes) - len(self.voters):
+            wanted["observers"] = observers
         memory = self.directory / MEMORY
         try:
             for node in self.nodes:
                 node.directory.mkdir(parents=True, exist_ok=True)
-            if not memory.exists():
-                memory.write_text(json.dumps(wanted) + "\n", encoding="utf-8")
-                return
-            known = _remembered(memory)
+            known = _remembered(memory) if memory.exists() else None
+            if known is not None:
+                self._check_same_cluster(known, observers)
+            if known != wanted:
+                replace_file(memory, (json.dumps(wanted) + "\n").encode(), mode=0o666)
         except OSError as error:
             raise ConfigError(f"{self.directory}: {error.strerror or error}") from error
-        if known != wanted:
+
+    def _check_same_cluster(self, known: dict[str, Any], observers: int) -> None:
+        if (known.get("port"), known.get("nodes")) != (self.port, len(self.voters)):
             raise ConfigError(
                 f"{self.directory} holds a cluster of {known.get('nodes')} servers on port"
                 f" {known.get('port')}: use the same --nodes and --port, or another --dir"
+            )
+        if observers < _observers(known):
+            raise ConfigError(
+                f"{self.directory} holds a cluster with observers: pass --observers"
+                f" {_observers(known)} or more, or use another --dir"
             )
 
     def check_ports(self) -> None:
@@ -125,7 +153,7 @@ class Layout:
 
     def values_of(self, node: DevNode) -> dict[str, str]:
         """Key → value of the settings that only this command can choose for ``node``."""
-        members = (f"{it.id}={it.peer}/{it.client}/{it.http}" for it in self.nodes)
+        members = (f"{it.id}={it.peer}/{it.client}/{it.http}" for it in self.voters)
         return {
             "node.id": str(node.id),
             "node.dir": str(node.directory),
@@ -133,6 +161,7 @@ class Layout:
             "node.peer": node.peer,
             "node.http": node.http,
             "cluster.initial": ",".join(members),
+            "cluster.observer": "true" if node.is_observer else "false",
         }
 
     def command_of(self, node: DevNode) -> list[str]:
@@ -141,7 +170,9 @@ class Layout:
         argv += ["--id", str(node.id), "--data-dir", str(node.directory)]
         argv += ["--client", node.client, "--peer", node.peer]
         argv += ["--set", f"node.http={node.http}"]
-        for other in self.nodes:
+        if node.is_observer:
+            argv.append("--observer")
+        for other in self.voters:
             argv += ["--member", f"{other.id}={other.peer},{other.client},{other.http}"]
         for key, value in self.tls_values_of(node).items():
             if value or "COORD_" + key.replace(".", "_").upper() in os.environ:
@@ -156,8 +187,14 @@ def remembered_nodes(directory: Path) -> int | None:
     memory = directory / MEMORY
     if not memory.exists():
         return None
-    count = _remembered(memory).get("nodes")
-    return count if isinstance(count, int) else None
+    known = _remembered(memory)
+    count = known.get("nodes")
+    return count + _observers(known) if isinstance(count, int) else None
+
+
+def _observers(known: dict[str, Any]) -> int:
+    count = known.get("observers")
+    return count if isinstance(count, int) else 0
 
 
 def _remembered(memory: Path) -> dict[str, Any]:

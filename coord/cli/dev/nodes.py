@@ -9,14 +9,14 @@ import click
 
 from coord.cli.common import output
 from coord.cli.dev.control import ask
-from coord.cli.dev.layout import NODES_MAX, remembered_nodes
+from coord.cli.dev.layout import SERVERS_MAX, remembered_nodes
 from coord.model.errors import ConfigError
 
 ANSWER_WITHIN_S: Final = 30.0
 """A node that does not stop by itself is killed long before."""
 
 _numbers: Final = click.argument(
-    "numbers", metavar="N…", nargs=-1, required=True, type=click.IntRange(1, NODES_MAX)
+    "numbers", metavar="N…", nargs=-1, required=True, type=click.IntRange(1, SERVERS_MAX)
 )
 _directory: Final = click.option(
     "--dir",

@@ -6,18 +6,22 @@ incarnation as a joining learner, and Raft promotes it once it has caught up
 (docs/internals/raft.md, "Member identity").
 
 If the same incarnation advertises different addresses, only its addresses are updated.
+
+An observer is a learner that nothing but a request promotes. An empty server that asks for this
+role in its hello is added without an operator's request, because it cannot affect the quorum.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.errors import BadArgumentsError, MembershipError
 from coord.model.networks import is_everywhere
+from coord.node.peers.hello import HELLO_BYTES_MAX
 from coord.raft import RaftRefusal
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
-from coord.store.apply.published_members import can_dial
+from coord.store.apply.published_members import PUBLISHING_LEVEL, can_dial, is_address
 
 if TYPE_CHECKING:
     from coord.node.core.driver import Driver
@@ -25,6 +29,16 @@ if TYPE_CHECKING:
 AWAITED: Final = Incarnation(0)
 ADDRESS_CHARS_MAX: Final = 260
 """The longest host name and a port."""
+MEMBERSHIP_BYTES_MAX: Final = (HELLO_BYTES_MAX - 4_096) // 2
+"""Every hello carries the membership, and a joint one lists the voters twice."""
+
+
+class Addresses(NamedTuple):
+    """What a reconfig request says about a server."""
+
+    peer: str
+    client: str
+    election_port: int
 
 
 class MembershipKeeper:
@@ -37,6 +51,8 @@ class MembershipKeeper:
         """Nodes whose links are up and who are free to join."""
         self._shown: dict[NodeId, Member] = {}
         """What this node, and those whose links are up, say of themselves."""
+        self._observers: dict[NodeId, bool] = {}
+        """Peers that ask to be observers, and whether they have chosen this cluster yet."""
 
     def shown(self, node: NodeId, hello: dict[str, Any]) -> Member:
         """What a node says of itself, as a learner. Its addresses count if it is a member."""
@@ -47,6 +63,7 @@ class MembershipKeeper:
             peer=hello.get("peer", ""),
             client=hello.get("client", ""),
             http=hello.get("http", ""),
+            publish_client=hello.get("publish_client", True),
         )
         return member
 
@@ -54,6 +71,9 @@ class MembershipKeeper:
         """A peer's hello; remembers it if it may be given a role: who has been a member for good
         and is none any more was replaced or removed."""
         member = self.shown(peer, hello)
+        self._observers.pop(peer, None)
+        if hello.get("observer"):
+            self._observers[peer] = bool(hello["cluster_id"])
         if not hello["empty"]:
             self._candidates.pop(peer, None)
             return
@@ -67,6 +87,7 @@ class MembershipKeeper:
         """Its link has ended. Whoever has that id next may be somebody else."""
         self._candidates.pop(peer, None)
         self._shown.pop(peer, None)
+        self._observers.pop(peer, None)
 
     @property
     def candidates(self) -> list[Member]:
@@ -92,13 +113,30 @@ class MembershipKeeper:
     def _next_change(self) -> Membership | None:
         """A wiped member's new incarnation takes over its id in one change; the role JOINING is
         durable in it, so that any later leader promotes it when it has caught up."""
+        membership = self._driver.raft.membership
         for peer, candidate in sorted(self._candidates.items()):
             known = self._find(peer)
             if known is not None and known.incarnation != candidate.incarnation:
-                learns = known.role is MemberRole.LEARNER
-                role = MemberRole.LEARNER if learns else MemberRole.JOINING
-                return _with(self._driver.raft.membership, replace(candidate, role=role))
-        return self._moved()
+                observes = known.role is MemberRole.LEARNER or peer in self._observers
+                role = MemberRole.LEARNER if observes else MemberRole.JOINING
+                return _with(membership, replace(self._at_level(candidate), role=role))
+        return self._moved() or self._with_observer()
+
+    def _with_observer(self) -> Membership | None:
+        """With one of the servers that ask to be observers."""
+        for peer, candidate in sorted(self._candidates.items()):
+            if self._observers.get(peer) and self._find(peer) is None:
+                change = _with(self._driver.raft.membership, self._at_level(candidate))
+                if len(change.encode()) <= MEMBERSHIP_BYTES_MAX:
+                    return change
+        return None
+
+    def _at_level(self, member: Member) -> Member:
+        """Without the fields that a member of an older release could not decode."""
+        plain = replace(member, publish_client=True, election_port=0)
+        if plain == member or self._driver.store.machine.feature_level >= PUBLISHING_LEVEL:
+            return member
+        return plain
 
     def _moved(self) -> Membership | None:
         """With the addresses that one of the members has now."""
@@ -107,6 +145,8 @@ class MembershipKeeper:
             shown = self._shown.get(known.id)
             if shown is not None and shown.incarnation == known.incarnation:
                 found = _found_at(known, shown)
+                if self._at_level(found) != found:
+                    found = replace(found, publish_client=known.publish_client)
                 if found != known:
                     return _with(membership, found)
         return None
@@ -114,7 +154,7 @@ class MembershipKeeper:
     # --- what an operator asks for --------------------------------------------------------------
 
     def change(self, action: str, node: int) -> Membership:
-        """The membership after ``action`` (add, promote, remove) of ``node``.
+        """The membership after ``action`` (add, promote, demote, remove) of ``node``.
 
         Raises MembershipError with the reason why it is not possible.
         """
@@ -137,12 +177,19 @@ class MembershipKeeper:
             if known.role is MemberRole.VOTER:
                 raise MembershipError(f"server {node} is already a voter")
             return _with(membership, replace(known, role=MemberRole.VOTER))
-        if action == "remove":
+        if action == "demote":
+            if known.role is MemberRole.LEARNER:
+                raise MembershipError(f"server {node} is already an observer")
+            after = _with(membership, replace(known, role=MemberRole.LEARNER))
+        elif action == "remove":
             after = _without(membership, peer)
-            if not any(member.role is MemberRole.VOTER for member in after.members):
-                raise MembershipError(f"server {node} is the last voter")
-            return after
-        raise MembershipError(f"unknown action {action[:32]!r}: expected add, promote or remove")
+        else:
+            raise MembershipError(
+                f"unknown action {action[:32]!r}: expected add, promote, demote or remove"
+            )
+        if not after.voters:
+            raise MembershipError(f"server {node} is the last voter")
+        return after
 
     def _introduced(self, peer: NodeId) -> Member | None:
         """The candidate. Raises MembershipError if nobody could send it the log."""
@@ -152,19 +199,19 @@ class MembershipKeeper:
                 f"server {peer} advertises the wildcard address {candidate.peer};"
                 " start it with --advertise-peer, then add it"
             )
-        return candidate
+        return candidate and self._at_level(candidate)
 
     def reconfigure(
         self,
         joining: dict[int, bool],
         leaving: list[int],
         keep: bool,
-        addresses: dict[int, tuple[str, str]] | None = None,
+        addresses: dict[int, Addresses] | None = None,
     ) -> list[int]:
         """Propose, as one change, that some leave and that others join as voters (True) or
-        learners; members not named stay if ``keep`` says so. Returns the ids of all members then.
+        observers; members not named stay if ``keep`` says so. Returns the ids of all members then.
 
-        ``addresses``: (peer, client) of joining servers, used for those that are not running yet.
+        ``addresses``: of joining servers, used for those that are not running yet.
         Raises BadArgumentsError, or MembershipError if it is not possible now.
         """
         before = self._driver.raft.membership
@@ -175,7 +222,7 @@ class MembershipKeeper:
                 node, known.get(node), (addresses or {}).get(node), votes=votes
             )
         if not any(member.role is MemberRole.VOTER for member in after.values()):
-            raise BadArgumentsError("at least one current voter must remain")
+            raise BadArgumentsError("at least one voter that has caught up must remain")
         ids = sorted(after)
         change = Membership(tuple(after[node] for node in ids))
         if change.members != before.members:
@@ -183,25 +230,29 @@ class MembershipKeeper:
         return ids
 
     def _joined(
-        self, node: int, known: Member | None, addresses: tuple[str, str] | None, *, votes: bool
+        self, node: int, known: Member | None, addresses: Addresses | None, *, votes: bool
     ) -> Member:
         """The member as it then is; one that is to vote does so once it has caught up."""
         if known is None:
-            candidate = self._introduced(NodeId(node)) or _awaited(node, addresses)
+            candidate = self._introduced(NodeId(node)) or self._at_level(_awaited(node, addresses))
             return replace(candidate, role=MemberRole.JOINING) if votes else candidate
-        if votes and known.role is MemberRole.LEARNER:
-            return replace(known, role=MemberRole.JOINING)
-        if not votes and known.role is not MemberRole.LEARNER:
-            raise BadArgumentsError(
-                f"server {node} is a voter: remove it, then add it as an observer"
-            )
-        return known
+        if not votes:
+            return replace(known, role=MemberRole.LEARNER)
+        if known.role is MemberRole.VOTER:
+            return known
+        progress = self._driver.raft.statistics().progress
+        is_ready = any(it.id == node and it.caught_up for it in progress)
+        return replace(known, role=MemberRole.VOTER if is_ready else MemberRole.JOINING)
 
     def apply_change(self, action: str, node: int) -> None:
         """Propose it. Raises MembershipError."""
         self._propose(self.change(action, node))
 
     def _propose(self, change: Membership) -> None:
+        if len(change.encode()) > MEMBERSHIP_BYTES_MAX:
+            raise MembershipError(
+                f"too many members: their list would exceed {MEMBERSHIP_BYTES_MAX} bytes"
+            )
         try:
             self._driver.raft.propose_membership(change)
         except RaftRefusal as refusal:
@@ -213,17 +264,16 @@ class MembershipKeeper:
                 del self._candidates[member.id]  # others with a member's id replace it later
 
 
-def _awaited(node: int, addresses: tuple[str, str] | None) -> Member:
+def _awaited(node: int, addresses: Addresses | None) -> Member:
     """A learner that is not running yet. No data directory has its incarnation, so the server that
     starts with its id replaces it, as after the loss of a disk."""
     if addresses is None:
         raise BadArgumentsError(f"server {node} has not contacted the leader; start it first")
-    peer, client = addresses
-    if node < 1 or not all(len(it) <= ADDRESS_CHARS_MAX and can_dial(it) for it in addresses):
-        raise BadArgumentsError(
-            f"server {node} needs a positive id and addresses that can be dialled"
-        )
-    return Member(NodeId(node), AWAITED, MemberRole.LEARNER, peer=peer, client=client)
+    peer, client, port = addresses
+    are_valid = all(len(it) <= ADDRESS_CHARS_MAX and is_address(it) for it in (peer, client))
+    if node < 1 or not are_valid or not 0 < port < 2**16:
+        raise BadArgumentsError(f"server {node} needs a positive id and valid addresses and ports")
+    return Member(NodeId(node), AWAITED, MemberRole.LEARNER, peer, client, election_port=port)
 
 
 def tolerance(membership: Membership) -> tuple[int, int, int]:
@@ -244,6 +294,7 @@ def _found_at(known: Member, shown: Member) -> Member:
         peer=newer(shown.peer, known.peer),
         client=newer(shown.client, known.client),
         http=newer(shown.http, known.http),
+        publish_client=shown.publish_client,
     )
 
 

@@ -11,7 +11,7 @@ the same incarnation. Any other empty server waits for the leader to add it as a
 
 All initial members may be empty while the cluster survives on servers that were added later or
 restored. Those servers dial the initial members, so an empty server listens for a discovery period
-first. It never bootstraps after hearing of a cluster, or if it is join-only.
+first. It never bootstraps after hearing of a cluster, or if it is join-only or an observer.
 
 ``decide`` is pure; ``Bootstrapper`` collects the hellos.
 """
@@ -27,6 +27,7 @@ import msgpack
 
 from coord.node.peers.hello import Hello
 from coord.raft.types import Member, MemberRole, Membership, NodeId
+from coord.store.apply.published_members import PUBLISHING_LEVEL
 
 CLUSTER_ID_BYTES: Final = 16
 
@@ -67,6 +68,7 @@ class Join:
 Decision = Wait | Found | Join
 
 _JOIN_ONLY: Final = Wait("cluster.join is set: waiting for a server of an existing cluster")
+_OBSERVER: Final = Wait("cluster.observer is set: waiting for a server of an existing cluster")
 
 
 def digest_of(initial: Sequence[InitialMember]) -> bytes:
@@ -155,6 +157,8 @@ def _bootstrap(
 
 
 def _found(founders: Mapping[NodeId, Hello], initial: Sequence[InitialMember]) -> Found:
+    # An older release ignores publish_client, and all must compute the same membership.
+    has_older = any(founders[member.id].feature_level < PUBLISHING_LEVEL for member in initial)
     members = tuple(
         Member(
             member.id,
@@ -163,6 +167,7 @@ def _found(founders: Mapping[NodeId, Hello], initial: Sequence[InitialMember]) -
             member.peer,
             member.client,
             member.http,
+            publish_client=has_older or founders[member.id].publish_client,
         )
         for member in sorted(initial, key=lambda member: member.id)
     )
@@ -207,7 +212,7 @@ class Bootstrapper:
         discovering: bool = False,
         introduce: Callable[[Hello], None] = lambda _hello: None,
     ) -> None:
-        self._veto = _JOIN_ONLY if join_only else None
+        self._veto = _OBSERVER if own.observer else _JOIN_ONLY if join_only else None
         self._discovering = discovering
         self._introduce = introduce
         self._shown = own

@@ -18,6 +18,7 @@ from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
+from coord.model.networks import is_everywhere
 from coord.node.peers.hello import Hello
 from coord.raft.types import Incarnation, Member, Membership, NodeId
 
@@ -104,7 +105,8 @@ class Roster:
         if peer in self._overrides:
             return (known,)
         places = (known, self.shown.get(peer, ""), self._configured.get(peer, ""))
-        return tuple(dict.fromkeys(filter(None, places)))
+        # reconfig may list a server at a wildcard address, which would reach this host.
+        return tuple(dict.fromkeys(it for it in places if it and not is_everywhere(it)))
 
     def vouch(self, own: Hello, hello: Hello) -> bool:
         """Take over the membership of ``hello`` if it is newer; True if the view has changed."""

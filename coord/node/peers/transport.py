@@ -278,7 +278,11 @@ class PeerTransport:
         link, host = PeerLink(self, peer), ""
         try:
             places = self._roster.addresses(peer)
-            host, port = split_address(places[turn % len(places)] if places else "")
+            if not places:
+                dialler.last_error = "its peer address is not known yet"
+                dialler.is_down = True
+                return False
+            host, port = split_address(places[turn % len(places)])
             found = await self._names.addresses(host, port, DIAL_TIMEOUT_S)
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 await self._connect(link, found[turn // len(places) % len(found)], port)

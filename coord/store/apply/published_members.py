@@ -3,7 +3,8 @@
     server.ID=host:peerport:electionport:participant;clienthost:clientport
 
 A ``version=`` line gives the revision of the change in hexadecimal. Curator replaces its server
-list with these addresses, so they are published only if all are usable as destinations.
+list with the client addresses, and keeps its own if there are none. So they are left out, as
+ZooKeeper does with a static ``clientPort``, unless every member allows them.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from coord.raft.types import Member, MemberRole, Membership
 from coord.store.apply.batch import Run
 from coord.store.tables.znode_record import Node
 
+PUBLISHING_LEVEL: Final = 2
+"""The feature level from which a member may set ``publish_client`` and ``election_port``."""
 _ADDRESS: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(?P<port>[1-9][0-9]{0,4})")
 _EVERYWHERE: Final = ("0.0.0.0:", "[::]:")
 _PORT_MAX: Final = 65_535
@@ -46,24 +49,28 @@ def publish_members(run: Run, payload: bytes) -> None:
 
 def _servers(membership: Membership) -> bytes:
     """The lines of the members; empty if one advertises no address that can be dialled."""
-    if not all(can_dial(m.peer) and can_dial(m.client) for m in membership.members):
+    members = membership.members
+    if not all(m.election_port or (can_dial(m.peer) and can_dial(m.client)) for m in members):
         return b""
-    return "".join(_line(member) for member in membership.members).encode()
+    with_client = all(member.publish_client for member in members)
+    return "".join(_line(member, with_client=with_client) for member in members).encode()
 
 
-def _line(member: Member) -> str:
+def _line(member: Member, *, with_client: bool) -> str:
     host, _, port = member.peer.rpartition(":")
     role = "participant" if member.role is MemberRole.VOTER else "observer"
     # Elections have no port of their own here, but readers refuse two that are equal.
     beside = int(port) + 1 if int(port) < _PORT_MAX else int(port) - 1
-    return f"server.{member.id}={host}:{port}:{beside}:{role};{member.client}\n"
+    client = f";{member.client}" if with_client else ""
+    return f"server.{member.id}={host}:{port}:{member.election_port or beside}:{role}{client}\n"
+
+
+def is_address(address: str) -> bool:
+    """Whether it has the form "host:port"."""
+    found = _ADDRESS.fullmatch(address)
+    return found is not None and int(found["port"]) <= _PORT_MAX
 
 
 def can_dial(address: str) -> bool:
     """Whether others can be told to dial "host:port"."""
-    found = _ADDRESS.fullmatch(address)
-    return (
-        found is not None
-        and int(found["port"]) <= _PORT_MAX
-        and not address.startswith(_EVERYWHERE)
-    )
+    return is_address(address) and not address.startswith(_EVERYWHERE)

@@ -244,3 +244,17 @@ def test_names_that_resolve_only_inside_the_cluster(leader: int) -> None:
     assert "start server 3" in _text(seen(3))
     assert not seen(2, 3).serving
     assert not diagnose([_up(1, leader=2), _down(2), _down(3)], believe_links=True).serving
+
+
+@pytest.mark.parametrize(
+    ("state", "ending"), [(None, "missing"), ({"applied_term": 3}, "catching up")]
+)
+def test_an_observer_does_not_endanger_the_quorum(state, ending):
+    """Its state is reported without the warnings that apply to voters."""
+    members = [MEMBERS[0], {**MEMBERS[1], "role": "learner"}]
+    observer = _up(2, leader=1, members=members, **state) if state else _down(2)
+    found = diagnose([_up(1, leader=1, members=members), observer])
+
+    assert found.headline == f"serving, led by server 1, with observers {ending}"
+    assert "quorum" not in _text(found)
+    assert "stop" not in _text(found)

@@ -282,3 +282,16 @@ def test_ports_are_laid_out_by_kind() -> None:
 
     assert layout.hosts == "127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183"
     assert [node.peer for node in layout.nodes] == [f"127.0.0.1:{2281 + k}" for k in range(3)]
+
+
+def test_observers_can_be_added_to_a_directory(tmp_path):
+    """They follow the voters, are not initial members, and cannot be left out later."""
+    Layout.of(tmp_path, 7_000, 1).prepare()
+    layout = Layout.of(tmp_path, 7_000, 1, observers=2)
+    layout.prepare()
+    commands = [layout.command_of(node) for node in layout.nodes]
+
+    assert ["--observer" in command for command in commands] == [False, True, True]
+    assert [command.count("--member") for command in commands] == [1, 1, 1]
+    with pytest.raises(ConfigError, match="--observers 2 or more"):
+        Layout.of(tmp_path, 7_000, 1).prepare()

@@ -110,7 +110,8 @@ def test_server_lines_in_a_dynamic_file(tmp_path, line, peer, client, advertised
     [
         ("server.0=z:1:2", ["--id=0"], {"node.id": 4}),
         ("server.2=b:1:2:observer", [],
-         {"cluster.join": True, "cluster.initial": ["1=a.example:2888", "3=c.example:2888"]}),
+         {"cluster.observer": True, "cluster.initial": ["1=a.example:2888", "3=c.example:2888"]}),
+        ("server.2=b:1:2;2181", [], {"zookeeper.publish_addresses": True}),
         ("server.2=0.0.0.0:1:2", ["--host=b"],
          {"node.peer": "0.0.0.0:1", "node.advertise_peer": "b:1"}),
         ("quorumListenOnAllIPs=true", [], {"node.peer": "0.0.0.0:2888"}),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,13 @@ class FakeRaft:
     def __init__(self) -> None:
         self.membership = Membership(MEMBERS)
         self.proposed: list[Membership] = []
+        self.caught_up: list[int] = []
+
+    def statistics(self) -> SimpleNamespace:
+        """Who has caught up."""
+        return SimpleNamespace(
+            progress=[SimpleNamespace(id=node, caught_up=True) for node in self.caught_up]
+        )
 
     def propose_membership(self, wanted: Membership) -> int:
         """Record it."""
@@ -30,17 +38,18 @@ class FakeRaft:
 class FakeDriver:
     """Leads and accepts."""
 
-    def __init__(self) -> None:
+    def __init__(self, feature_level: int) -> None:
         self.raft = FakeRaft()
+        self.store = SimpleNamespace(machine=SimpleNamespace(feature_level=feature_level))
         self.accepts_proposals = True
 
     def wake(self) -> None:
         """A flush would follow."""
 
 
-def keeper() -> tuple[FakeRaft, MembershipKeeper]:
+def keeper(feature_level: int = 2) -> tuple[FakeRaft, MembershipKeeper]:
     """A keeper on the leader, node 1."""
-    driver: Any = FakeDriver()
+    driver: Any = FakeDriver(feature_level)
     return driver.raft, MembershipKeeper(driver, NodeId(1))
 
 
@@ -178,3 +187,82 @@ def test_tolerance_counts_voters(voters: int, expected: tuple[int, int, int]) ->
     members = tuple(Member(NodeId(node), Incarnation(node)) for node in range(1, voters + 1))
 
     assert tolerance(Membership(members)) == expected
+
+
+def observer_hello(incarnation, **changes):
+    """The hello of a server started with --observer."""
+    return {**hello(incarnation), "observer": True, "cluster_id": b"c", **changes}
+
+
+def test_an_observer_is_added_once_it_has_chosen_the_cluster():
+    """No operator is needed, and it is not marked for promotion."""
+    raft, keeping = keeper()
+    keeping.introduced(NodeId(4), observer_hello(44, cluster_id=b""))
+    keeping.upkeep()
+    assert raft.proposed == []
+
+    keeping.introduced(NodeId(4), observer_hello(44))
+    keeping.upkeep()
+    (raft.membership,) = raft.proposed
+    keeping.upkeep()
+
+    assert len(raft.proposed) == 1
+    assert raft.membership.find(4).role is MemberRole.LEARNER
+
+
+def test_a_removed_observer_is_not_added_again():
+    """It still runs with --observer, but its directory is no longer empty."""
+    raft, keeping = keeper()
+    keeping.introduced(NodeId(4), observer_hello(44, empty=False))
+    keeping.upkeep()
+
+    assert raft.proposed == []
+
+
+def test_an_observer_does_not_inherit_the_vote_of_the_server_it_replaces():
+    """Replacement would otherwise promote it."""
+    raft, keeping = keeper()
+    keeping.introduced(NodeId(3), observer_hello(99))
+    keeping.upkeep()
+
+    assert raft.proposed[0].find(3).role is MemberRole.LEARNER
+
+
+def test_a_voter_is_demoted_unless_it_is_the_last():
+    """It keeps its incarnation, and so its data."""
+    raft, keeping = keeper()
+    raft.membership = keeping.change("demote", 3)
+    assert raft.membership.find(3) == replace(MEMBERS[2], role=MemberRole.LEARNER)
+    with pytest.raises(MembershipError, match="already an observer"):
+        keeping.change("demote", 3)
+
+    raft.membership = keeping.change("demote", 2)
+    with pytest.raises(MembershipError, match="last voter"):
+        keeping.change("demote", 1)
+
+
+def test_members_are_refused_before_the_hello_overflows():
+    """Servers could no longer connect to each other."""
+    raft, keeping = keeper()
+    for node in range(4, 200):
+        keeping.introduced(NodeId(node), observer_hello(node, peer="h" * 250 + ":1"))
+        keeping.upkeep()
+        raft.membership = raft.proposed[-1]
+
+    assert 100 < len(raft.membership.members) < 199
+    with pytest.raises(MembershipError, match="too many members"):
+        keeping.apply_change("add", 199)
+
+
+@pytest.mark.parametrize(("level", "expected"), [(1, True), (2, False)])
+def test_addresses_are_withheld_only_at_feature_level_2(level, expected):
+    """An older release could not decode the membership."""
+    raft, keeping = keeper(level)
+    keeping.introduced(NodeId(3), {**hello(13), "publish_client": False})
+    keeping.introduced(NodeId(4), observer_hello(44, publish_client=False))
+    for _ in range(3):
+        keeping.upkeep()
+        raft.membership = raft.proposed[-1]
+
+    assert len(raft.proposed) == 2
+    assert [raft.membership.find(node).publish_client for node in (3, 4)] == [expected] * 2

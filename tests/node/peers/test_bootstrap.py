@@ -285,3 +285,21 @@ def test_a_surviving_minority_is_not_joined():
     """Two of five voters can never admit the server."""
     survivors = others(_member_of(b"old", 4, 1, 2, 3, 4, 5), SURVIVOR)
     assert isinstance(decide(hello(1), INITIAL, survivors), Wait)
+
+
+@pytest.mark.parametrize(("level", "published"), [(1, True), (2, False)])
+def test_the_first_membership_withholds_addresses_unless_a_founder_is_older(level, published):
+    """The first client must not see them, but every release must compute the same cluster id."""
+    own = hello(1, feature_level=2, publish_client=False)
+    found = decide(own, INITIAL, others(hello(2, feature_level=2), hello(3, feature_level=level)))
+
+    assert found.membership.find(1).publish_client is published
+
+
+def test_an_observer_never_bootstraps():
+    """Not even as the only initial member."""
+    decisions, waits = [], []
+    Bootstrapper(hello(1, observer=True), INITIAL[:1], decisions.append, waits.append).start()
+
+    assert decisions == []
+    assert "cluster.observer" in waits[0].reason

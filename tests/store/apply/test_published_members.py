@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from coord.model import errors, requests
@@ -150,3 +152,22 @@ def test_a_membership_that_does_not_decode_is_damage(log: Log) -> None:
     """Never skipped."""
     with pytest.raises(CorruptionError):
         log.apply_all(b"nonsense", kind=EntryKind.CONFIG)
+
+
+def test_one_member_withholds_every_client_address(log):
+    """With a partial list, Curator would stop using the other servers."""
+    configure(log, member(1, "a:1"), replace(member(2, "b:2"), publish_client=False))
+
+    assert published(log) == (
+        "server.1=10.0.0.1:7000:7001:participant\n"
+        "server.2=10.0.0.2:7000:7001:participant\n"
+        "version=1"
+    )
+
+
+def test_a_server_that_has_not_started_is_listed_as_requested(log):
+    """ZooKeeper repeats the line of a reconfig request, wildcard addresses included."""
+    awaited = member(2, "0.0.0.0:3", MemberRole.LEARNER, "0.0.0.0:1")
+    configure(log, member(1, "a:1"), replace(awaited, election_port=9))
+
+    assert "\nserver.2=0.0.0.0:1:9:observer;0.0.0.0:3\n" in published(log)

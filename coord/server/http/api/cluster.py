@@ -34,6 +34,7 @@ LEADERS_TOLD_MAX: Final = 64
 _EFFECTS: Final[dict[str, Callable[[Sequence[Seat], int], Effect]]] = {
     "add": fault_tolerance.added,
     "promote": fault_tolerance.promoted,
+    "demote": fault_tolerance.demoted,
     "remove": fault_tolerance.removed,
     "transfer": fault_tolerance.transferred,
 }
@@ -140,6 +141,7 @@ def _seats(call: Call) -> list[Seat]:
             it.role is MemberRole.VOTER,
             it.id == node.id or node.is_linked(it.id),
             it.id == node.condition().leader,
+            it.role is MemberRole.JOINING,
         )
         for it in node.members
     ]

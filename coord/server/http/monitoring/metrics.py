@@ -79,6 +79,23 @@ METRICS: Final = (
     _gauge(
         "has_leader", "1 if this server knows a leader", lambda it: float(it.status.leader != 0)
     ),
+    _gauge(
+        "is_observer",
+        "1 if this server is an observer, else 0",
+        lambda it: float(
+            any(m.id == it.status.node and m.role == "learner" for m in it.status.members)
+        ),
+    ),
+    _gauge(
+        "voters",
+        "Members that vote",
+        lambda it: sum(m.role == "voter" for m in it.status.members),
+    ),
+    _gauge(
+        "observers",
+        "Members that are observers",
+        lambda it: sum(m.role == "learner" for m in it.status.members),
+    ),
     _gauge("term", "Raft term", lambda it: it.status.term),
     _gauge("commit_index", "Highest committed log index", lambda it: it.status.commit),
     _gauge(

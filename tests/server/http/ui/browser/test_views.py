@@ -186,7 +186,7 @@ def test_what_a_change_of_membership_would_do(
     change.get_by_role("cell", name="0 more failures").wait_for()
     change.get_by_text("one more failure would stop the cluster").wait_for()
     change.get_by_label("Change").select_option("add")
-    change.get_by_text("the server joins as a learner").wait_for()
+    change.get_by_text("the server joins as an observer").wait_for()
     change.get_by_label("Change").select_option("promote")
-    change.get_by_text("There is no learner").wait_for()
+    change.get_by_text("There is no observer").wait_for()
     assert panel(page, "Members").get_by_role("row").count() == 4

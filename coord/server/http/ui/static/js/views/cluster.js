@@ -164,7 +164,9 @@ function memberCells(member, cluster) {
     status && value !== undefined && value !== null ? show(value) : h("span.faint", {}, "—");
   return [
     h("span.nowrap", {}, h("b", {}, name), " ", here ? badge("current", "accent") : null),
-    member.leader ? badge("leader", "good") : badge(member.role),
+    member.leader
+      ? badge("leader", "good")
+      : badge(member.role === "learner" ? "observer" : member.role),
     member.reachable ? h("span.good", {}, "up") : badge("unreachable", "bad"),
     known(status?.term),
     known(status?.applied, String),

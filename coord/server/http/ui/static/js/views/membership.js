@@ -10,6 +10,7 @@ const ACTIONS = [
   ["remove", "remove"],
   ["add", "add"],
   ["promote", "promote to voter"],
+  ["demote", "demote to observer"],
   ["transfer", "transfer leadership to"],
 ];
 
@@ -56,7 +57,8 @@ export class Membership {
     const next = Math.max(0, ...members.map(({ id }) => id)) + 1;
     const candidates = {
       remove: members.map(({ id }) => id),
-      transfer: members.map(({ id }) => id),
+      transfer: members.filter(({ role }) => role === "voter").map(({ id }) => id),
+      demote: members.filter(({ role }) => role !== "learner").map(({ id }) => id),
       promote: members.filter(({ role }) => role === "learner").map(({ id }) => id),
       add: waiting.length ? waiting.map(({ id }) => id) : [next],
     }[this.action.value];
@@ -73,7 +75,7 @@ export class Membership {
     else
       replace(
         this.result,
-        h("p.muted", {}, "There is no learner to promote. New members join as learners."),
+        h("p.muted", {}, "There is no observer to promote. New members join as observers."),
       );
   }
 
