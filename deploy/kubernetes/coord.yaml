@@ -132,7 +132,7 @@ spec:
           args:
             - >-
               if [ -e /etc/coord/tls/tls.crt ]; then export COORD_TLS_DIR=/etc/coord/tls; fi;
-              for name in coord "$HOSTNAME.coord-peers"; do
+              for name in coord coord-peers "$HOSTNAME.coord-peers"; do
               for suffix in "" ".$NAMESPACE" ".$NAMESPACE.svc" ".$NAMESPACE.svc.$CLUSTER_DOMAIN"; do
               export COORD_NODE_HTTP_NAMES="$COORD_NODE_HTTP_NAMES,$name$suffix"; done; done;
               exec coord serve --json-logs --id "$((${HOSTNAME##*-} + 1))"
@@ -150,10 +150,13 @@ spec:
               value: cluster.local
             # Add an Ingress's name here. The command adds the Service's and the pod's DNS names.
             - name: COORD_NODE_HTTP_NAMES
-              value: coord-peers
+              value: localhost
             # The 10Gi volume also holds history, the log and snapshots. Raise both together.
             - name: COORD_STORAGE_QUOTA_BYTES
               value: 1GiB
+            # Curator would replace its connect string with names that resolve only in this namespace.
+            - name: COORD_ZOOKEEPER_PUBLISH_ADDRESSES
+              value: "false"
             # Has no effect while TLS is required.
             - name: COORD_PEERS_INSECURE
               value: "true"

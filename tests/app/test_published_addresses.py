@@ -1,0 +1,27 @@
+"""Which configurations publish client addresses in /zookeeper/config."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.config import load
+
+WILDCARD = {"node.client": "0.0.0.0:2181"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, "true"),
+        (WILDCARD, "false"),
+        ({**WILDCARD, "zookeeper.reconfig": "true"}, "true"),
+        ({**WILDCARD, "zookeeper.publish_addresses": "yes"}, "true"),
+        ({"zookeeper.publish_addresses": False}, "false"),
+    ],
+)
+def test_a_server_that_may_be_behind_nat_publishes_nothing(settings, expected):
+    """Curator adopted a container's host name and could not reconnect after session expiry."""
+    base = {"node.id": "1", "node.dir": "d", "cluster.initial": "1=127.0.0.1:2281/node1:2181"}
+    flags = {key: (value, "test") for key, value in (base | settings).items()}
+
+    assert load(flags, {}, None).zookeeper.publish_addresses == expected
