@@ -153,10 +153,10 @@ class NodeAccess:
         """The cluster's open sessions by id."""
         return self._node.store.machine.sessions.rows
 
-    def sessions_ended(self, within_ms: int, limit: int) -> list[int]:
-        """Ids of recently ended sessions, oldest first."""
+    def sessions_ended(self, within_ms: int, limit: int, before: int = 0) -> list[int]:
+        """Ids of recently ended sessions, newest first, after the session ``before`` (0: none)."""
         machine = self._node.store.machine
-        return machine.ended_since(machine.log_ms - within_ms, limit)
+        return machine.ended_since(machine.log_ms - within_ms, limit, before)
 
     def ended_session(self, session: int) -> dict[str, Any] | None:
         """A session's post-mortem, while it is retained."""

@@ -353,7 +353,7 @@ class Admin:
         before = _integer(arguments, "before", 0) or None
         limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
         who = conn.identities_here if conn is not None else ()
-        if "since" in arguments:
+        if arguments.get("since") is not None:
             return [changed_since(self.reader, path, arguments, who)]
         rows, following = self.history(path, before, limit, who)
         return [[_shown(self.reader, row, who) for row in rows], self.reader.floor, following]
