@@ -60,6 +60,7 @@ class TimeSlices:
         self._clock = clock
         self._new: deque[tuple[Job, Describe]] = deque()
         self._long: deque[tuple[Job, Describe]] = deque()
+        self._exclusive: tuple[Job, Describe] | None = None
         self._is_turn_due = False
         self._is_in_turn = False
         self._ticked_ms = -1
@@ -80,6 +81,19 @@ class TimeSlices:
         """Queue work that found the budget spent. What a job leaves over counts as long."""
         (self._long if self._is_in_turn else self._new).append((job, describe))
         self._request_turn()
+
+    def run_alone(self, job: Job, describe: Describe) -> None:
+        """Queue a job that has the whole budget until it ends: no other job or request runs."""
+        assert self._exclusive is None
+        assert not self._is_in_turn
+        self._exclusive = (job, describe)
+        self.left = 0
+        self._request_turn()
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether a job is running alone."""
+        return self._exclusive is not None
 
     def tick(self, now_ms: int) -> None:
         """Measure the loop's lag. Called on every tick."""
@@ -105,6 +119,15 @@ class TimeSlices:
             self.scheduler.call_soon(self._turn)
 
     def _turn(self) -> None:
+        if self._exclusive is not None:
+            job, describe = self._exclusive
+            began_ms = self._clock.monotonic_ms()
+            is_done = job()
+            self.report(self._clock.monotonic_ms() - began_ms, describe)
+            if not is_done:
+                self.scheduler.call_soon(self._turn)
+                return
+            self._exclusive = None
         self._is_in_turn = True
         self._serve(self._new, FIRST_SLICE_WORK)
         self._serve(self._long, TURN_WORK)

@@ -130,10 +130,10 @@ class ClientConnection(asyncio.Protocol):
 
     def write(self, data: bytes) -> None:
         """Queue bytes for the client. Events cannot wait: a client that does not even read those
-        is dropped at the bound, and resumes later. One reply may be longer than the bound."""
+        is dropped at the bound, and resumes later. Two large values may exceed the bound."""
         transport = self._transport
         if transport is not None:
-            if transport.get_write_buffer_size() > CONNECTION_OUTBOX_BYTES_MAX + self._longest:
+            if transport.get_write_buffer_size() > CONNECTION_OUTBOX_BYTES_MAX + 2 * self._longest:
                 transport.abort()
             else:
                 if len(data) > REPLY_BURST_BYTES:

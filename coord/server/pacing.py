@@ -165,12 +165,14 @@ class PacedConnection(ClientConnection):
     def write(self, data: bytes) -> None:
         """Send now, or in this connection's turn if the budget is spent."""
         if self._output is not None:
-            self._output.append(data)
             # The gateway stops only for a full socket, so much output must reach the socket.
-            if len(self._output) > HELD_WRITES_MAX or len(data) > HELD_WRITE_BYTES_MAX:
+            if len(self._output) >= HELD_WRITES_MAX or len(data) > HELD_WRITE_BYTES_MAX:
                 self._write_rest()
-        elif self._slices.left > 0 or len(data) > REPLY_BURST_BYTES:
-            self._write(data)
+                self._write(data)
+            else:
+                self._output.append(data)
+        elif self._slices.left > 0 or len(data) > REPLY_BURST_BYTES or self._slices.is_exclusive:
+            self._write(data)  # Beside an exclusive job, only heartbeats are answered.
         else:
             self._output = [data]
             self._slices.defer(self._write_rest, self._describe)

@@ -1,7 +1,7 @@
 """Matches applied changes to watches. Performs no I/O and imports only ``coord.model``.
 
-``registry`` holds a server's watches, ``standing`` ZooKeeper's persistent watches and ``kinds`` its
-watcher types. ``replay`` matches past changes for a resuming stream. ``notify`` groups events into
-bounded messages and schedules bookmarks. Watches belong to a connection, so they are neither
-replicated nor durable.
+``registry`` holds a server's watches in ``tables``, and ``kinds`` maps ZooKeeper's watcher types to
+them. ``matching`` finds the events of a batch, and ``replay`` those that a resuming stream missed.
+``notify`` groups events into bounded messages and schedules bookmarks. Watches belong to a
+connection, so they are neither replicated nor durable.
 """

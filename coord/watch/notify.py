@@ -7,13 +7,11 @@ connection lost between two parts repeats the revision from its first.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import groupby
-from operator import attrgetter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, Protocol
 
 from coord.model.events import WatchEvent
-from coord.model.limits import KIB
+from coord.model.limits import KIB, MIB
 from coord.model.znode import Stat
 from coord.watch.registry import Stream, WatchRegistry
 
@@ -23,8 +21,8 @@ BOOKMARK_MS: Final = 10_000
 """An idle stream hears how far it has got at least this often."""
 _EVENT_BYTES: Final = 2 * 68 + 32
 """Two Stats, and msgpack's heads."""
-
-_revision_of: Final = attrgetter("revision")
+PART_EVENTS_MAX: Final = 1_000
+SHARED_BYTES_MAX: Final = 32 * MIB
 
 
 class EventCodec(Protocol):
@@ -39,45 +37,86 @@ class EventCodec(Protocol):
         """One push."""
 
 
-_Push = tuple[int, int, bool, bytes]
-"""(revision, part, complete, encoded changes): all of a push but whose it is."""
-Shared = dict[tuple[int, ...], list[_Push]]
-"""Pushes of a batch, by with_values and the identities of their events: so that 5,000 streams that
-hear the same changes cost one encoding. Valid only while the batch's events live."""
+Frame = bytes | tuple[bytes, ...]
+"""A large frame comes in pieces, which must be written back to back."""
+InPieces = Callable[[int, int, int, bool, WatchEvent], tuple[bytes, ...]]
+"""Like ``EventCodec.events``, for one event with its values."""
+
+
+class Encodings:
+    """Encodes a part once for all streams that receive it. Valid while the batch's events live.
+
+    ``load`` adds the values that an event leaves out. ``in_pieces`` frames an event that is larger
+    than a part.
+    """
+
+    def __init__(
+        self,
+        load: Callable[[WatchEvent], WatchEvent] = lambda event: event,
+        in_pieces: InPieces | None = None,
+    ) -> None:
+        self.load = load
+        self.in_pieces = in_pieces
+        self._known: dict[tuple[int, ...], bytes] = {}
+        self._size = 0
+
+    def of(self, codec: EventCodec, part: list[WatchEvent], *, with_values: bool) -> bytes:
+        """The changes of one push."""
+        key = (with_values, *map(id, part))
+        changes = self._known.get(key)
+        if changes is None:
+            if self._size > SHARED_BYTES_MAX:
+                self._known.clear()
+                self._size = 0
+            whole = [self.load(event) for event in part] if with_values else part
+            changes = self._known[key] = codec.changes(whole, with_values=with_values)
+            self._size += len(changes) + _EVENT_BYTES * len(part)
+        return changes
 
 
 def pushes(
     codec: EventCodec,
     watch_id: int,
-    events: Sequence[WatchEvent],
+    events: Iterable[WatchEvent | None],
     *,
     with_values: bool,
-    shared: Shared | None = None,
-) -> Iterator[tuple[int, bytes]]:
+    shared: Encodings,
+) -> Iterator[tuple[int, Frame]]:
     """(revision, frame) for one stream's ``events``, which come in revision order.
 
-    ``shared``: what several streams hear is encoded once; a fresh one for each batch.
+    None among the events marks a place to pause, and yields (0, b"").
     """
-    known: Shared = {} if shared is None else shared
-    key = (with_values, *map(id, events))
-    encoded = known.get(key)
-    if encoded is None:
-        encoded = known[key] = _encode(codec, events, with_values)
-    for revision, part, complete, changes in encoded:
-        yield revision, codec.events(watch_id, revision, part, complete, changes)
+    pending: list[WatchEvent] = []
+    number = 0
 
+    def send(*, is_end: bool) -> Iterator[tuple[int, Frame]]:
+        nonlocal number
+        revision = pending[0].revision
+        parts = split(pending, with_values=with_values) if len(pending) > 1 else [pending]
+        for part in parts:
+            is_last = is_end and part is parts[-1]
+            is_large = with_values and event_bytes(part[0], with_values=True) > PART_BYTES_MAX
+            if is_large and shared.in_pieces is not None:
+                whole = shared.load(part[0])
+                yield 0, b""
+                yield revision, shared.in_pieces(watch_id, revision, number, is_last, whole)
+            else:
+                changes = shared.of(codec, part, with_values=with_values)
+                yield revision, codec.events(watch_id, revision, number, is_last, changes)
+            number = 0 if is_last else number + 1
+        pending.clear()
 
-def _encode(codec: EventCodec, events: Sequence[WatchEvent], with_values: bool) -> list[_Push]:
-    if len(events) == 1:
-        return [(events[0].revision, 0, True, codec.changes(events, with_values=with_values))]
-    encoded: list[_Push] = []
-    for revision, of_revision in groupby(events, _revision_of):
-        parts = split(list(of_revision), with_values=with_values)
-        last = len(parts) - 1
-        for number, part in enumerate(parts):
-            changes = codec.changes(part, with_values=with_values)
-            encoded.append((revision, number, number == last, changes))
-    return encoded
+    for event in events:
+        if event is None:
+            yield 0, b""
+            continue
+        if pending and event.revision != pending[0].revision:
+            yield from send(is_end=True)
+        elif len(pending) == PART_EVENTS_MAX:
+            yield from send(is_end=False)
+        pending.append(event)
+    if pending:
+        yield from send(is_end=True)
 
 
 def split(

@@ -1,4 +1,4 @@
-"""What a resuming stream missed: the rules of ``registry``, for changes that lie in the past."""
+"""What a resuming stream missed: the rules of ``matching``, for changes that lie in the past."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _CHILDREN: Final = int(ChangeKind.CHILDREN)
 def events_for(path: str, mode: int, change: Change) -> Iterator[WatchEvent]:
     """What a stream on ``path`` hears of ``change``: for replaying history to a resuming stream.
 
-    The same rules as ``WatchRegistry.match``; ONE_SHOT streams hear as PERSISTENT ones do.
+    The same rules as ``Matching``; ONE_SHOT streams hear as PERSISTENT ones do.
     """
     kind = change.kind
     if kind not in {_CREATED, _DELETED, _DATA}:

@@ -6,40 +6,38 @@ from typing import Final
 
 from tests.broken.mutant import Edit, Mutant, one
 
-_REGISTRY = "coord.watch.registry"
+_MATCHING = "coord.watch.matching"
+_DELIVERY = "coord.node.gateway.delivery"
 _STREAMS = "coord.node.gateway.streams"
 _CATCH_UP = "coord.node.gateway.catch_up"
 _REARM = "coord.node.gateway.watch_requests"
-_OUT = "coord.node.gateway.outboxes"
 
 FIRING: Final = (
     one(
         "one-shot-fires-again",
         (54,),
         "a one-shot watch fires once",
-        _REGISTRY,
-        "            del owned.data[path]\n            heard.setdefault(owner, []).append(fired)\n"
-        "            self._forget_if_empty(owner, owned)\n",
-        "            heard.setdefault(owner, []).append(fired)\n"
-        "            self._data.setdefault(path, {})[owner] = None\n",
+        _MATCHING,
+        "            holders.clear()\n",
+        "            for owner in holders:\n                table.add(owner, path)\n",
         "one-shots",
     ),
     one(
         "child-watch-misses-deletion",
         (54,),
         "a watch on a list of children hears of a child's end",
-        _REGISTRY,
-        '                if has_parents and change.path != "/":\n',
-        "                if kind == _CREATED:\n",
+        _MATCHING,
+        "if has_parents and change.kind != _DATA and",
+        "if has_parents and change.kind == _CREATED and",
         "watches",
     ),
     one(
         "recursive-watch-misses-depth",
         (54,),
         "a recursive stream hears of everything below its node",
-        _REGISTRY,
-        "            streams = recursive.get(at)\n",
-        "            streams = recursive.get(at) if at != parent_of(path) else None\n",
+        _MATCHING,
+        "above += self._recursive_feed(parent)",
+        "above += self._recursive_feed(parent) if parent != parent_of(path) else []",
     ),
     one(
         "failed-transaction-told",
@@ -54,29 +52,27 @@ FIRING: Final = (
         "one-event-a-batch",
         (54,),
         "a stream hears of every change, however many are applied together",
-        _REGISTRY,
-        "            heard.setdefault(stream.owner, []).append((stream.watch_id, event))\n",
-        "            told = heard.setdefault(stream.owner, [])\n"
-        "            if all(watch_id != stream.watch_id for watch_id, _ in told):\n"
-        "                told.append((stream.watch_id, event))\n",
+        _MATCHING,
+        "                own = feed\n",
+        "                own = feed[:1]\n",
         "watches",
     ),
     one(
         "event-after-reply",
         (54,),
         "an event leaves before any reply that reflects it",
-        _OUT,
-        "conn.outbox[:0] = merged",
-        "conn.outbox += merged",
+        _DELIVERY,
+        "if queue.replies and (not frame or queue.replies[0][0] < revision):",
+        "if queue.replies:",
         "watches",
     ),
     one(
         "events-out-of-order",
         (54,),
         "events and answers leave in the order of their revisions",
-        _OUT,
-        "sorted(conn.events, key=lambda pair: pair[0])",
-        "sorted(conn.events, key=lambda pair: (len(pair[1]), pair[0]))",
+        _MATCHING,
+        "        yield heard[0]\n",
+        "        yield heard[0][0], heard[0][1][::-1]\n",
         "watches",
     ),
     one(
@@ -84,8 +80,8 @@ FIRING: Final = (
         (54,),
         "the changes of one transaction are one batch",
         "coord.watch.notify",
-        "in groupby(events, _revision_of):",
-        "in ((event.revision, (event,)) for event in events):",
+        "if pending and event.revision != pending[0].revision:",
+        "if pending:",
         "transactions",
     ),
     one(
@@ -93,8 +89,8 @@ FIRING: Final = (
         (54,),
         "the changes of one transaction are told together and all",
         "coord.watch.notify",
-        "        parts = split(list(of_revision), with_values=with_values)\n",
-        "        parts = split(list(of_revision)[-1:], with_values=with_values)\n",
+        "split(pending, with_values=with_values)",
+        "split(pending[-1:], with_values=with_values)",
         "transactions",
     ),
 )

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from coord.model.events import Change, ChangeKind
+from coord.model.events import Change, ChangeKind, WatchEvent
+from coord.watch.matching import Matching, in_order
+from coord.watch.registry import ONE_SHOT_ID, WatchRegistry
 
 PATHS = ("/", "/a", "/a/b", "/a/b/c", "/ab", "/d")
 paths = st.sampled_from(PATHS)
@@ -18,6 +20,25 @@ def change(kind: int, path: str, revision: int, data: bytes = b"") -> Change:
     if kind == ChangeKind.DELETED:
         return Change(kind, path, revision, None, None, stat, data)
     return Change(kind, path, revision, stat, data, stat, data)
+
+
+def match(
+    registry: WatchRegistry, batch: list[Change]
+) -> list[tuple[object, list[tuple[int, WatchEvent]]]]:
+    """Each owner with its (watch id, event) pairs, in the order of delivery."""
+    matching = Matching(registry)
+    list(matching.steps(batch))
+    return [
+        (
+            owner,
+            [
+                (stream.watch_id if stream else ONE_SHOT_ID, matching.events[position])
+                for stream, run in in_order(heard, matching.events)
+                for position in run
+            ],
+        )
+        for owner, heard in matching.heard.items()
+    ]
 
 
 kinds = st.sampled_from([ChangeKind.CREATED, ChangeKind.DELETED, ChangeKind.DATA, ChangeKind.ACL])

@@ -13,14 +13,14 @@ from coord.protocol.native.client import ClientCodec, StreamPush
 from coord.protocol.native.server import NativeCodec
 from coord.watch.notify import (
     PART_BYTES_MAX,
-    Shared,
+    Encodings,
     event_bytes,
     idle_streams,
     pushes,
     split,
 )
 from coord.watch.registry import StreamMode, WatchRegistry
-from tests.watch.strategies import change
+from tests.watch.strategies import change, match
 
 
 def event(revision: int, path: str = "/a", data: bytes = b"") -> WatchEvent:
@@ -30,7 +30,7 @@ def event(revision: int, path: str = "/a", data: bytes = b"") -> WatchEvent:
 
 def received(events: Sequence[WatchEvent], *, with_values: bool) -> list[StreamPush]:
     """What a client gets."""
-    frames = pushes(NativeCodec(), 5, events, with_values=with_values)
+    frames = pushes(NativeCodec(), 5, events, with_values=with_values, shared=Encodings())
     found = ClientCodec().feed(b"".join(frame for _, frame in frames))
     assert all(isinstance(push, StreamPush) for push in found)
     return [push for push in found if isinstance(push, StreamPush)]
@@ -65,13 +65,15 @@ def test_values_only_where_asked() -> None:
 
 def test_frames_name_their_revision() -> None:
     """The caller gets each frame with its revision, to merge it into the connection's order."""
-    frames = list(pushes(NativeCodec(), 5, [event(3), event(4)], with_values=False))
+    frames = list(
+        pushes(NativeCodec(), 5, [event(3), event(4)], with_values=False, shared=Encodings())
+    )
     assert [revision for revision, _ in frames] == [3, 4]
 
 
 def test_no_events_no_push() -> None:
     """Nothing heard is nothing sent: bookmarks are somebody else's decision."""
-    assert list(pushes(NativeCodec(), 5, [], with_values=True)) == []
+    assert list(pushes(NativeCodec(), 5, [], with_values=True, shared=Encodings())) == []
 
 
 @given(st.lists(st.integers(0, 3_000), min_size=1, max_size=30), st.integers(500, 5_000))
@@ -108,20 +110,22 @@ def test_a_crowd_is_encoded_once(count: int) -> None:
             Counting.encoded += 1
             return NativeCodec.changes(events, with_values=with_values)
 
-    shared: Shared = {}
+    shared = Encodings()
     events, codec = [event(1, f"/n{number}") for number in range(count)], Counting()
     for watch_id in range(100):
         for with_values in (False, True):
             frames = pushes(codec, watch_id, [*events], with_values=with_values, shared=shared)
             ((_, frame),) = frames
-            ((_, alone),) = pushes(codec, watch_id, events, with_values=with_values)
+            ((_, alone),) = pushes(
+                codec, watch_id, events, with_values=with_values, shared=Encodings()
+            )
             assert frame == alone
     assert Counting.encoded == 2 + 200
 
 
 def test_runs_of_events_are_not_mixed_up() -> None:
     """Two streams whose runs start alike but go on differently each get their own."""
-    shared: Shared = {}
+    shared = Encodings()
     first, second, third = event(1, "/a"), event(1, "/b"), event(1, "/c")
     frames = [
         list(pushes(NativeCodec(), 5, run, with_values=False, shared=shared))
@@ -142,7 +146,7 @@ def test_only_idle_streams_need_a_bookmark() -> None:
     busy = registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
     idle = registry.add_stream("c", 2, "/b", StreamMode.PERSISTENT)
     assert list(idle_streams(registry, 5)) == [busy, idle]
-    registry.match([change(ChangeKind.DATA, "/a", 6)])
+    match(registry, [change(ChangeKind.DATA, "/a", 6)])
     assert list(idle_streams(registry, 5)) == [idle]
     assert list(idle_streams(registry, 6)) == [busy, idle]
 

@@ -6,8 +6,9 @@ import pytest
 
 from coord.model.errors import LimitError, NoWatcherError
 from coord.model.events import Change, ChangeKind, WatchEvent
+from coord.watch import kinds
 from coord.watch.registry import Counts, StreamMode, WatchRegistry
-from tests.watch.strategies import change
+from tests.watch.strategies import change, match
 
 CREATED, DELETED = ChangeKind.CREATED, ChangeKind.DELETED
 DATA, CHILDREN, ACL = ChangeKind.DATA, ChangeKind.CHILDREN, ChangeKind.ACL
@@ -17,7 +18,7 @@ def heard(registry: WatchRegistry, *changes: Change) -> dict[object, list[tuple[
     """Owner → (watch id, kind, path) in order."""
     return {
         owner: [(watch_id, event.kind, event.path) for watch_id, event in events]
-        for owner, events in registry.match(list(changes))
+        for owner, events in match(registry, list(changes))
     }
 
 
@@ -78,7 +79,7 @@ def test_child_watch_ignores_values() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "child")
     assert heard(registry, change(DATA, "/a", 1), change(DATA, "/a/b", 2)) == {}
-    assert registry.has_once("c", "/a", "child")
+    assert registry.child.has("c", "/a")
 
 
 def test_child_watch_hears_its_own_node_go() -> None:
@@ -146,7 +147,7 @@ def test_persistent_stream_hears_node_and_children() -> None:
             (9, DELETED, "/a"),
         ]
     }
-    assert registry.stream("c", 9) is not None
+    assert registry.count_of("c") == 1
 
 
 def test_recursive_stream_hears_everything_below_and_never_children() -> None:
@@ -173,18 +174,13 @@ def test_recursive_stream_on_the_root_hears_all() -> None:
 
 
 def test_one_shot_stream_ends_with_its_first_event() -> None:
-    """A one-shot stream hears one event; whoever delivers it can still look the stream up."""
+    """A one-shot stream hears one event."""
     registry = WatchRegistry()
     registry.add_stream("c", 9, "/a", StreamMode.ONE_SHOT, with_values=True)
     assert heard(registry, change(CREATED, "/a/b", 1), change(DATA, "/a", 2)) == {
         "c": [(9, CHILDREN, "/a")]
     }
-    ended = registry.stream("c", 9)
-    assert ended is not None
-    assert ended.with_values
     assert registry.count_of("c") == 0
-    registry.match([])
-    assert registry.stream("c", 9) is None
 
 
 def test_each_stream_hears_for_itself() -> None:
@@ -204,7 +200,7 @@ def test_events_keep_the_order_of_revisions() -> None:
     registry.add_stream("c", 1, "/b", StreamMode.PERSISTENT)
     registry.add_stream("c", 2, "/a", StreamMode.PERSISTENT)
     batch = [change(DATA, path, number) for number, path in enumerate(["/a", "/b", "/a"], 1)]
-    ((_, events),) = registry.match(batch)
+    ((_, events),) = match(registry, batch)
     assert [event.revision for _, event in events] == [1, 2, 3]
 
 
@@ -213,7 +209,7 @@ def test_a_stream_knows_its_last_revision() -> None:
     registry = WatchRegistry()
     stream = registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
     assert stream.revision == 0
-    registry.match([change(DATA, "/a", 7), change(DATA, "/b", 8)])
+    match(registry, [change(DATA, "/a", 7), change(DATA, "/b", 8)])
     assert stream.revision == 7
 
 
@@ -223,7 +219,7 @@ def test_a_crowd_shares_one_event() -> None:
     for owner in range(5_000):
         registry.add_once(owner, "/a", "data")
         registry.add_stream(owner, 1, "/a", StreamMode.PERSISTENT)
-    matches = registry.match([change(DATA, "/a", 1)])
+    matches = match(registry, [change(DATA, "/a", 1)])
     assert [owner for owner, _ in matches] == list(range(5_000))
     events = {id(event) for _, events in matches for _, event in events}
     assert len(events) == 1
@@ -239,13 +235,13 @@ def test_closed_watches_hear_nothing() -> None:
     registry.add_once("c", "/a", "data")
     registry.add_once("c", "/a", "child")
     registry.add_stream("c", 1, "/a", StreamMode.RECURSIVE)
-    registry.remove_once("c", "/a", "exist")
-    registry.remove_once("c", "/a", "child")
+    kinds.remove(registry, "c", "/a", kinds.DATA)
+    kinds.remove(registry, "c", "/a", kinds.CHILD)
     registry.remove_stream("c", 1)
     assert heard(registry, change(DELETED, "/a", 1)) == {}
     assert registry.counts() == Counts(0, 0, 0)
     with pytest.raises(NoWatcherError):
-        registry.remove_once("c", "/a", "data")
+        kinds.remove(registry, "c", "/a", kinds.DATA)
     with pytest.raises(NoWatcherError):
         registry.remove_stream("c", 1)
 
@@ -258,9 +254,9 @@ def test_a_lost_connection_takes_its_watches() -> None:
         registry.add_once(owner, "/a", "child")
         registry.add_stream(owner, 1, "/a", StreamMode.PERSISTENT)
         registry.add_stream(owner, 2, "/a", StreamMode.RECURSIVE)
-    registry.drop_owner("c")
-    registry.drop_owner("c")
-    assert registry.owners() == ["d"]
+    registry.drop_some("c", 100)
+    registry.drop_some("c", 100)
+    assert [registry.count_of(owner) for owner in "cd"] == [0, 4]
     assert heard(registry, change(DATA, "/a", 1)) == {
         "d": [(0, DATA, "/a"), (1, DATA, "/a"), (2, DATA, "/a")]
     }
@@ -287,7 +283,7 @@ def test_a_refused_first_watch_leaves_no_owner() -> None:
     registry = WatchRegistry(watches_max=0)
     with pytest.raises(LimitError):
         registry.add_once("c", "/a", "data")
-    assert registry.owners() == []
+    assert registry.counts().owners == 0
 
 
 def test_stream_ids_are_not_reused() -> None:
@@ -310,5 +306,5 @@ def test_looking() -> None:
     assert registry.paths_of("c") == ["/a", "/b"]
     assert registry.paths_of("nobody") == []
     assert [stream.path for stream in registry.streams()] == ["/a", "/c"]
-    assert not registry.has_once("nobody", "/b", "data")
+    assert not registry.data.has("nobody", "/b")
     assert registry.counts() == Counts(owners=2, paths=3, watches=4)

@@ -14,7 +14,7 @@ from coord.model.paths import parent_of
 from coord.watch import kinds
 from coord.watch.registry import StreamMode, Table, WatchRegistry
 from coord.watch.replay import events_for
-from tests.watch.strategies import change, changes, paths
+from tests.watch.strategies import change, changes, match, paths
 
 owners = st.sampled_from(["c", "d"])
 tables = st.sampled_from(["data", "child", "exist"])
@@ -118,7 +118,9 @@ class RegistryMachine(RuleBasedStateMachine):
         """Disarm a one-shot watch that may not be there."""
         row = Row(owner, path, "child" if table == "child" else "data", 0, None)
         try:
-            self.registry.remove_once(owner, path, table)
+            kinds.remove(
+                self.registry, owner, path, kinds.CHILD if table == "child" else kinds.DATA
+            )
         except NoWatcherError:
             assert row not in self.rows
         else:
@@ -136,7 +138,7 @@ class RegistryMachine(RuleBasedStateMachine):
     @rule(owner=owners)
     def drop_owner(self, owner: str) -> None:
         """Lose a connection."""
-        self.registry.drop_owner(owner)
+        self.registry.drop_some(owner, 100)
         self.rows = [row for row in self.rows if row.owner != owner]
 
     @rule(drawn=changes)
@@ -152,7 +154,7 @@ class RegistryMachine(RuleBasedStateMachine):
             self._expect(at, expected)
         found = {
             str(owner): [(number, event.kind, event.path, event.revision) for number, event in some]
-            for owner, some in self.registry.match(batch)
+            for owner, some in match(self.registry, batch)
         }
         assert {owner: sorted(events) for owner, events in found.items()} == {
             owner: sorted(events) for owner, events in expected.items()
@@ -204,7 +206,7 @@ def test_replay_follows_the_same_rules() -> None:
         for path in ("/", "/a", "/a/b"):
             registry = WatchRegistry()
             registry.add_stream("c", 1, path, mode)
-            live = [event for _, events in registry.match(history) for _, event in events]
+            live = [event for _, events in match(registry, history) for _, event in events]
             replayed: list[WatchEvent] = []
             for at in history:
                 replayed.extend(events_for(path, mode, at))

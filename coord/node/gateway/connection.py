@@ -50,6 +50,8 @@ class Pause(IntEnum):
     CLOSED = 128
     LOGIN = 256
     """A credential is being checked."""
+    EVENTS = 512
+    """Many replies wait behind watch events that are not sent yet."""
 
 
 InFlight = tuple[int, int, bytes]
@@ -210,8 +212,8 @@ class Connection:
 
     @property
     def is_congested(self) -> bool:
-        """Whether the socket's send buffer is full."""
-        return bool(self.pause_reasons & int(Pause.CONGESTED))
+        """Whether the socket's send buffer, or the queue in front of it, is full."""
+        return bool(self.pause_reasons & (int(Pause.CONGESTED) | int(Pause.EVENTS)))
 
     @property
     def is_logging_in(self) -> bool:

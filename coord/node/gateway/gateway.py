@@ -36,6 +36,7 @@ from coord.node.gateway.admission import Admission, result_bytes
 from coord.node.gateway.auth import with_acls_resolved
 from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
+from coord.node.gateway.delivery import Delivery
 from coord.node.gateway.interfaces import Handshakes, Responder, Service
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.quota_writes import QuotaWrite, affects_quota, authorize
@@ -66,6 +67,11 @@ _GAP: Final = SequenceGapError.code
 LARGE_FRAME_BYTES: Final = 16 * KIB
 _SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF})
 """Admin requests whose answers a stream that is catching up must not be behind."""
+_LONG_ADMIN: Final = _SHOW_THE_TREE | {rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS}
+ADMIN_WORK: Final = 300
+LONG_ADMIN_WORK: Final = 12_000
+SPECIAL_WORK: Final = 10
+_BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS)
 _BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
 """Carry no ACL."""
 _DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})
@@ -119,6 +125,7 @@ class Gateway(Responder):
         self._outboxes = Outboxes(reads, traffic)
         self.flush = self._outboxes.flush
         """One socket write for each connection with output."""
+        self._delivery = Delivery(self, self._outboxes, turns.slices, streams)
         self._waiting_reads: dict[Connection, None] = {}
         self._special: dict[type, Callable[[Connection, int, Any], None]] = {
             rq.HangUp: self._refuse_and_close,
@@ -156,6 +163,7 @@ class Gateway(Responder):
             self.audit.lost(conn)
         conn.mark_closed()
         self._waiting_reads.pop(conn, None)
+        self._delivery.drained(conn)
         self._streams.drop(conn)
         self.attachments.lost(conn)
         self._admin.lost(conn)
@@ -190,7 +198,7 @@ class Gateway(Responder):
         if conn.phase is not Phase.CLOSED:
             self.flush()
             conn.waiting.clear()
-            conn.link.close()
+            self._delivery.close(conn)
             self.lost(conn)
 
     def end_all(self, reason: str, message: str) -> None:
@@ -214,7 +222,8 @@ class Gateway(Responder):
 
     def drained(self, conn: Connection) -> None:
         """Go on where ``congested`` stopped."""
-        if conn.is_congested:
+        if conn.pause_reasons & int(Pause.CONGESTED):
+            self._delivery.drained(conn)
             if conn.paused and conn.phase is Phase.ATTACHED:
                 # Its pings lie unread, but who reads replies is alive.
                 self._liveness.heard(conn.session)
@@ -279,6 +288,8 @@ class Gateway(Responder):
                 return
         traffic = conn.traffic
         traffic.received += len(items)
+        if self.traffic.sample is not None:
+            self.traffic.sample(conn, items)
         if traffic.tick_ms != now_ms and items:
             self.traffic.arrived(traffic, type(items[-1][1]), now_ms)
         serve, outbox, burst = self._reads.serve, conn.outbox, 0
@@ -332,7 +343,7 @@ class Gateway(Responder):
             self._wait(conn, xid, request, seq, acked)
         elif kind is rq.Connect:
             self._connect(conn, xid, request)
-        elif kind is rq.Admin and not (conn.pause_reasons and request.op in _SHOW_THE_TREE):
+        elif kind is rq.Admin and not self._must_wait(conn, request):
             self._call_admin(conn, xid, request)
         elif (
             conn.session == NO_SESSION
@@ -362,12 +373,26 @@ class Gateway(Responder):
         frame = ancestor_reply(reader, conn, xid, request)
         return frame or conn.codec.error(xid, reader.revision, checked)
 
+    def _must_wait(self, conn: Connection, request: rq.Admin) -> bool:
+        """An admin call overtakes the session's reads and writes if the server has time for it."""
+        return (
+            self.slices.left <= 0
+            or bool(conn.pause_reasons & _BUSY)
+            or (conn.pause_reasons != 0 and request.op in _SHOW_THE_TREE)
+        )
+
     def _call_admin(self, conn: Connection, xid: int, request: rq.Admin) -> None:
-        """Looking at the past may take milliseconds: others have a turn before the next request."""
-        if request.op in _SHOW_THE_TREE:
-            self._turns.add(conn, lambda: self._admin.call(conn, xid, request) is None, request)
-        else:
+        """Some calls take milliseconds: others have a turn before the next request."""
+
+        def call() -> bool:
+            self.slices.charge(LONG_ADMIN_WORK if request.op in _LONG_ADMIN else ADMIN_WORK)
             self._admin.call(conn, xid, request)
+            return True
+
+        if request.op in _SHOW_THE_TREE:
+            self._turns.add(conn, call, request)
+        else:
+            call()
 
     def _wait(self, conn: Connection, xid: int, request: Any, seq: int, acked: int) -> None:
         round_id = 0
@@ -402,9 +427,14 @@ class Gateway(Responder):
             if conn.in_flight or round_id > self._rounds.confirmed:
                 return
             waiting.popleft()
-            if conn.is_confined and kind not in READS:
-                request = screened(conn, request)
-                kind = type(request)
+            if kind not in READS:
+                if self.slices.left <= 0:
+                    self._turns.postpone(conn, xid, request)
+                    return
+                self.slices.left -= SPECIAL_WORK
+                if conn.is_confined:
+                    request = screened(conn, request)
+                    kind = type(request)
             special = self._special.get(kind)
             if special is not None:
                 conn.pause(Pause.DISPATCH)
@@ -549,7 +579,17 @@ class Gateway(Responder):
     def _pong(self, conn: Connection, xid: int, request: rq.Ping) -> None:
         """ZooKeeper's ping: says no more than that this node is there."""
         del request
-        self._outboxes.put(conn, conn.codec.reply(xid, self._reads.reader.revision, ()))
+        self.answer_ping(conn, xid)
+
+    def answer_ping(self, conn: Connection, xid: int) -> None:
+        """Reply to a heartbeat, ahead of undelivered events."""
+        if conn.phase is Phase.CLOSED:
+            return
+        revision = self._delivery.revision_of(conn)
+        if revision is None or not conn.traffic.sent:  # Nothing overtakes the handshake.
+            self._outboxes.put(conn, conn.codec.reply(xid, self._reads.reader.revision, ()))
+        else:
+            self._outboxes.write(conn, [conn.codec.reply(xid, revision, ())])
 
     def _refuse_and_close(self, conn: Connection, xid: int, request: rq.HangUp) -> None:
         self.refuse(conn, xid, request.error)
@@ -562,7 +602,7 @@ class Gateway(Responder):
         self._reads.reader.refresh()
         revoked = self.logins.reauthorize()
         if batch.changes:
-            self._streams.publish(batch, self._outboxes)
+            self._delivery.publish(batch)
         attached, touched = self.attached, []
         for applied in batch.results:
             if applied.kind >= commands.OPEN_SESSION:
@@ -615,7 +655,7 @@ class Gateway(Responder):
             frame = result_frame(
                 self._reads.reader, conn, xid, applied.code, applied.index, applied.body
             )
-        if conn.events:
+        if conn.events or self._outboxes.divert is not None:
             conn.events.append((applied.index, frame))
         else:
             conn.outbox.append(frame)

@@ -30,6 +30,10 @@ class Responder(ABC):
         """Queue a frame."""
 
     @abstractmethod
+    def answer_ping(self, conn: Connection, xid: int) -> None:
+        """Reply to a heartbeat, ahead of undelivered events."""
+
+    @abstractmethod
     def refuse(self, conn: Connection, xid: int, error: CoordError) -> None:
         """Reply with an error, or close the connection if its protocol cannot express it."""
 
@@ -40,6 +44,10 @@ class Responder(ABC):
     @abstractmethod
     def close(self, conn: Connection) -> None:
         """Flush, then close the connection."""
+
+    @abstractmethod
+    def lost(self, conn: Connection) -> None:
+        """Release everything that a closed connection holds."""
 
     @abstractmethod
     def end(self, conn: Connection, reason: str, message: str) -> None:

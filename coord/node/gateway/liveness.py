@@ -46,7 +46,6 @@ class Liveness:
     ) -> None:
         self.gateway: Responder
         self._driver = driver
-        self._store = store
         self._clock = clock
         self._spaces = spaces
         self.expiry: LeaderExpiry = LeaderExpiry(
@@ -96,11 +95,9 @@ class Liveness:
 
     def _confirmed(self, batch: int, refused: list[int], has_space: bool) -> None:
         self.gateway.admission.cluster_has_space = has_space
-        revision = self._store.machine.applied_index
         for token in self._heartbeats.acknowledged(batch, frozenset(refused)):
             assert isinstance(token, _Ping)
-            conn, xid = token
-            self.gateway.send(conn, conn.codec.reply(xid, revision, ()))
+            self.gateway.answer_ping(token.conn, token.xid)
         self.gateway.flush()
 
     def on_leadership(self) -> None:

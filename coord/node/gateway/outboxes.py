@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 from coord.node.gateway.connection import Phase
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.reads import ReadServer
     from coord.node.gateway.traffic import NodeTraffic
@@ -23,6 +25,8 @@ class Outboxes:
 
     def __init__(self, reads: ReadServer, traffic: NodeTraffic) -> None:
         self.dirty: list[Connection] = []
+        self.divert: Callable[[Connection], bool] | None = None
+        """Set while events are undelivered. Returns True if it has taken a connection's output."""
         self._reads = reads
         self._traffic = traffic
 
@@ -52,6 +56,8 @@ class Outboxes:
         dirty, self.dirty = self.dirty, []
         for conn in dirty:
             conn.dirty = False
+            if self.divert is not None and self.divert(conn):
+                continue
             if conn.events:
                 _merge_events(conn)
             if conn.outbox:
@@ -64,6 +70,14 @@ class Outboxes:
                     if traffic.awaited:
                         self._traffic.answered(traffic, conn.backlog, self._reads.reader.revision)
                     conn.link.write(data)
+
+    def write(self, conn: Connection, frames: list[bytes]) -> None:
+        """Send frames at once, ahead of any that are queued."""
+        traffic = conn.traffic
+        traffic.sent += len(frames)
+        if traffic.awaited:
+            self._traffic.answered(traffic, conn.backlog, self._reads.reader.revision)
+        conn.link.write(b"".join(frames))
 
 
 def _merge_events(conn: Connection) -> None:

@@ -51,6 +51,9 @@ NO_CHANGES: Final = b"\x90"
 """An empty array, packed."""
 _SIX: Final = b"\x96"
 """Head of an array of six, packed."""
+_ONE: Final = b"\x91"
+_BIN32: Final = b"\xc6"
+LARGE_VALUE_BYTES: Final = 256 * KIB
 
 _SMALL_FRAME_BYTES: Final = 4 * KIB
 assert _SMALL_FRAME_BYTES <= DATA_BYTES_MAX
@@ -266,6 +269,27 @@ class NativeCodec:
     def cancelled(watch_id: int, revision: int, error: CoordError) -> bytes:
         """Frame of a stream ended by the server: [−4, watch_id, revision, code, message]."""
         return _framed(_pack((CANCELLED, watch_id, revision, error.code, str(error))))
+
+
+def push_in_pieces(
+    watch_id: int, revision: int, part: int, complete: bool, event: WatchEvent
+) -> tuple[bytes, ...]:
+    """The frame of a push with one change, in pieces, so that large values are not copied."""
+    head: bytes = _pack((EVENTS, watch_id, revision, part, complete))
+    return _in_pieces(_SIX + head[1:] + _ONE + _SIX, _change(event, True))
+
+
+def _in_pieces(head: bytes, fields: tuple[Any, ...]) -> tuple[bytes, ...]:
+    """A frame of ``head`` and the packed ``fields``. Each large value is a piece of its own."""
+    pieces = [head]
+    for field in fields:
+        if isinstance(field, bytes) and len(field) > LARGE_VALUE_BYTES:
+            pieces[-1] += _BIN32 + LENGTH.pack(len(field))
+            pieces += (field, b"")
+        else:
+            pieces[-1] += _pack(field)
+    pieces[0] = LENGTH.pack(sum(map(len, pieces))) + pieces[0]
+    return tuple(piece for piece in pieces if piece)
 
 
 def _has_value(body: tuple[Any, ...]) -> bool:

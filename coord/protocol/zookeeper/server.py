@@ -273,7 +273,7 @@ class ZooKeeperCodec:
             size = len(data)
             length = NULL if data is NULL_DATA else size
             head = _pack_data_head(_DATA_BODY_BYTES + size, token, revision, 0, length)
-            return head + data + stat
+            return b"".join((head, data, stat)) if size > _SLICED_BYTES else head + data + stat
         if token < STAT_TOKENS_END:
             stat = body[0]
             return _pack_head(_STAT_BODY_BYTES, token & XID_MASK, revision, 0) + stat

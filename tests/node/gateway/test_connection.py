@@ -18,7 +18,7 @@ def test_a_connection_stays_paused_until_every_reason_is_cleared():
         conn.unpause(first)
         conn.unpause(first)
         assert conn.pause_reasons == second
-        assert conn.is_congested == (second is Pause.CONGESTED)
+        assert conn.is_congested == (second in (Pause.CONGESTED, Pause.EVENTS))
 
         conn.unpause(second)
         assert not conn.pause_reasons

@@ -143,10 +143,10 @@ def test_a_stream_that_is_cut_off_has_got_somewhere() -> None:
 
 
 @pytest.mark.uncompiled
-def test_who_hears_of_deleted_directories_takes_one_look_at_history(
+def test_who_hears_of_deleted_directories_is_decided_without_history(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One for each would take seconds where a transaction deletes hundreds."""
+    """Reading it for each would take seconds where a transaction deletes hundreds."""
     single = Single()
     writer, watcher = single.client(), single.client()
     names = ["/a", "/b", "/c"]
@@ -167,31 +167,6 @@ def test_who_hears_of_deleted_directories_takes_one_look_at_history(
     writer.call(rq.Multi(tuple(rq.Delete(path, -1) for path in gone)))
     single.run()
 
-    assert len(looks) == 1
+    assert not looks
     pushes = [message for message in watcher.link.received if isinstance(message, OneShotPush)]
     assert [push.path for push in pushes] == ["/a", "/c"]
-
-
-@pytest.mark.uncompiled
-def test_one_client_cannot_have_a_megabyte_sent_a_thousand_times(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The node ends the connection. Back again, the client is told all it missed, bit by bit."""
-    monkeypatch.setattr("coord.node.gateway.streams.TOLD_AT_ONCE_MAX", 1_200_000)
-    single = Single()
-    writer, greedy, modest = single.client(), single.client(), single.client()
-    seen = writer.call(create("/a")).revision
-    for client, streams in ((greedy, 3), (modest, 1)):
-        for _ in range(streams):
-            client.call(rq.Watch("/a", 1, True, None))
-    for value in (b"1", b"2"):
-        writer.call(put("/a", value * 500_000))
-
-    assert [client.link.is_closed for client in (greedy, modest)] == [True, False]
-    again = single.client()
-    for _ in range(3):
-        again.call(rq.Watch("/a", 1, True, (single.store.machine.history_id, seen)))
-    single.pass_ms(100)
-    pushes = [message for message in again.link.received if isinstance(message, StreamPush)]
-    told = [change.data[:1] for push in pushes for change in push.changes if change.data]
-    assert sorted(told) == [b"1"] * 3 + [b"2"] * 3

@@ -268,7 +268,7 @@ def test_deleted_values_are_not_read_unless_watched(monkeypatch):
 
 @pytest.mark.parametrize("by_itself", [False, True])
 def test_a_watcher_of_values_gets_every_deleted_value(by_itself):
-    """A few megabytes per iteration, unless its own write waits for the events."""
+    """A few megabytes per iteration, also if its own write waits for the events."""
     single = Single()
     writer, deletes = large_values(single, 8)
     watcher = writer if by_itself else single.client()
@@ -278,7 +278,7 @@ def test_a_watcher_of_values_gets_every_deleted_value(by_itself):
     steps = growth(single, lambda: len(changes(watcher)))
 
     assert [it.prev_data for it in changes(watcher)] == [bytes([n]) * 1_000_000 for n in range(8)]
-    assert by_itself or max(steps) <= 4
+    assert max(steps) <= 4
     writer.call(create("/d/live"))
     assert changes(watcher)[-1].path == "/d/live"
 
@@ -362,8 +362,9 @@ def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
     for at in range(0, 3_000, 500):
         write(owners[at // 1_500], *(create(it)._replace(mode=1) for it in paths[at : at + 500]))
     seen, batches, read = single.node.reader.revision, [], []
-    publish, change = single.node.streams.publish, history._change
-    single.node.streams.publish = lambda *it: (batches.append(len(it[0].changes)), publish(*it))
+    delivery, change = single.node.gateway._delivery, history._change
+    publish = delivery.publish
+    delivery.publish = lambda batch: (batches.append(len(batch.changes)), publish(batch))
     monkeypatch.setattr(history, "_change", lambda *it: (read.append(1), change(*it))[1])
     for owner in owners:
         owner.send(rq.Close())

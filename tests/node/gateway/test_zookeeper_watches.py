@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from coord.model.limits import PATH_BYTES_MAX
-from coord.node.gateway.streams import CROWD
+from coord.node.gateway.delivery import CROWD
 from tests.node.single import Single
 from tests.node.single import get as native_get
 from tests.node.zookeeper import (

@@ -1,0 +1,201 @@
+"""Matches a batch of applied changes to watches, in steps.
+
+Rules (the same as ZooKeeper's):
+  * A creation is CREATED for watches of the path, then CHILDREN for those of the parent; a deletion
+    is DELETED, then CHILDREN of the parent; a new value is DATA; a new ACL is nothing.
+  * A one-shot watch or stream ends with its first event. A child watch also fires when its own
+    znode is deleted.
+  * A persistent watch or stream receives the events of its znode, including CHILDREN. A recursive
+    one receives those of its znode and all below it, and never CHILDREN.
+  * A connection's one-shot and standing watches share one event per change. Streams do not.
+
+All watchers of a path share one list of events, so the cost is the sum of the changes and the
+watches that fire, not their product.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from heapq import heappop, heappush
+from typing import Final
+
+from coord.model.events import Change, ChangeKind, WatchEvent
+from coord.model.paths import parent_of
+from coord.watch.registry import Stream, StreamMode, WatchRegistry
+from coord.watch.tables import Holders, Owner, WatchTable
+
+Feed = list[int]
+"""Ascending positions in ``Matching.events``."""
+Heard = list[tuple[Stream | None, Feed]]
+"""The events of one owner, by stream. None stands for its one-shot and standing watches."""
+
+STEP_ITEMS: int = 4_000
+"""Watches handled in one step; a change counts as ``CHANGE_ITEMS``. The simulator lowers it."""
+CHANGE_ITEMS: Final = 2
+
+_CREATED: Final = int(ChangeKind.CREATED)
+_DELETED: Final = int(ChangeKind.DELETED)
+_DATA: Final = int(ChangeKind.DATA)
+_CHILDREN: Final = int(ChangeKind.CHILDREN)
+_ACL: Final = int(ChangeKind.ACL)
+
+
+class Matching:
+    """The events of one batch and their recipients. Complete when ``steps`` ends.
+
+    Nothing else may change the registry in the meantime.
+    """
+
+    def __init__(self, registry: WatchRegistry) -> None:
+        self.events: list[WatchEvent] = []
+        self.heard: dict[Owner, Heard] = {}
+        self.parents: dict[str, Change | None] = {}
+        """The paths with CHILDREN events, and their last deletion in the batch."""
+        self._registry = registry
+        self._room = STEP_ITEMS
+        self._fired: list[tuple[WatchTable, str, Holders, int]] = []
+        self._exact: dict[str, Feed] = {}
+        self._recursive: dict[str, Feed] = {}
+        self._above: dict[str, list[Feed]] = {}
+        """By parent, the recursive feeds that include its children."""
+
+    def steps(self, changes: list[Change]) -> Iterator[None]:
+        """Yields between steps. Removes the one-shot watches that fire."""
+        registry = self._registry
+        has_parents = (
+            registry.child.watches or registry.persistent.watches or registry.exact_streams
+        )
+        for change in changes:
+            if change.kind != _ACL:
+                self._at_node(change)
+                if has_parents and change.kind != _DATA and change.path != "/":
+                    self._at_parent(change, parent_of(change.path))
+            if self._is_spent(CHANGE_ITEMS):
+                yield
+        if self._fired:
+            yield from self._assign_one_shots()
+        if self._exact:
+            yield from self._assign(self._exact, registry.persistent, registry.exact_streams)
+        if self._recursive:
+            yield from self._assign(self._recursive, registry.recursive, registry.recursive_streams)
+
+    def _is_spent(self, items: int) -> bool:
+        self._room -= items
+        if self._room > 0:
+            return False
+        self._room = STEP_ITEMS
+        return True
+
+    def _at_node(self, change: Change) -> None:
+        registry, path = self._registry, change.path
+        is_heard = self._fire(registry.data, path) | self._feed_exact(path)
+        if change.kind == _DELETED:
+            is_heard |= self._fire(registry.child, path)
+            if path in self.parents:
+                self.parents[path] = change
+        if registry.recursive.watches or registry.recursive_streams:
+            for feed in self._recursive_feeds(path):
+                feed.append(len(self.events))
+                self._room -= 1
+                is_heard = True
+        if is_heard:
+            self.events.append(WatchEvent(change.kind, path, change.revision, change))
+
+    def _at_parent(self, change: Change, parent: str) -> None:
+        if self._fire(self._registry.child, parent) | self._feed_exact(parent):
+            self.events.append(WatchEvent(_CHILDREN, parent, change.revision, change))
+            self.parents.setdefault(parent, None)
+
+    def _fire(self, table: WatchTable, path: str) -> bool:
+        holders = table.take(path) if table.watches else None
+        if holders is None:
+            return False
+        self._fired.append((table, path, holders, len(self.events)))
+        return True
+
+    def _feed_exact(self, path: str) -> bool:
+        persistent = self._registry.persistent
+        if path in self._registry.exact_streams or (
+            persistent.watches and persistent.holders(path)
+        ):
+            self._exact.setdefault(path, []).append(len(self.events))
+            return True
+        return False
+
+    def _recursive_feeds(self, path: str) -> list[Feed]:
+        parent = parent_of(path) if path != "/" else ""
+        above = self._above.get(parent)
+        if above is None:
+            above = self._above[parent] = []
+            while parent:
+                above += self._recursive_feed(parent)
+                self._room -= 1 + (len(parent) >> 9)
+                parent = parent_of(parent) if parent != "/" else ""
+        return above + self._recursive_feed(path)
+
+    def _recursive_feed(self, path: str) -> list[Feed]:
+        if path in self._registry.recursive_streams or self._registry.recursive.holders(path):
+            return [self._recursive.setdefault(path, [])]
+        return []
+
+    def _assign_one_shots(self) -> Iterator[None]:
+        """Runs first, so that these are the first feed of their owner."""
+        for table, path, holders, position in self._fired:
+            for owner, chunk in holders.items():
+                table.release(owner, path, chunk)
+                heard = self.heard.get(owner)
+                if heard is None:
+                    self.heard[owner] = [(None, [position])]
+                elif heard[0][1][-1] != position:
+                    heard[0][1].append(position)
+                if self._is_spent(1):
+                    yield
+            holders.clear()
+
+    def _assign(
+        self, feeds: dict[str, Feed], standing: WatchTable, streams: dict[str, dict[Stream, None]]
+    ) -> Iterator[None]:
+        for path, feed in feeds.items():
+            for owner in standing.holders(path) or ():
+                self.heard.setdefault(owner, []).append((None, feed))
+                if self._is_spent(1):
+                    yield
+            for stream in list(streams.get(path, ())):
+                own = feed
+                if stream.mode is StreamMode.ONE_SHOT:
+                    own = feed[:1]
+                    self._registry.remove_stream(stream.owner, stream.watch_id)
+                stream.revision = self.events[own[-1]].revision
+                self.heard.setdefault(stream.owner, []).append((stream, own))
+                if self._is_spent(1):
+                    yield
+
+
+def in_order(heard: Heard, events: list[WatchEvent]) -> Iterator[tuple[Stream | None, Feed]]:
+    """Merge one owner's feeds into runs in revision order.
+
+    A stream's events of one revision are in one run. Empty runs mark places to pause.
+    """
+    if len(heard) == 1:
+        yield heard[0]
+        return
+    heap: list[tuple[int, int, int]] = []
+    for number, (_, feed) in enumerate(heard):
+        heappush(heap, (feed[0], number, 0))
+        yield None, []
+    told = -1
+    while heap:
+        position, number, at = heappop(heap)
+        stream, feed = heard[number]
+        if stream is None:
+            end = at + 1
+            yield None, [] if position == told else [position]
+            told = position
+        else:
+            end = bisect_right(
+                feed, events[position].revision, at, key=lambda n: events[n].revision
+            )
+            yield stream, feed[at:end]
+        if end < len(feed):
+            heappush(heap, (feed[end], number, end))

@@ -1,0 +1,128 @@
+"""Stores watches of one type by path and by owner, and accounts for their memory.
+
+Python copies a whole dict when it grows, which takes 50 ms at a million entries. Both indexes are
+therefore split into small dicts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+from itertools import chain
+from typing import Final
+
+Owner = Hashable
+"""The recipient of events. It is only compared and hashed."""
+Chunk = dict[str, None]
+"""Some of one owner's paths."""
+Holders = dict[Owner, Chunk]
+"""The owners that watch a path, each with its chunk that lists the path."""
+
+WATCH_BYTES: Final = 400
+"""The memory of a watch, apart from its path."""
+CHUNK_PATHS_MAX: Final = 20_000
+_SHARD_MASK: Final = 255
+
+
+class Usage:
+    """The number and size of the watches in a registry. Invariant: no count is zero."""
+
+    def __init__(self) -> None:
+        self.counts: dict[Owner, int] = {}
+        self.watches = 0
+        self.size = 0
+
+    def add(self, owner: Owner, path: str) -> None:
+        """Count a new watch."""
+        self.counts[owner] = self.counts.get(owner, 0) + 1
+        self.watches += 1
+        self.size += WATCH_BYTES + len(path)
+
+    def remove(self, owner: Owner, path: str) -> None:
+        """Count a watch that has ended."""
+        left = self.counts[owner] - 1
+        if left:
+            self.counts[owner] = left
+        else:
+            del self.counts[owner]
+        self.watches -= 1
+        self.size -= WATCH_BYTES + len(path)
+
+
+class WatchTable:
+    """Watches without an id: an owner has at most one per path."""
+
+    def __init__(self, usage: Usage) -> None:
+        self.watches = 0
+        self._usage = usage
+        self._shards: list[dict[str, Holders]] = [{} for _ in range(_SHARD_MASK + 1)]
+        self._chunks: dict[Owner, list[Chunk]] = {}
+
+    def holders(self, path: str) -> Holders | None:
+        """The owners that watch a path, in the order of arrival."""
+        return self._shards[hash(path) & _SHARD_MASK].get(path)
+
+    def has(self, owner: Owner, path: str) -> bool:
+        """Whether the watch is set."""
+        holders = self.holders(path)
+        return holders is not None and owner in holders
+
+    def add(self, owner: Owner, path: str) -> None:
+        """Set a watch that is not set."""
+        chunks = self._chunks.get(owner)
+        if chunks is None:
+            chunks = self._chunks[owner] = [{}]
+        elif len(chunks[-1]) >= CHUNK_PATHS_MAX:
+            chunks.sort(key=len, reverse=True)
+            if len(chunks[-1]) >= CHUNK_PATHS_MAX:
+                chunks.append({})
+        chunk = chunks[-1]
+        chunk[path] = None
+        self._shards[hash(path) & _SHARD_MASK].setdefault(path, {})[owner] = chunk
+        self.watches += 1
+        self._usage.add(owner, path)
+
+    def remove(self, owner: Owner, path: str) -> None:
+        """Remove a watch that is set."""
+        del self._unlink(owner, path)[path]
+
+    def take(self, path: str) -> Holders | None:
+        """Start to remove all watches of a path. The caller passes each holder to ``release``."""
+        return self._shards[hash(path) & _SHARD_MASK].pop(path, None)
+
+    def release(self, owner: Owner, path: str, chunk: Chunk) -> None:
+        """Finish removing one of the watches that ``take`` returned."""
+        del chunk[path]
+        self.watches -= 1
+        self._usage.remove(owner, path)
+
+    def drop_some(self, owner: Owner, limit: int) -> int:
+        """Remove up to ``limit`` of an owner's watches. Returns what is left of ``limit``."""
+        chunks = self._chunks.get(owner)
+        while chunks:
+            chunk = chunks[-1]
+            while chunk:
+                if not limit:
+                    return 0
+                self._unlink(owner, chunk.popitem()[0])
+                limit -= 1
+            chunks.pop()
+        self._chunks.pop(owner, None)
+        return limit
+
+    def _unlink(self, owner: Owner, path: str) -> Chunk:
+        shard = self._shards[hash(path) & _SHARD_MASK]
+        holders = shard[path]
+        chunk = holders.pop(owner)
+        if not holders:
+            del shard[path]
+        self.watches -= 1
+        self._usage.remove(owner, path)
+        return chunk
+
+    def paths(self) -> Iterator[str]:
+        """All watched paths, in no particular order."""
+        return chain.from_iterable(self._shards)
+
+    def paths_of(self, owner: Owner) -> Iterator[str]:
+        """The paths that one owner watches."""
+        return chain.from_iterable(self._chunks.get(owner, ()))

@@ -1,0 +1,264 @@
+"""Watch events are matched and sent in slices, and still precede the replies that reflect them."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import ALL, READ
+from coord.model.errors import LimitError
+from coord.model.features import FEATURE_LEVEL
+from coord.model.limits import MIB
+from coord.node.gateway import delivery, publication
+from coord.node.gateway.gateway import ADMIN_WORK
+from coord.node.time_slices import INLINE_WORK, TURN_WORK
+from coord.protocol.native.client import StreamPush
+from coord.watch import matching, tables
+from coord.watch.tables import WATCH_BYTES, Usage, WatchTable
+from tests.node import zookeeper as zk
+from tests.node.gateway.test_time_slices import changes, fill, growth, iterate
+from tests.node.single import Peer, Single, create, get, put
+
+pytestmark = pytest.mark.uncompiled
+ITERATION_WORK = INLINE_WORK + 2 * TURN_WORK
+PING = zk.Request(11, b"", -2)
+
+
+@pytest.fixture
+def tiny_slices(monkeypatch):
+    """A few watches take several iterations to match, and a few events to send."""
+    monkeypatch.setattr(matching, "STEP_ITEMS", 4)
+    monkeypatch.setattr(publication, "EVENT_WORK", 2_000)
+
+
+def heard(peer):
+    """The paths of a ZooKeeper client's events so far."""
+    return [it.path for it in peer.link.received if isinstance(it, zk.Event)]
+
+
+def until(single, condition):
+    """Iterate until the condition holds."""
+    while not condition():
+        assert iterate(single), "the server went idle first"
+
+
+def test_a_crowd_is_notified_in_slices(monkeypatch):
+    """All watchers of a znode used to be notified in one step. Others are served meanwhile."""
+    monkeypatch.setattr(matching, "STEP_ITEMS", 50)
+    monkeypatch.setattr(delivery, "SEND_WORK", 200)
+    single = Single()
+    writer, peers = single.client(), [zk.zoo(single) for _ in range(300)]
+    for peer in peers:
+        peer.call(zk.exists("/a", watch=True))
+    (first,) = writer.send(create("/a"))
+    until(single, lambda: writer.reply(first))
+    (second,) = writer.send(create("/b"))
+    until(single, lambda: writer.reply(second))
+    assert sum(len(heard(peer)) for peer in peers) < 150
+
+    assert max(growth(single, lambda: sum(len(heard(it)) for it in peers))) <= ITERATION_WORK // 200
+    assert all(heard(peer) == ["/a"] for peer in peers)
+
+
+def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch):
+    """One-shot, persistent and recursive watches and a stream each receive every change once."""
+    monkeypatch.setattr(matching, "STEP_ITEMS", 200)
+    monkeypatch.setattr(publication, "EVENT_WORK", 100)
+    single = Single(feature_level=FEATURE_LEVEL)
+    paths = [f"/d/{name}" for name in fill(single.client(), 1_500)]
+    writer, once, persistent, recursive = (zk.zoo(single) for _ in range(4))
+    once.ok(zk.set_watches(1 << 40, data=paths))
+    persistent.ok(zk.set_watches(0, persistent=paths))
+    recursive.ok(zk.add_watch("/d", 1))
+    native = single.client()
+    native.call(rq.Watch("/d", 2, False, None))
+    work, charge = [0], matching.Matching._is_spent
+    monkeypatch.setattr(
+        matching.Matching, "_is_spent", lambda it, n: work.append(work.pop() + n) or charge(it, n)
+    )
+    peers = (once, persistent, recursive)
+    writer.send(zk.multi(*map(zk.delete, paths)))
+
+    matched = sent = 0
+    while iterate(single):
+        now = sum(len(heard(peer)) for peer in peers)
+        assert work[0] - matched <= 202
+        assert now - sent <= ITERATION_WORK // 100
+        matched, sent = work[0], now
+
+    assert [heard(peer) for peer in peers] == [paths] * 3
+    assert [it.path for it in changes(native)] == paths
+    pushes = [it for it in native.link.received if isinstance(it, StreamPush)]
+    assert [(it.part, it.complete) for it in pushes] == [(0, False), (1, True)]
+
+
+@pytest.mark.usefixtures("tiny_slices")
+@pytest.mark.parametrize("seed", range(8))
+def test_order_holds_whenever_a_request_arrives(seed):
+    """No reply, not even to a ping, names a revision whose events the client has not received. A
+    watch fires for the first change after the read that set it, and for no earlier one."""
+    single, noise = Single(), random.Random(seed)
+    paths = [f"/d/{name}" for name in fill(single.client(), 12)]
+    writer, reader, follower = (zk.zoo(single) for _ in range(3))
+    follower.ok(zk.add_watch("/d", 1))
+    asked = {}
+    for _ in range(400):
+        choice = noise.randrange(16)
+        if choice == 0:
+            noise.choice([writer, follower]).send(zk.multi(*(zk.put(it, b"") for it in paths)))
+        elif choice < 5:
+            path = noise.choice(paths)
+            asked[reader.send(zk.get(path, watch=True))[0]] = path
+        elif choice < 8:
+            noise.choice([reader, follower]).send(noise.choice([PING, zk.sync("/")]))
+        iterate(single)
+    single.run()
+
+    revisions = sorted({zxid for is_event, zxid in follower.link.trace if is_event})
+    assert heard(follower) == paths * len(revisions)
+    count = 0
+    for is_event, zxid in follower.link.trace:
+        count += is_event
+        assert is_event or count >= len(paths) * sum(it <= zxid for it in revisions)
+    due = {}
+    for message, (is_event, zxid) in zip(reader.link.received, reader.link.trace, strict=True):
+        if is_event:
+            assert due.pop(message.path) == zxid
+            continue
+        assert all(it > zxid for it in due.values())
+        if message.xid in asked:
+            due[asked[message.xid]] = next((it for it in revisions if it > zxid), 1 << 60)
+    assert set(due.values()) <= {1 << 60}
+
+
+@pytest.mark.usefixtures("tiny_slices")
+def test_a_ping_is_answered_while_a_batch_is_matched():
+    """Apply waits for matching, but sessions must not."""
+    single = Single()
+    paths = [f"/d/{name}" for name in fill(single.client(), 20)]
+    peer = zk.zoo(single)
+    before = peer.ok(zk.add_watch("/d", 1)).zxid
+    peer.send(zk.multi(*map(zk.delete, paths)))
+    until(single, lambda: single.node.slices.is_exclusive)
+    peer.send(PING)
+
+    assert single.node.driver.applier.is_held
+    assert peer.link.trace[-1] == (False, before)
+    assert peer.reply(-2) is not None
+
+
+@pytest.mark.usefixtures("tiny_slices")
+def test_a_closing_session_receives_its_events_and_then_its_reply():
+    """The socket stays open until the queue is sent."""
+    single = Single()
+    peer, paths = zk.zoo(single), [f"/{n:02}" for n in range(20)]
+    peer.ok(zk.multi(*(zk.create(it, flags=1) for it in paths)))
+    peer.ok(zk.add_watch("/", 1))
+    peer.ok(zk.Request(-11, b""))
+
+    assert sorted(heard(peer)) == paths
+    assert not peer.link.trace[-1][0]
+    assert peer.is_closed()
+    assert single.node.registry.total() == 0
+
+
+@pytest.mark.usefixtures("tiny_slices")
+def test_queued_events_are_checked_against_the_acl_of_their_revision():
+    """Opening a znode later does not reveal the changes that it had while it was protected."""
+    single = Single()
+    writer, watcher = zk.zoo(single), zk.zoo(single)
+    closed = [(ALL - READ, "world", "anyone")]
+    watcher.ok(zk.add_watch("/", 1))
+    watcher.ok(zk.add_watch("/secret", 0))
+    single.node.gateway.congested(watcher.conn)
+    names = ["/secret", "/secret/x", "/open"]
+    writer.ok(zk.multi(*(zk.create(it, acl=closed) for it in names[:2]), zk.create("/open")))
+    writer.ok(zk.set_acl("/secret", [(ALL, "world", "anyone")]))
+    assert heard(watcher) == []
+    single.node.gateway.drained(watcher.conn)
+    single.run()
+
+    assert heard(watcher) == ["/open"]
+
+
+def test_a_stream_that_is_far_behind_replays_history(monkeypatch):
+    """A client that does not read holds a bounded amount of memory, and still misses nothing."""
+    monkeypatch.setattr(delivery, "BEHIND_BYTES", 1 * MIB)
+    single = Single()
+    writer, slow = single.client(), single.client()
+    writer.call(create("/a"))
+    for _ in range(3):
+        slow.call(rq.Watch("/a", 1, True, None))
+    single.node.gateway.congested(slow.conn)
+    for number in range(8):
+        writer.call(put("/a", bytes([number]) * 500_000))
+    assert single.node.gateway._delivery._size < 2 * MIB
+    single.node.gateway.drained(slow.conn)
+    single.pass_ms(50)
+
+    assert sorted(it.data for it in changes(slow)) == [
+        bytes([number]) * 500_000 for number in range(8) for _ in range(3)
+    ]
+
+
+def test_a_client_that_does_not_read_cannot_stop_apply(monkeypatch):
+    """Above the bound its events go to its socket, whose own limit disconnects it."""
+    monkeypatch.setattr(delivery, "QUEUED_BYTES_MAX", 10_000)
+    single = Single()
+    writer, stuck = zk.zoo(single), zk.zoo(single)
+    stuck.ok(zk.add_watch("/", 1))
+    single.node.gateway.congested(stuck.conn)
+    for number in range(30):
+        writer.ok(zk.multi(zk.create(f"/a{number}"), zk.create(f"/b{number}")))
+        assert single.node.gateway._delivery._size <= 10_000
+    assert len(heard(stuck)) > 40
+
+    single.node.gateway.lost(stuck.conn)
+    single.run()
+    assert single.node.gateway._delivery._size == 0
+
+
+def test_watches_are_limited_per_server():
+    """The refusal is counted, and closing a connection makes room again."""
+    single = Single()
+    single.node.registry._bytes_max = 3 * WATCH_BYTES
+    full, other = zk.zoo(single), single.client()
+    full.ok(zk.set_watches(0, exist=["/a"], persistent=["/b"], recursive=["/c"]))
+
+    assert other.call(get("/", watch=True)).code == LimitError.code
+    assert other.call(rq.Watch("/", 1, False, None)).code == LimitError.code
+    assert single.node.gateway.traffic.limits.counts == {"watch_bytes": 2}
+    single.node.gateway.close(full.conn)
+    assert other.call(get("/", watch=True)).code == 0
+
+
+def test_no_index_of_watches_is_one_large_dict(monkeypatch):
+    """Growing one stalled the server in proportion to the number of watches."""
+    monkeypatch.setattr(tables, "CHUNK_PATHS_MAX", 100)
+    usage = Usage()
+    table = WatchTable(usage)
+    for number in range(5_000):
+        table.add("c", f"/{number}")
+
+    assert max(map(len, [*table._shards, *table._chunks["c"]])) <= 100
+    assert [table.drop_some("c", 3_000) for _ in range(2)] == [0, 1_000]
+    assert (usage.watches, usage.size, list(table.paths())) == (0, 0, [])
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [rq.Admin(rq.STATUS, {}), rq.Admin(rq.SESSIONS, {}), rq.Admin(rq.HISTORY, {"path": "/a"})],
+)
+def test_pipelined_admin_calls_are_answered_in_slices(request_):
+    """They ran all at once. Without a session, those that had to wait were once refused."""
+    single = Single()
+    single.client().call(create("/a"))
+    peer = Peer(single)
+    xids = peer.send(*[request_] * 150)
+
+    steps = [len(peer.link.received), *growth(single, lambda: len(peer.link.received))]
+
+    assert max(steps) <= ITERATION_WORK // ADMIN_WORK
+    assert [(it.xid, it.code) for it in peer.link.received] == [(xid, 0) for xid in xids]
