@@ -109,7 +109,7 @@ class Node:
         self.leaders = LeaderBook(self.id, clock, self.is_linked)
         self.driver.on_transfer = self.leaders.handing_over
         self.reader = TreeReader(store.tree)
-        self.registry = WatchRegistry(settings.watches_per_connection_max)
+        self.registry = WatchRegistry(settings.watches_per_connection_max, settings.watch_bytes_max)
         self.rounds = ReadRounds()
         self.slices = TimeSlices(scheduler, clock)
         self.driver.applier.report = self.slices.report

@@ -12,6 +12,7 @@ from coord.model.limits import (
     SESSION_TIMEOUT_MS_MIN,
     SESSIONS_MAX,
     TICK_MS,
+    WATCH_BYTES_MAX,
     WATCHES_PER_CONNECTION_MAX,
 )
 from coord.session.expiry import GRACE_MS
@@ -48,6 +49,7 @@ class NodeSettings:
     sessions_max: int = SESSIONS_MAX
     ephemerals_per_session_max: int = EPHEMERALS_PER_SESSION_MAX
     watches_per_connection_max: int = WATCHES_PER_CONNECTION_MAX
+    watch_bytes_max: int = WATCH_BYTES_MAX
     network_status: Callable[[], dict[str, Any]] = field(default=dict, repr=False)
     """What only the process knows about its listeners and links: ``tls`` and ``peer_errors``."""
 
