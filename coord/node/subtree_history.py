@@ -15,7 +15,7 @@ from coord.model import authorization
 from coord.model.acl import ADMIN, CREATE, DELETE, READ, WRITE
 from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
 from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
-from coord.model.paths import ROOT, parent_of
+from coord.model.paths import ROOT
 from coord.model.znode import CreateMode
 from coord.store.tables import znode_record
 from coord.store.tables.znode_record import Node, acl_of, children_created
@@ -29,6 +29,7 @@ SCANNED_MAX: Final = 2_000
 """Entries and changes examined for one page."""
 LISTED_MAX: Final = 100
 """Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
+_COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
 """The znode that goes beyond this is the page's last."""
 
@@ -150,7 +151,7 @@ class _Page:
                 self._list(change, is_required=not Node.of(change.new or change.old or b"").owner)
             elif path.startswith(self._prefix):
                 if not self.descendants_changed:
-                    self.descendants_changed = self._is_readable(path, change.old)
+                    self.descendants_changed = self._is_readable(change)
             elif self._root.startswith(f"{path}/"):
                 is_missing = self._reader.stat(path) is None
                 if is_missing or change.new is None:
@@ -161,11 +162,13 @@ class _Page:
 
     def _list(self, change: ChangeRow, *, is_required: bool) -> None:
         path, old = change.path, change.old
-        if not self._is_readable(path, old):
+        if not self._is_readable(change):
             if not is_required:
                 return
             # The name of a znode is part of its parent's contents.
-            named = path if self._is_listable(path) else f"a znode below {self._root}"
+            is_visible = authorization.visible_paths(self._reader, [path], self._who)
+            is_named = is_visible or len(path) <= len(self._root)
+            named = path if is_named else f"a znode below {self._root}"
             raise NoAuthError(f"{named} has changed, and an ACL does not allow reading its history")
         now = self._reader.record(path)
         self.znodes[path] = {
@@ -177,19 +180,14 @@ class _Page:
         }
         self._bytes += len(path)
 
-    def _is_readable(self, path: str, old: bytes | None) -> bool:
-        self._examined += 1
-        return (
-            self._is_listable(path)
-            and self._access.may_read(path, self._who)
-            and (old is None or authorization.allows(path, acl_of(old), READ, self._who))
+    def _is_readable(self, change: ChangeRow) -> bool:
+        path, old = change.path, change.old
+        # The last ACL of a znode that was deleted later is in another entry, which may be large.
+        is_costly = change.new is not None and self._reader.stat(path) is None
+        self._examined += _COSTLY if is_costly else 1
+        return self._access.may_read(path, self._who) and (
+            old is None or authorization.allows(path, acl_of(old), READ, self._who)
         )
-
-    def _is_listable(self, path: str) -> bool:
-        while len(path := parent_of(path)) > len(self._root):
-            if not self._access.may_read(path, self._who):
-                return False
-        return True
 
     def _state(self, path: str, record: bytes) -> dict[str, Any]:
         node, acl = Node.of(record), acl_of(record)
