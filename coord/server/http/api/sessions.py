@@ -38,9 +38,6 @@ if TYPE_CHECKING:
 LISTED_MAX: Final = 1_000
 CLIENT_BYTES_MAX: Final = 256
 TIMEOUT_MS_MAX: Final = 2**31 - 1
-_WINDOWS_MS: Final = (1_000, 10_000, 60_000, RESULTS_AFTER_END_MS)
-"""How far back to look for sessions that ended, until enough are found."""
-_ENDED_READ_MAX: Final = 20_000
 _ID_DIGITS_MAX: Final = 20
 
 
@@ -74,15 +71,16 @@ def _open_fields(call: Call, row: SessionRow) -> dict[str, Any]:
 
 
 async def ended(call: Call) -> web.StreamResponse:
-    """Sessions that ended within the last ten minutes, newest first."""
+    """A page of the sessions that ended within the last ten minutes, newest first."""
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
-    ids: list[int] = []
-    for window_ms in _WINDOWS_MS:
-        ids = call.node.sessions_ended(window_ms, _ENDED_READ_MAX)
-        if len(ids) >= limit:
-            break
-    found = [call.node.ended_session(session) for session in reversed(ids[-limit:])]
-    return answer({"sessions": [_ended_briefly(it) for it in found if it is not None]})
+    after = call.query.number("after", 0, 0, SESSION_ID_MAX)
+    ids = call.node.sessions_ended(RESULTS_AFTER_END_MS, limit + 1, after)
+    found = [call.node.ended_session(session) for session in ids[:limit]]
+    return answer({
+        "sessions": [_ended_briefly(it) for it in found if it is not None],
+        "more": len(ids) > limit,
+        "next": ids[limit - 1] if len(ids) > limit else None,
+    })  # fmt: skip
 
 
 def _ended_briefly(found: dict[str, Any]) -> dict[str, Any]:
@@ -275,9 +273,11 @@ ENDPOINTS: Final = (
                     "client": TEXT,
                     "ephemerals": COUNT,
                 })
-            )
+            ),
+            "more": FLAG,
+            "next": or_null(SESSION_ID),
         }),
-        query={"limit": number(1, LISTED_MAX)},
+        query={"after": SESSION_ID, "limit": number(1, LISTED_MAX)},
     ),
     Endpoint(
         "GET",

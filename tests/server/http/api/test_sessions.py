@@ -168,3 +168,20 @@ async def test_a_node_that_has_missed_writes_learns_of_them(api: Api) -> None:
     api.single.node.gateway.attached[session].next_seq = 1  # What it would believe.
     second = await api.post("/v1/nodes/n-", body, headers={**own, "Coord-Sequence": "2"})
     assert second["path"] == "/n-0000000001"
+
+
+async def test_ended_sessions_are_listed_in_pages(api: Api) -> None:
+    """Newest first, and a session that ends meanwhile does not shift the later pages."""
+
+    async def end_one():
+        own = await api.lease()
+        session = int(own["Coord-Session"].partition(".")[0])
+        await api.ask("DELETE", f"/v1/sessions/{session}", headers=own)
+        return session
+
+    ended = [await end_one() for _ in range(5)]
+    first = await api.get("/v1/sessions/ended?limit=3")
+    await end_one()
+    rest = await api.get(f"/v1/sessions/ended?limit=3&after={first['next']}")
+    assert [it["session"] for it in first["sessions"] + rest["sessions"]] == ended[::-1]
+    assert (first["more"], rest["more"], rest["next"]) == (True, False, None)

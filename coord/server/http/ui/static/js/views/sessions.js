@@ -26,20 +26,21 @@ const REASONS = {
 export class SessionsView extends PollingView {
   constructor() {
     super("Sessions", 2000);
-    this.cursors = []; // The session after which each further page starts.
+    // For each list, the session after which each further page starts.
+    this.cursors = { open: [], ended: [] };
   }
 
-  turn(cursors) {
-    this.cursors = cursors;
-    this.element.querySelector(".tall")?.scrollTo(0, 0);
+  turn(list, cursors) {
+    this.cursors[list] = cursors;
+    this.element.querySelector(`.tall.is-${list}`)?.scrollTo(0, 0);
     this.refresh();
   }
 
-  pager({ more, next }) {
-    const { cursors } = this;
+  pager(list, { more, next }) {
+    const cursors = this.cursors[list];
     if (!more && !cursors.length) return null;
     const button = (label, isEnabled, to) =>
-      h("button.small", { type: "button", disabled: !isEnabled, onclick: () => this.turn(to) }, label);
+      h("button.small", { type: "button", disabled: !isEnabled, onclick: () => this.turn(list, to) }, label);
     return h(
       "p.empty.small",
       {},
@@ -52,8 +53,8 @@ export class SessionsView extends PollingView {
   async ask({ path }) {
     const chosen = path.slice(1);
     const [open, ended, one] = await Promise.all([
-      get("/v1/sessions", { limit: PAGE, after: this.cursors.at(-1) ?? 0 }),
-      get("/v1/sessions/ended", { limit: PAGE }),
+      get("/v1/sessions", { limit: PAGE, after: this.cursors.open.at(-1) ?? 0 }),
+      get("/v1/sessions/ended", { limit: PAGE, after: this.cursors.ended.at(-1) ?? 0 }),
       chosen
         ? get(`/v1/sessions/${encodeURIComponent(chosen)}`).catch((problem) => ({ problem, name: chosen }))
         : null,
@@ -63,6 +64,7 @@ export class SessionsView extends PollingView {
 
   draw({ open, ended, one }) {
     const chosen = one?.session ?? null;
+    const endedCount = this.cursors.ended.length * PAGE + ended.sessions.length;
     return [
       h(
         "div.page-head",
@@ -71,13 +73,18 @@ export class SessionsView extends PollingView {
         h(
           "span.muted",
           {},
-          `${count(open.total)} open, ${count(ended.sessions.length)}${ended.sessions.length < PAGE ? "" : " or more"} ended in the last ten minutes`,
+          `${count(open.total)} open, ${ended.more ? "more than " : ""}${count(endedCount)} ended in the last ten minutes`,
         ),
       ),
       h(
         "div.columns.is-wide-first",
         {},
-        h("div.stack", {}, openPanel(open, chosen, this.pager(open)), endedPanel(ended, chosen)),
+        h(
+          "div.stack",
+          {},
+          openPanel(open, chosen, this.pager("open", open)),
+          endedPanel(ended, chosen, this.pager("ended", ended)),
+        ),
         one
           ? detail(one)
           : panel(
@@ -120,12 +127,12 @@ function openPanel({ sessions }, chosen, pager) {
   const body = rows.length ? table("Open sessions", headings, rows) : empty("No session is open.");
   return panel(
     "Open",
-    [h("div.tall", {}, body), pager],
+    [h("div.tall.is-open", {}, body), pager],
     h("span.muted.small", {}, "here: attached to this server"),
   );
 }
 
-function endedPanel({ sessions }, chosen) {
+function endedPanel({ sessions }, chosen, pager) {
   const headings = [["Session"], ["Reason"], ["Time"], ["Client"], ["Address"]];
   const rows = sessions.map((one) => ({
     cells: [
@@ -138,12 +145,9 @@ function endedPanel({ sessions }, chosen) {
     open: goTo(one.session),
     isSelected: one.session === chosen,
   }));
-  return panel(
-    "Recently ended",
-    rows.length
-      ? table("Ended sessions", headings, rows)
-      : empty("No session has ended in the last ten minutes."),
-  );
+  const none = pager ? "No older sessions are kept." : "No session has ended in the last ten minutes.";
+  const body = rows.length ? table("Ended sessions", headings, rows) : empty(none);
+  return panel("Recently ended", [h("div.tall.is-ended", {}, body), pager]);
 }
 
 function detail(one) {
