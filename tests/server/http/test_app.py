@@ -91,8 +91,11 @@ async def test_a_foreign_name_is_refused(house: House, host: str) -> None:
 
 @pytest.mark.parametrize(
     "host",
-    ["localhost", "localhost:2381", "127.0.0.1:1", "[::1]:2381", "[::1]", "COORD.example:2381"],
-)
+    [
+        "localhost", "localhost:2381", "127.0.0.1:1", "[::1]:2381", "[::1]", "COORD.example:2381",
+        "coord.example.:2381",
+    ],
+)  # fmt: skip
 async def test_names_of_this_node_are_served(house: House, host: str) -> None:
     """Addresses, localhost, and what the configuration lists."""
     async with house.client.get(house.url("/livez"), headers={"Host": host}) as answer:

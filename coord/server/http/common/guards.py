@@ -41,7 +41,8 @@ def names_this_node(host: str, names: Collection[str]) -> bool:
     """
     name = host.rpartition(":")[0] if _has_port(host) else host
     name = name.strip("[]").lower()
-    if name == "localhost" or name in names:
+    # A final dot only stops the resolver from trying its search domains, as is usual in Kubernetes.
+    if any(each == "localhost" or each in names for each in (name, name.removesuffix("."))):
         return True
     try:
         ipaddress.ip_address(name)
