@@ -18,8 +18,7 @@ _DENIED: Final = frozenset({401, 403, 421, 429})
 _READS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _HEARTBEATS: Final = re.compile(r"/livez|/readyz|/commands/ruok|/v1/sessions/\w+/keep-alive")
 _BACKUP: Final = "/v1/backup"
-_CALLER: Final[Any] = getattr(web, "RequestKey", web.AppKey)("caller", tuple)
-"""Older versions of aiohttp have no RequestKey."""
+_CALLER: Final[Any] = web.RequestKey("caller", tuple)
 
 
 def note_caller(request: web.Request, identities: Sequence[Identity] = (), user: str = "") -> None:

@@ -22,8 +22,7 @@ if TYPE_CHECKING:
     from coord.server.http.common.logins import Logins
     from coord.server.http.common.trust import Trust
 
-_PROVEN: Final[Any] = getattr(web, "RequestKey", web.AppKey)("proven", tuple)
-"""Older versions of aiohttp have no RequestKey."""
+_PROVEN: Final[Any] = web.RequestKey("proven", tuple)
 
 
 class Authentication:
