@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -114,8 +113,6 @@ def _run(
     delete: bool,
     reload: str | None,
 ) -> None:
-    if os.name != "posix":
-        raise click.UsageError("coord mirror is not available on Windows")
     keeps_running = not (once or dry_run)
     target = replace(target, background=keeps_running)
 
