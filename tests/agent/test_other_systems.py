@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 import subprocess
+import sys
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
@@ -15,6 +16,8 @@ from coord.agent.jobs import descendants
 from coord.agent.vip import task
 from coord.agent.vip.announce import Announcer
 from coord.model.errors import ConfigError
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 
 @pytest.fixture

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ctypes
+import os
 from pathlib import Path
 
 from coord.cli.dev.layout import HTTP_PORT_OFFSET, PEER_PORT_OFFSET
@@ -15,6 +17,23 @@ def is_running(pid: int) -> bool:
     except (FileNotFoundError, ProcessLookupError):
         return False
     return state != "Z"
+
+
+def pidfd_open(pid: int) -> int:
+    """By system call number: conda-forge's Python is built without ``os.pidfd_open``."""
+    return _system_call(434, pid, 0)
+
+
+def pidfd_send_signal(handle: int, number: int) -> None:
+    """See ``pidfd_open``."""
+    _system_call(424, handle, number, None, 0)
+
+
+def _system_call(*arguments: int | None) -> int:
+    result = ctypes.CDLL(None, use_errno=True).syscall(*arguments)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def dev_port(count: int) -> int:

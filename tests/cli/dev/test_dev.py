@@ -19,7 +19,7 @@ from urllib.request import urlopen
 import pytest
 
 from coord.cli.common import exits
-from tests.cli.processes import dev_port, is_running
+from tests.cli.processes import dev_port, is_running, pidfd_open
 
 pytestmark = [
     pytest.mark.integration,
@@ -108,7 +108,7 @@ def _dev(directory: Path, port: int, *options: str, wrapper: tuple[str, ...] = (
 def _wait_gone(pid: int) -> None:
     """Until the process, not a child of ours, has ended."""
     try:
-        watched = os.pidfd_open(pid)
+        watched = pidfd_open(pid)
     except ProcessLookupError:
         return
     select.select([watched], [], [])

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from coord.cli.common import exits
-from tests.cli.processes import is_running
+from tests.cli.processes import is_running, pidfd_open, pidfd_send_signal
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs subreapers and /proc")
 
@@ -99,11 +99,11 @@ def test_detached_processes_are_killed(start, victims, number, code):
 
 
 def _kill_together(*pids):
-    handles = [os.pidfd_open(pid) for pid in pids]
+    handles = [pidfd_open(pid) for pid in pids]
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for handle in handles:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(handle, number)
+                pidfd_send_signal(handle, number)
     for handle in handles:
         os.close(handle)
 
@@ -142,7 +142,7 @@ def test_leftovers_are_killed_even_if_the_helpers_were_stopped(start):
 def test_lease_expires_while_coord_is_stopped(start):
     """The guardian needs no help from coord."""
     process = start("setsid sh -c 'echo $$; exec sleep 300' & wait", LEASE="3")
-    worker = os.pidfd_open(int(process.stdout.readline()))
+    worker = pidfd_open(int(process.stdout.readline()))
     os.killpg(process.pid, signal.SIGSTOP)
 
     assert select.select([worker], [], [], 20)[0]

@@ -47,16 +47,18 @@ gets = st.builds(rq.Get, paths, st.booleans(), st.just(1))
 listings = st.builds(
     rq.Children, paths, st.booleans(), st.just(1), st.just(""), st.just(0), st.just(0)
 )
+# As in ZooKeeper, a new name cannot contain characters above U+FFFF.
+valid_creates = creates().filter(lambda create: max(create.path) <= "\uffff")
 deletes = st.builds(rq.Delete, paths, versions)
 sets = st.builds(rq.Set, paths, data, versions)
 texts = st.text(st.characters(codec="utf-8"), max_size=9)
 path_tuples = st.lists(paths, max_size=3).map(tuple)
 requests = st.one_of(
-    creates(),
+    valid_creates,
     deletes,
     sets,
     st.builds(rq.SetAcl, paths, acls, versions),
-    st.lists(creates() | deletes | sets | st.builds(rq.Check, paths, versions), max_size=5).map(
+    st.lists(valid_creates | deletes | sets | st.builds(rq.Check, paths, versions), max_size=5).map(
         lambda chosen: rq.Multi(tuple(chosen))
     ),
     st.lists((gets | listings).map(lambda read: read._replace(watch=False)), max_size=4).map(
