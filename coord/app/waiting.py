@@ -36,10 +36,9 @@ _Answer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]
 class WaitingResponder:
     """Says why the server is not serving yet. It closes the connection on any other request."""
 
-    def __init__(self, config: Config | int, acceptors: Mapping[str, Acceptor]) -> None:
+    def __init__(self, config: Config, acceptors: Mapping[str, Acceptor]) -> None:
         self.reason = "starting"
-        self._config = None if isinstance(config, int) else config
-        self._node_id = config if isinstance(config, int) else config.node.id
+        self._config = config
         self._acceptors = acceptors
         self._servers: list[asyncio.Server] = []
         self._open = 0
@@ -95,9 +94,10 @@ class WaitingResponder:
 
     async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readexactly(WORD_BYTES)
+        allowed = self._config.zookeeper.words
         if sniff(head) is not Front.WORD:
             await self._native(head, reader, writer)
-        elif self._config and (allowed := self._config.zookeeper.words):
+        elif allowed:
             requires_login = self._config.auth.required
             text = answer_while_waiting(
                 head.decode(), allowed, words.version_line(), requires_login=requires_login
@@ -123,7 +123,7 @@ class WaitingResponder:
     def _status(self) -> dict[str, Any]:
         counts = ("leader", "term", "commit", "applied", "applied_term", "sessions", "watches")
         return {
-            "node": self._node_id,
+            "node": self._config.node.id,
             "version": coord.__version__,
             "cluster": "",
             "role": "waiting",
