@@ -281,6 +281,13 @@ _ALL: Final = (
         "Maximum number of watches of one connection.",
     ),
     Option(
+        "limits.multi_bytes_max",
+        _size(4 * MIB, limits.MULTI_BYTES_CEILING),
+        limits.TXN_HISTORY_BYTES_MAX,
+        "Maximum size of the znodes that one transaction changes or one multiRead returns.",
+        parsers.show_bytes,
+    ),
+    Option(
         "limits.watch_bytes_max",
         _size(1 * MIB, 1024 * GIB),
         limits.WATCH_BYTES_MAX,

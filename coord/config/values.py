@@ -106,6 +106,7 @@ class LimitsSection:
     sessions_max: int
     ephemerals_per_session_max: int
     watches_per_connection_max: int
+    multi_bytes_max: int
     watch_bytes_max: int
     input_bytes_max: int
     output_bytes_max: int

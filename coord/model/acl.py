@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from coord.model.networks import contains, ip_of
+from coord.model.networks import contains, ip_of, network_of, networks_around
 
 READ: Final = 1
 WRITE: Final = 2
@@ -57,16 +57,19 @@ def _identities_of_host(host: str) -> tuple[Identity, ...]:
 
 _SMALL_BYTES_MAX: Final = 1_024
 _UNPACKED_KEPT: Final = 1_024
+_LARGE_KEPT: Final = 8
+_SCANNED_MAX: Final = 64
+"""An ACL with more entries is indexed."""
 
 
 def unpack(packed: bytes) -> tuple[Acl, ...]:
     """Decode a stored ACL: msgpack [[perms, scheme, id], …], or b"" for OPEN.
 
-    A tree has few distinct ACLs, so those of up to 1 KiB are cached.
+    A tree has few distinct ACLs, so they are cached.
     """
     if not packed:
         return OPEN
-    return _unpack(packed) if len(packed) > _SMALL_BYTES_MAX else _unpack_small(packed)
+    return _unpack_large(packed) if len(packed) > _SMALL_BYTES_MAX else _unpack_small(packed)
 
 
 def _unpack(packed: bytes) -> tuple[Acl, ...]:
@@ -74,6 +77,9 @@ def _unpack(packed: bytes) -> tuple[Acl, ...]:
 
 
 _unpack_small: Final = lru_cache(_UNPACKED_KEPT)(_unpack)
+_unpack_large: Final = lru_cache(_LARGE_KEPT)(_unpack)
+_indexes: Final[dict[int, tuple[tuple[Acl, ...], dict[object, int]]]] = {}
+"""By ``id`` of the ACL, since hashing it takes as long as a scan. Holding it keeps the id taken."""
 
 
 def permits_packed(packed: bytes, wanted: int, identities: tuple[Identity, ...]) -> bool:
@@ -88,7 +94,31 @@ def permits(acl: tuple[Acl, ...], wanted: int, identities: tuple[Identity, ...])
     """
     if acl is OPEN or SUPER in identities:
         return True
-    return any(entry.perms & wanted and _names(entry, identities) for entry in acl)
+    if len(acl) <= _SCANNED_MAX:
+        return any(entry.perms & wanted and _names(entry, identities) for entry in acl)
+    keys: list[object] = ["world", *identities]
+    for scheme, name in identities:
+        if scheme == "ip":
+            keys.extend(networks_around(name))
+    index = _index(acl)
+    return any(index.get(key, 0) & wanted for key in keys)
+
+
+def _index(acl: tuple[Acl, ...]) -> dict[object, int]:
+    """Permissions by identity, network or "world"."""
+    known = _indexes.get(id(acl))
+    if known is not None:
+        return known[1]
+    index: dict[object, int] = {}
+    for perms, scheme, name in acl:
+        key = (
+            scheme if scheme == "world" else network_of(name) if scheme == "ip" else (scheme, name)
+        )
+        index[key] = index.get(key, 0) | perms
+    if len(_indexes) >= _LARGE_KEPT:
+        _indexes.clear()
+    _indexes[id(acl)] = acl, index
+    return index
 
 
 def _names(entry: Acl, identities: tuple[Identity, ...]) -> bool:

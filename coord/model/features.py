@@ -28,6 +28,7 @@ class Bounds(NamedTuple):
     txn_operations: int
     txn_bytes: int
     txn_history_bytes: int
+    """From level 2, a transaction's log entry can carry another value."""
 
 
 LEVEL_1: Final = Bounds(
@@ -50,7 +51,7 @@ LEVEL_2: Final = Bounds(
     acl_bytes=limits.ACL_BYTES_MAX,
     acl_repeats=True,
     permissions=range(-(2**31), 2**31),
-    txn_operations=limits.MULTI_OPERATIONS_MAX,
+    txn_operations=limits.MULTI_BYTES_CEILING // limits.MULTI_OPERATION_BYTES,
     txn_bytes=limits.WRITE_BYTES_MAX,
     txn_history_bytes=limits.TXN_HISTORY_BYTES_MAX,
 )

@@ -8,8 +8,8 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 
 # --- the tree -----------------------------------------------------------------------------------
-PATH_BYTES_MAX: Final = 0xFFFF
-"""A znode's record stores the length of its path in 16 bits."""
+PATH_BYTES_MAX: Final = 1 * MIB
+"""More than a default ZooKeeper request holds, like the limits of an ACL."""
 NAME_BYTES_MAX: Final = PATH_BYTES_MAX - 1
 SHORT_NAME_BYTES_MAX: Final = 480
 """LMDB keys hold 511 bytes. A name up to this length is part of its key; a longer one is hashed."""
@@ -20,20 +20,23 @@ VALUE_BYTES_MAX: Final = 16 * MIB
 INLINE_DATA_BYTES_MAX: Final = 1 * KIB
 """Larger values are stored separately, so that creating a child does not rewrite them."""
 ACL_ID_BYTES_MAX: Final = 1_024
-ACL_ENTRIES_MAX: Final = 4_096
-ACL_BYTES_MAX: Final = 0xFFFF
+ACL_ENTRIES_MAX: Final = 65_536
+ACL_BYTES_MAX: Final = 1 * MIB
 TTL_MS_MAX: Final = 2**40 - 1
 
 # --- transactions and frames --------------------------------------------------------------------
 TXN_OPERATIONS_MAX: Final = 1_000
 """Of a native or HTTP transaction, like ``TXN_BYTES_MAX``."""
 TXN_BYTES_MAX: Final = 1 * MIB
-MULTI_OPERATIONS_MAX: Final = 65_536
-"""Of a ZooKeeper multi or multiRead. A multi of the default request size holds fewer."""
 TXN_HISTORY_BYTES_MAX: Final = 64 * MIB
-"""History written by one transaction, including inline values and ACLs. A short command can change
-a znode with a large ACL a thousand times, and history stores every state.
+"""The default of ``limits.multi_bytes_max``, which bounds the results of a multiRead and the
+history written by one transaction. A short command can change a znode with a large ACL a thousand
+times, and history stores every state.
 """
+MULTI_BYTES_CEILING: Final = 1024 * MIB
+"""The highest setting."""
+MULTI_OPERATION_BYTES: Final = 512
+"""The setting allows one operation for this many bytes: more than a default request holds."""
 FRAME_BYTES_MAX: Final = TXN_BYTES_MAX + 256 * KIB
 REQUEST_BYTES_MAX: Final = 32 * MIB
 """The highest setting of ``zookeeper.request_bytes_max``."""

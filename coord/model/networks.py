@@ -5,11 +5,18 @@ Apply calls these functions, so they must be deterministic.
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final
 
+Network = tuple[int, int, int]
+"""IP version, number of host bits, and the address without them."""
+
 _KEPT: Final = 4_096
+_OCTET: Final = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
+_PLAIN_IPV4: Final = re.compile(r"\.".join([_OCTET] * 4) + "(?:/(3[0-2]|[12]?[0-9]))?")
+"""Several times faster than ``ip_network``, which matters in an ACL of 40,000 addresses."""
 
 
 def ip_of(host: str) -> str | None:
@@ -29,13 +36,23 @@ def is_loopback(host: str) -> bool:
 
 def contains(network: str, address: str) -> bool:
     """Whether ``address`` is in ``network``. False if either is invalid."""
-    among, found = _network(network), _address(address)
-    return among is not None and found is not None and found in among
+    among, found = network_of(network), _address(address)
+    if among is None or found is None:
+        return False
+    return found.version == among[0] and int(found) >> among[1] == among[2]
+
+
+def networks_around(address: str) -> list[Network]:
+    """Every network that contains ``address``."""
+    found = _address(address)
+    if found is None:
+        return []
+    return [(found.version, bits, int(found) >> bits) for bits in range(found.max_prefixlen + 1)]
 
 
 def is_network(text: str) -> bool:
     """Whether ``text`` is address or address/bits. Bits behind the prefix may be set."""
-    return _network(text) is not None
+    return network_of(text) is not None
 
 
 def is_everywhere(address: str) -> bool:
@@ -56,11 +73,18 @@ def _address(text: str) -> IPv4Address | IPv6Address | None:
 
 
 @lru_cache(_KEPT)
-def _network(text: str) -> IPv4Network | IPv6Network | None:
+def network_of(text: str) -> Network | None:
+    """The network that address or address/bits names. None if it is invalid."""
+    if plain := _PLAIN_IPV4.fullmatch(text):
+        a, b, c, d, length = plain.groups("32")
+        host_bits = 32 - int(length)
+        return 4, host_bits, (int(a) << 24 | int(b) << 16 | int(c) << 8 | int(d)) >> host_bits
     address, slash, bits = text.partition("/")
     if "%" in address or (slash and not (bits.isascii() and bits.isdecimal())):
         return None
     try:
-        return ip_network(text, strict=False)
+        found = ip_network(text, strict=False)
     except ValueError:
         return None
+    host_bits = found.max_prefixlen - found.prefixlen
+    return found.version, host_bits, int(found.network_address) >> host_bits

@@ -39,14 +39,18 @@ def prove(scheme: str, credential: bytes, super_digest: str) -> tuple[Identity, 
         raise AuthFailedError(f"unknown authentication scheme {scheme[:32]!r}; use digest or token")
     text = credential.decode(errors="replace")
     if len(text.partition(":")[0].encode()) > USER_BYTES_MAX:
-        raise AuthFailedError(f"user name is longer than {USER_BYTES_MAX} bytes")
+        why = f"user name is longer than {USER_BYTES_MAX} bytes"
+        raise AuthFailedError(why).at_limit("identities")
     digest = digest_of(text)
     is_super = bool(super_digest) and hmac.compare_digest(digest.encode(), super_digest.encode())
     return (*((SUPER,) if is_super else ()), ("digest", digest))
 
 
-def resolve_acl(acl: tuple[Acl, ...], identities: Sequence[Identity]) -> tuple[Acl, ...] | str:
+def resolve_acl(
+    acl: tuple[Acl, ...], identities: Sequence[Identity], *, is_zookeeper: bool = False
+) -> tuple[Acl, ...] | str:
     """The ACL as it is stored: duplicates gone, ``auth`` replaced by the caller's identities.
+    ZooKeeper keeps the duplicates that this replacement produces.
 
     Returns a text, the reason, if it is not valid: what ``Create.acl`` carries to its refusal.
     """
@@ -54,20 +58,20 @@ def resolve_acl(acl: tuple[Acl, ...], identities: Sequence[Identity]) -> tuple[A
         return OPEN
     if not acl:
         return "an ACL must have at least one entry"
-    kept: dict[Acl, None] = {}
-    for entry in acl:
+    kept: list[Acl] = []
+    for entry in dict.fromkeys(acl):
         if entry.scheme == "auth":
             proven = [one for one in identities if one[0] in PERSONAL]
             if not proven:
                 return "ACL scheme auth requires an authenticated connection"
-            kept.update(dict.fromkeys(Acl(entry.perms, *one) for one in proven))
+            kept += [Acl(entry.perms, *one) for one in proven]
         elif _is_valid(entry):
-            kept[entry] = None
+            kept.append(entry)
         else:
             return f"{entry.scheme[:32]}:{entry.id[:64]} is not a valid ACL identity"
         if len(kept) > ACL_ENTRIES_MAX:
             return f"an ACL can have at most {ACL_ENTRIES_MAX} entries after auth is expanded"
-    return tuple(kept)
+    return tuple(kept if is_zookeeper else dict.fromkeys(kept))
 
 
 def _is_valid(entry: Acl) -> bool:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.verifier import Proven, Verifier
     from coord.node.ports import Clock
 
-IDENTITIES_MAX: Final = 16
+IDENTITIES_MAX: Final = 256
 """Per connection: they travel with each of its writes."""
 LOGIN_MS_MAX: Final = 30_000
 """How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
@@ -120,7 +120,8 @@ class Logins:
             self._expiries.pop(conn, None)
         identities = tuple(dict.fromkeys((*known, *proven)))
         if len(identities) > IDENTITIES_MAX:
-            raise AuthFailedError(f"a connection can have at most {IDENTITIES_MAX} identities")
+            why = f"a connection can have at most {IDENTITIES_MAX} identities"
+            raise AuthFailedError(why).at_limit("identities")
         conn.identities = identities
         self._identified[conn] = None
         if expiry_ms := self.verifier.accounts().expiry_ms(proven):

@@ -46,6 +46,11 @@ class Body:
         """Nothing is left."""
         return self._at >= self._end
 
+    @property
+    def is_at_null(self) -> bool:
+        """The next field, if it is a string, a buffer or a vector, is null."""
+        return self._data.startswith(b"\xff\xff\xff\xff", self._at, self._end)
+
     def _take(self, size: int) -> int:
         """Move past the next ``size`` bytes; returns where they start."""
         at = self._at

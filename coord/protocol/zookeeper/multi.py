@@ -11,8 +11,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, TypeVar
 
 from coord.model import requests as rq
-from coord.model.errors import ProtocolError, RequestError, TooLargeError
-from coord.model.limits import MULTI_OPERATIONS_MAX
+from coord.model.errors import ProtocolError, RequestError
 from coord.model.znode import CreateMode
 from coord.protocol.zookeeper.jute import Body
 from coord.protocol.zookeeper.operations import (
@@ -44,8 +43,7 @@ _OTHERS: Final[dict[int, Callable[[Body], rq.Operation]]] = {
 
 
 def decode_multi(body: Body) -> Generator[None, None, tuple[rq.Multi | rq.MultiRead, bytes]]:
-    """Yield between slices, and return (request, kind of each result). Raises ProtocolError,
-    TooLargeError."""
+    """Yield between slices, and return (request, kind of each result). Raises ProtocolError."""
     operations, kinds = yield from _decode(body, _operation)
     return rq.Multi(tuple(operations)), kinds
 
@@ -65,9 +63,6 @@ def _decode(
         kind, is_done, _ = body.integer(), body.boolean(), body.integer()
         if is_done:
             return found, bytes(kinds)
-        if len(found) == MULTI_OPERATIONS_MAX:
-            text = f"a multi can have at most {MULTI_OPERATIONS_MAX} operations"
-            raise TooLargeError(text).at_limit("multi_operations")
         request, result_kind = read(kind, body)
         found.append(request)
         kinds.append(result_kind)
@@ -81,6 +76,8 @@ def _operation(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
     read = _OTHERS.get(kind)
     if read is None:
         raise ProtocolError(f"operation {kind} is not allowed in a multi")
+    if body.is_at_null:
+        raise ProtocolError("expected a path, got null")
     return _or_refuse(read, body), kind
 
 

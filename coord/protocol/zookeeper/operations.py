@@ -97,7 +97,16 @@ def _is_storable(path: str, mode: CreateMode) -> bool:
     except BadArgumentsError:
         return False
     # Only the new name counts: znodes created by other protocols can get children.
-    return path.isascii() or not _SUPPLEMENTARY.search(path, path.rfind("/"))
+    return path.isascii() or foreign_prefix(path) != path
+
+
+def foreign_prefix(path: str) -> str:
+    """``path`` up to the end of its last name that ZooKeeper would refuse; "" if it has none."""
+    found = _SUPPLEMENTARY.search(path[::-1])
+    if found is None:
+        return ""
+    end = path.find("/", len(path) - found.start())
+    return path if end < 0 else path[:end]
 
 
 def create_mode(flags: int) -> CreateMode:

@@ -107,25 +107,25 @@ def _ephemerals(body: Body) -> rq.Ephemerals:
 
 
 def _sync(body: Body) -> rq.Sync:
-    return rq.Sync(body.string())
+    return rq.Sync(body.string_or_none() or "")
 
 
 # --- watches, identity, membership ----------------------------------------------------------------
 
 
 def _add_watch(body: Body) -> rq.AddWatch:
-    path, mode = body.string(), body.integer()
+    path, mode = body.string_or_none() or "", body.integer()
     if not 0 <= mode < _ADD_WATCH_MODES:
         raise ProtocolError(f"unknown watch mode {mode}")
     return rq.AddWatch(path, mode)
 
 
 def _remove_watches(body: Body) -> rq.RemoveWatches:
-    return rq.RemoveWatches(body.string(), _watcher_kind(body))
+    return rq.RemoveWatches(body.string_or_none() or "", _watcher_kind(body))
 
 
 def _check_watches(body: Body) -> rq.CheckWatches:
-    return rq.CheckWatches(body.string(), _watcher_kind(body))
+    return rq.CheckWatches(body.string_or_none() or "", _watcher_kind(body))
 
 
 def _watcher_kind(body: Body) -> int:

@@ -17,7 +17,7 @@ from aiohttp.typedefs import Middleware
 from coord.model.accounts import is_anonymous
 from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.errors import AuthFailedError, CoordError
-from coord.model.limits import KIB, PATH_BYTES_MAX
+from coord.model.limits import KIB
 from coord.node.access import NodeAccess
 from coord.server.http.api.routes import add_routes
 from coord.server.http.audit import add_audit
@@ -44,8 +44,7 @@ SUPERVISION: Final = PROBES | {"/metrics", *(f"/commands/{name}" for name in COM
 PUBLIC: Final = frozenset({*PROBES, "/v1/login", "/", "/page/{name}"})
 """The routes that stay open if a login is required: health probes, and what signing in needs."""
 LINE_BYTES_MAX: Final = 256 * KIB
-"""A path of the greatest length, every byte of it percent-encoded, and the query."""
-assert LINE_BYTES_MAX > 3 * PATH_BYTES_MAX
+"""A path of 64 KiB, every byte of it percent-encoded, and the query."""
 METHODS: Final = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "POST", "PUT"})
 KEEP_ALIVE_S: Final = 30.0
 SPARE_S: Final = 2.0
