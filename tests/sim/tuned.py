@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from types import ModuleType
 
 from coord.node.core import applier
-from coord.node.gateway import admission
+from coord.node.gateway import admission, publication
 from coord.store import memory_store
 from coord.store.apply import retention, state_machine
 from coord.store.tables import write_behind
-from coord.watch import notify
+from coord.watch import matching, notify
 from tests.sim import upgrade
 from tests.sim.plan import Plan
 
@@ -36,6 +36,8 @@ def in_force(plan: Plan) -> Iterator[None]:
         (retention, "_fold", upgrade.fold_sessions),
         (memory_store, "StateMachine", upgrade.open_machine),
     ]
+    if knobs.part_bytes < notify.PART_BYTES_MAX:
+        numbers += [(matching, "STEP_ITEMS", 2), (publication, "EVENT_WORK", 3_000)]
     before = [(module, name, getattr(module, name)) for module, name, _ in numbers]
     defaults: dict[str, object] = notify.split.__kwdefaults__ or {}
     part_bytes = defaults["bytes_max"]
