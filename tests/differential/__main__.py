@@ -54,7 +54,12 @@ def _searched(sides: tuple[Side, Side], table: Table, options: argparse.Namespac
         count = min(ROUND, options.sequences - number * ROUND)
         seed = options.seed + number
         difference = search(
-            sides, sequences_max=count, seed_=seed, table=table, expiring=options.expiring
+            sides,
+            sequences_max=count,
+            seed_=seed,
+            table=table,
+            expiring=options.expiring,
+            shrink=options.shrink,
         )
         played += count
         if difference is not None:
@@ -76,6 +81,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--sequences", type=int, default=2_000)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--expiring", action="store_true")
+    parser.add_argument("--no-shrink", dest="shrink", action="store_false")
     parser.add_argument("--json", type=Path)
     return parser.parse_args()
 

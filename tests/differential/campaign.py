@@ -49,6 +49,7 @@ def search(
     seed_: int,
     table: Table,
     expiring: bool = False,
+    shrink: bool = True,
     told: Callable[[], None] = lambda: None,
 ) -> Difference | None:
     """Play up to ``sequences_max`` sequences; the first difference, shrunk, or None.
@@ -65,7 +66,7 @@ def search(
         derandomize=False,
         print_blob=False,
         report_multiple_bugs=False,
-        phases=[Phase.generate, Phase.shrink],
+        phases=[Phase.generate, Phase.shrink] if shrink else [Phase.generate],
         suppress_health_check=list(HealthCheck),
     )
     @given(sequences(expiring=expiring))

@@ -121,25 +121,11 @@ DIFFERENCES: Final = (
         zookeeper_39=15,
     ),
     Difference(
-        "an ACL's null identity",
-        "coord: an invalid ACL; ZooKeeper stumbles over it",
-        provocations.null_identity,
-        zookeeper_38=-5,
-        coord=-114,
-    ),
-    Difference(
         "addresses of version 6 in ACLs",
         "3.9: accepted in the scheme ip",
         provocations.address_of_version_6,
         zookeeper_38=-114,
         coord=0,
-    ),
-    Difference(
-        "auth that names one already named",
-        "coord: duplicates are removed behind the expansion of auth, not before it",
-        provocations.auth_and_itself,
-        zookeeper_38=2,
-        coord=1,
     ),
     Difference(
         "re-arming on what may not be read",
@@ -154,20 +140,6 @@ DIFFERENCES: Final = (
         provocations.late_malformed_part,
         zookeeper_38=[-101, -2],
         coord=-5,
-    ),
-    Difference(
-        "null paths that do no harm",
-        "coord: a request without its path cannot be read (−5)",
-        provocations.null_paths,
-        zookeeper_38=[0, -121, 0],
-        coord=[-5, -5, -5],
-    ),
-    Difference(
-        "a null path in a multi",
-        "coord: setData and check refuse it as they do outside (−8), in its place",
-        provocations.null_path_in_multi,
-        zookeeper_38=[-5, None],
-        coord=[0, -8],
     ),
     Difference(
         "an auth that cannot be read",

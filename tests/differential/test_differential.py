@@ -9,6 +9,7 @@ from typing import Final
 
 import pytest
 
+from tests.differential import provocations
 from tests.differential.campaign import regressions, search
 from tests.differential.compare import Side, compare
 from tests.differential.corners import CORNERS
@@ -66,11 +67,28 @@ def test_known_differences_are_as_written(sides: tuple[Side, Side], difference: 
     assert difference.measure(coord) == difference.coord, difference.rule
 
 
+@pytest.mark.parametrize(
+    "measure",
+    [
+        provocations.null_identity,
+        provocations.auth_and_itself,
+        provocations.null_paths,
+        provocations.null_path_in_multi,
+    ],
+)
+def test_odd_requests_get_equal_answers(sides, measure):
+    """Random sequences do not contain these."""
+    zookeeper, coord = (side.player.address for side in sides)
+    assert measure(coord) == measure(zookeeper)
+
+
 def test_the_comparison_sees_what_differs(sides: tuple[Side, Side]) -> None:
     """A known difference, played as if it were none, is found: the tests above can fail."""
+    acl = [[31, "digest", "ann:hash"]]
     sequence = (
-        Step(0, "create", {"path": "~/a", "data": "", "acl": [[31, "world", None]], "flags": 0}),
+        Step(0, "create", {"path": "~/a", "data": "", "acl": acl, "flags": 0}),
+        Step(0, "setWatches", {"zxid": 9, "data": ["~/a"]}),
     )
     _, difference = compare(sequence, *sides)
     assert difference is not None
-    assert "err differ" in difference.text
+    assert "before differ" in difference.text

@@ -68,6 +68,38 @@ def _acl(root, count):
     return [_create(f"{root}/a", acl=entries + OPEN_ACL), ["getACL", {"path": f"{root}/a"}]]
 
 
+def _acl_id(root, size):
+    entries = [[31, "digest", f"{'n' * size}:hash"], *OPEN_ACL]
+    return [_create(f"{root}/a", acl=entries), ["getACL", {"path": f"{root}/a"}]]
+
+
+def _missing_reads(_root, count):
+    return [_multi([_get("/?")] * count, "multiRead")]
+
+
+def _large_reads(root, count):
+    return [_value(root, 1_000_000)[0], _multi([_get(root)] * count, "multiRead")]
+
+
+def _sets_under_large_acl(root, count):
+    """History keeps 200 KB for each, which ``limits.multi_bytes_max`` bounds."""
+    sets = [["setData", {"path": f"{root}/a", "data": "x", "version": -1}]] * count
+    return [_multi([_acl_id(root, 100_000)[0], *sets])]
+
+
+def _quotas(root, count):
+    home = f"/zookeeper/quota{root}"
+    stats = [f"{home}/{n}/zookeeper_stats" for n in range(count)]
+    paths = [home, *(f"{home}/{n}" for n in range(count))]
+    creates = [_create(path) for path in [*(f"{root}/{n}" for n in range(count)), *paths]]
+    return [_multi([*creates, *(_create(path, "count=1,bytes=0") for path in stats)])]
+
+
+def _identities(root, count):
+    logins = [["auth", {"scheme": "digest", "credential": f"user{n}:x"}] for n in range(count)]
+    return [*logins, _create(f"{root}/a", acl=[[31, "auth", ""]]), _get(f"{root}/a")]
+
+
 def _permissions(root, bits):
     entries = [[bits, "digest", "ann:hash"], *OPEN_ACL]
     return [_create(f"{root}/a", acl=entries), ["getACL", {"path": f"{root}/a"}]]
@@ -95,10 +127,17 @@ def _outcomes(address, root, requests):
     return found[1:]
 
 
+def _error(outcomes):
+    """That of the first request, or of the operation that failed a multi."""
+    error, body = outcomes[0]
+    is_failed_multi = isinstance(body, list) and isinstance(body[0], list) and body[0][0] == -1
+    return min(part[1] for part in body) if is_failed_multi else error
+
+
 def _check(addresses, load, size, zookeeper_error, coord_error):
     root = fresh_root()
     expected, seen = (_outcomes(address, root, load(root, size)) for address in addresses)
-    assert (expected[0][0], seen[0][0]) == (zookeeper_error, coord_error)
+    assert (_error(expected), _error(seen)) == (zookeeper_error, coord_error)
     is_equal = seen == expected  # pytest's report of a difference in megabytes would take minutes.
     assert is_equal or zookeeper_error != coord_error
 
@@ -107,22 +146,28 @@ def _check(addresses, load, size, zookeeper_error, coord_error):
     ("load", "size", "zookeeper_error", "coord_error"),
     [
         *((_name, size, 0, 0) for size in (480, 481, 486, 487, 4_000, 16_385)),
-        (_path, limits.PATH_BYTES_MAX, 0, 0),
-        (_path, limits.PATH_BYTES_MAX + 1, 0, -8),
+        *((_path, size, 0, 0) for size in (0xFFFF, 0x10000, 70_000, 0xFFFFF - 48)),
+        (_path, 0xFFFFF - 47, CLOSED, CLOSED),
         (_request, 0xFFFFF, 0, 0),
         (_request, 0xFFFFF + 1, CLOSED, CLOSED),
         *((_creates, count, 0, 0) for count in (1_001, 10_000)),
         (_checks, 58_000, 0, 0),
         (_checks, 58_300, CLOSED, CLOSED),
         *((_reads, count, 0, 0) for count in (1_001, 10_000)),
-        *((_acl, count, 0, 0) for count in (257, 2_000)),
-        (_acl, limits.ACL_ENTRIES_MAX + 1, 0, -114),
+        (_missing_reads, 65_000, -101, -101),
+        (_large_reads, 40, 0, 0),
+        *((_acl, count, 0, 0) for count in (257, 2_000, 5_000, 20_000)),
+        (_acl_id, 1_000_000, 0, 0),
+        (_sets_under_large_acl, 300, 0, 0),
+        (_sets_under_large_acl, 400, 0, -8),
+        (_quotas, 3, 0, 0),
+        (_identities, 256, 0, 0),
         *((_permissions, bits, 0, 0) for bits in (0, 32, 63, -1)),
         (_ephemerals, 10_001, 0, 0),
     ],
 )
 def test_default_settings(sides, load, size, zookeeper_error, coord_error):
-    """Equal replies, except beyond the fixed limits that the manual lists."""
+    """Equal replies, except beyond the limits that the manual lists."""
     _check([side.player.address for side in sides], load, size, zookeeper_error, coord_error)
 
 
@@ -142,5 +187,9 @@ def test_raised_request_limit(tmp_path):
                 wire.send_raw((17 * limits.MIB + 1).to_bytes(4) + bytes(100))
                 assert wire.is_hung_up()
         _check(addresses, _creates, 40_000, 0, 0)
-        _check(addresses, _checks, limits.MULTI_OPERATIONS_MAX, 0, 0)
-        _check(addresses, _checks, limits.MULTI_OPERATIONS_MAX + 1, 0, -8)
+        operations = limits.TXN_HISTORY_BYTES_MAX // limits.MULTI_OPERATION_BYTES
+        _check(addresses, _checks, operations, 0, 0)
+        _check(addresses, _checks, operations + 1, 0, -8)
+        _check(addresses, _path, limits.PATH_BYTES_MAX, 0, 0)
+        _check(addresses, _path, limits.PATH_BYTES_MAX + 1, 0, -8)
+        _check(addresses, _acl_id, limits.ACL_BYTES_MAX, 0, -114)

@@ -193,7 +193,7 @@ def test_one_ephemeral_node_too_many_is_refused(start: Start, kazoo: Open) -> No
 
 def test_a_name_that_is_too_long_is_refused(start: Start, kazoo: Open) -> None:
     """As bad arguments; the longest name is created and listed."""
-    client = kazoo(start())
+    client = kazoo(start(zookeeper__request_bytes_max="2MiB"))
     with pytest.raises(errors.BadArgumentsError):
         client.create("/" + "x" * (NAME_BYTES_MAX + 1))
 

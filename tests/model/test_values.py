@@ -77,7 +77,10 @@ def test_permissions(
     acl: tuple[Acl, ...], wanted: int, who: tuple[tuple[str, str], ...], allowed: bool
 ) -> None:
     """Any entry that names the caller and holds any wanted permission; super bypasses."""
+    others = tuple(Acl(31, "ip", f"192.0.2.{number}") for number in range(100))
+
     assert permits(acl, wanted, who) is allowed
+    assert permits(others + acl, wanted, who) is allowed, "a long ACL is indexed"
 
 
 @pytest.mark.uncompiled

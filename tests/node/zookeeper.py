@@ -117,10 +117,10 @@ class ZooLink:
 class ZooPeer:
     """A client; ``send`` puts all requests in one socket read."""
 
-    def __init__(self, single: Single, address: str = ADDRESS) -> None:
+    def __init__(self, single: Single, address: str = ADDRESS, **codec: Any) -> None:
         self.single = single
         self.link = ZooLink()
-        self._codec = ZooKeeperCodec()
+        self._codec = ZooKeeperCodec(**codec)
         self._xid = 0
         self.conn = single.node.gateway.open(self.link, self._codec, address)
 
@@ -205,9 +205,9 @@ class ZooPeer:
         return heard
 
 
-def zoo(single: Single, address: str = ADDRESS) -> ZooPeer:
+def zoo(single: Single, address: str = ADDRESS, **codec: Any) -> ZooPeer:
     """A client with a session."""
-    peer = ZooPeer(single, address)
+    peer = ZooPeer(single, address, **codec)
     assert peer.connect().session > 0
     return peer
 

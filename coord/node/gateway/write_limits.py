@@ -70,7 +70,7 @@ class WriteLimits:
             check_operation_count(len(operations), self._multi_bytes_max)
             if is_old and is_multi:
                 _check_quota_scans(operations)
-        except BadArgumentsError as error:
+        except (BadArgumentsError, TooLargeError) as error:
             return rq.Multi((self._refusal(conn, error, SINGLE),))
         # Writes in flight are not counted, so a session can pass the limit by one window of them.
         row = self._store.machine.sessions.get(conn.session)

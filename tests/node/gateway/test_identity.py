@@ -127,6 +127,15 @@ def test_doubles_go_and_order_stays() -> None:
     assert isinstance(resolve_acl((), ()), str)
 
 
+def test_zookeeper_keeps_what_auth_repeats() -> None:
+    """It removes duplicates before it expands ``auth``."""
+    bob = Acl(READ, *BOB)
+    acl = (Acl(READ, "auth", ""), bob, bob)
+
+    assert resolve_acl(acl, (BOB,)) == (bob,)
+    assert resolve_acl(acl, (BOB,), is_zookeeper=True) == (bob, bob)
+
+
 def test_what_auth_stands_for_counts() -> None:
     """A few bytes for each permission and the names of many users make an ACL of many."""
     who = [("digest", f"user{number}:hash") for number in range(ACL_ENTRIES_MAX // 16)]

@@ -10,7 +10,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.errors import BadArgumentsError, LimitError
-from coord.model.limits import MIB, SESSION_TIMEOUT_MS_CEILING
+from coord.model.limits import ACL_ENTRIES_MAX, MIB, SESSION_TIMEOUT_MS_CEILING
 from tests.node.single import Peer, Single
 from tests.node.zookeeper import (
     EPHEMERAL,
@@ -19,9 +19,11 @@ from tests.node.zookeeper import (
     create,
     delete,
     get,
+    get_acl,
     multi,
     multi_read,
     put,
+    set_acl,
     zoo,
 )
 from tests.protocol import jute
@@ -29,6 +31,8 @@ from tests.protocol import jute
 STEM = "dubbo%3A" * 60
 """480 bytes: names that start with it differ only after the part that their keys keep."""
 NULL = struct.pack(">i", -1)
+LARGE_ACL = [*((1, "digest", f"user{number}:{'x' * 28}") for number in range(5_000)), *jute.OPEN]
+QUOTA = "/zookeeper/quota/d"
 
 
 def hits(single):
@@ -145,11 +149,89 @@ def test_each_refusal_is_counted_and_the_first_is_logged(caplog):
 def test_fixed_limits_are_counted_too():
     """A malformed ACL has the same error code as a long one, but is not counted."""
     single = Single(feature_level=2)
-    peer = zoo(single)
-    for count in (4_000, 5_000):
-        acl = [(31, "digest", f"user{number}:hash") for number in range(count)]
+    peer = zoo(single, request_bytes_max=4 * MIB)
+    many = [(31, "sasl", str(number)) for number in range(ACL_ENTRIES_MAX + 1)]
+    for acl in (many, [(31, "sasl", "n" * MIB)]):
         assert peer.call(create("/a", acl=acl)).err == -114
     assert peer.call(create("/a", acl=[(31, "digest", "no colon")])).err == -114
-    assert peer.call(create("/" + "n" * 65_535)).err == -8
+    assert peer.call(create("/" + "n" * MIB)).err == -8
 
     assert hits(single) == {"acl": 2, "path": 1}
+
+
+@pytest.mark.parametrize(("name", "acl"), [("n" * 70_000, jute.OPEN), ("n", LARGE_ACL)], ids="ab")
+def test_a_path_or_an_acl_above_64_kib(name, acl):
+    """Both lengths had 16 bits. The znode is written, listed, counted and found in history."""
+    single = Single(feature_level=2)
+    peer, native, path = zoo(single), single.client(), f"/d/{name}"
+    peer.ok(multi(create("/d"), create(path, b"one", acl=acl), create(f"{path}/child", b"two")))
+    for value in (bytes(5_000), b"three"):
+        peer.ok(put(path, value))
+        assert native.call(rq.Get(path, False, 1)).body[0] == value
+    peer.ok(multi(create(QUOTA), create(f"{QUOTA}/zookeeper_stats")))
+    assert b"count=3,bytes=8" in peer.ok(get(f"{QUOTA}/zookeeper_stats")).body
+    for other in (LARGE_ACL, jute.OPEN, acl):
+        peer.ok(set_acl(path, other))
+        assert peer.ok(get_acl(path)).body.startswith(jute.acl(other))
+        assert native.call(rq.Get(path, False, 1)).body[0] == b"three"
+    assert native.call(rq.Children("/d", False, 1, "", 0, 0)).body[0] == [name]
+    assert native.call(rq.Children(path, False, 1, "", 0, 0)).body[0] == ["child"]
+    peer.ok(multi(delete(f"{path}/child"), delete(path)))
+
+    assert peer.call(get(path)).err == -101
+    changes = [each for each in single.node.reads.reader.changes_after(0) if each.path == path]
+    assert [each.data for each in changes[:3]] == [b"one", bytes(5_000), b"three"]
+    assert len(changes) == 7
+
+
+def test_a_ttl_znode_with_a_long_path_expires():
+    """The reaper's index holds the whole path."""
+    single = Single(feature_level=2)
+    native, path = single.client(), "/" + "n" * 70_000
+    assert native.call(rq.Create(path, b"", OPEN, 5, 1_000)).code == 0
+    assert single.node.reads.reader.ttl_ms(path) == 1_000
+    single.pass_ms(3_000)
+
+    assert native.call(rq.Get(path, False, 1)).code == -101
+
+
+@pytest.mark.parametrize(
+    ("level", "mib", "is_accepted"), [(2, 4, False), (2, 8, True), (1, 8, False)]
+)
+def test_the_size_of_a_multi_is_a_setting(level, mib, is_accepted):
+    """Each set stores the ACL twice. A mixed cluster keeps the 4 MiB of release 0.1.0."""
+    single = Single(feature_level=level, multi_bytes_max=mib * MIB)
+    peer = zoo(single)
+    peer.ok(create("/a", acl=[(31, "sasl", "n" * 50_000), *jute.OPEN]))
+    peer.ok(multi(*[put("/a", b"new")] * 50))
+
+    assert (b"new" in peer.ok(get("/a")).body) is is_accepted
+    assert peer.call(multi(*[put("/a", b"")] * (mib * 2_048 + 1))).err == -8
+    assert hits(single) == {"multi_bytes": 1 if is_accepted else 2}
+
+
+def test_a_multi_creates_several_quotas():
+    """Each zookeeper_stats znode counts its own subtree."""
+    peer = zoo(Single(feature_level=2))
+    peer.ok(multi(create("/d", b"12"), create("/d2"), create("/d2/x")))
+    paths = [f"{QUOTA}{root}{name}" for root in ("", "2") for name in ("", "/zookeeper_stats")]
+    peer.ok(multi(*map(create, paths)))
+
+    assert b"count=1,bytes=2" in peer.ok(get(paths[1])).body
+    assert b"count=2,bytes=0" in peer.ok(get(paths[3])).body
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_name_above_uffff_is_invalid_unless_it_is_stored(level):
+    """ZooKeeper validates the path of setData, setACL and check before it looks for the znode."""
+    single = Single(feature_level=level)
+    peer, native, path = zoo(single), single.client(), "/\U0001f4c8"
+    assert [peer.call(put(each, b"")).err for each in (path, f"{path}/a")] == [-8, -8]
+    assert peer.call(set_acl(path, jute.OPEN)).err == -8
+    assert native.call(rq.Set(path, b"", -1)).code == -101
+    assert native.call(rq.Create(path, b"", OPEN, 0, 0)).code == 0
+    peer.ok(multi(put(path, b"x"), create(f"{path}/a"), put(f"{path}/a", b"y")))
+
+    assert native.call(rq.Get(f"{path}/a", False, 1)).body[0] == b"y"
+    assert peer.call(put(f"{path}/b", b"")).err == -101
+    assert hits(single) == {}

@@ -97,7 +97,7 @@ def test_credentials_take_effect_in_order(single: Single) -> None:
 def test_many_identities_are_too_many(single: Single) -> None:
     """They travel with every write."""
     peer = zoo(single)
-    for number in range(16):
+    for number in range(256):
         peer.ok(auth("digest", b"u%d:p" % number))
     assert peer.call(auth("digest", b"u:p")).err == -115
 
@@ -203,14 +203,15 @@ def test_several_reads_are_answered_together(single: Single) -> None:
     reader.end()
 
 
-def test_the_answers_to_several_reads_are_bounded(single: Single) -> None:
+def test_the_answers_to_several_reads_are_bounded() -> None:
     """By number and by bytes: a small request must not make a huge reply."""
-    peer = zoo(single)
+    peer = zoo(Single(multi_bytes_max=4 << 20))
     peer.ok(create("/a", bytes(900_000)))
 
-    assert peer.call(multi_read(*[get("/a")] * 37)).err == 0
-    assert peer.call(multi_read(*[get("/a")] * 38)).err == -8
-    assert peer.call(multi_read(*[get("/")] * 65_537)).err == -8
+    assert peer.call(multi_read(*[get("/a")] * 4)).err == 0
+    assert peer.call(multi_read(*[get("/a")] * 5)).err == -8
+    assert peer.call(multi_read(*[get("/")] * 8_192)).err == 0
+    assert peer.call(multi_read(*[get("/")] * 8_193)).err == -8
 
 
 def test_a_session_finds_its_own_ephemeral_nodes(single: Single) -> None:

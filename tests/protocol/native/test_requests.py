@@ -132,8 +132,8 @@ def test_the_open_acl_is_the_shared_value() -> None:
         (rq.CREATE, ["/a/../b"], BadArgumentsError),
         (rq.CREATE, ["/a\x00b"], BadArgumentsError),
         (rq.CREATE, [b"/a"], BadArgumentsError),
-        (rq.CREATE, ["/" + "n" * 65_535], BadArgumentsError),
-        (rq.CREATE, ["/" + "n" * 65_524, b"", None, 2], BadArgumentsError),
+        (rq.CREATE, ["/" + "n" * 2**20], BadArgumentsError),
+        (rq.CREATE, ["/" + "n" * (2**20 - 11), b"", None, 2], BadArgumentsError),
         (rq.CREATE, ["/a", "text"], BadArgumentsError),
         (rq.CREATE, ["/a", bytes(DATA_BYTES_MAX + 1)], TooLargeError),
         (rq.CREATE, ["/a", b"", []], InvalidAclError),
@@ -245,4 +245,4 @@ def test_sequence_numbers(numbers: list[Any]) -> None:
 
 def test_the_longest_sequential_name_leaves_room_for_its_suffix() -> None:
     """A sequential name of 65,523 bytes is taken: sign and ten digits fill the longest path."""
-    assert decode_write(rq.CREATE, "/" + "n" * 65_523, b"", None, 2)
+    assert decode_write(rq.CREATE, "/" + "n" * (2**20 - 12), b"", None, 2)

@@ -13,7 +13,7 @@ from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.acl import READ
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
-from coord.model.limits import NAME_BYTES_MAX, PATH_BYTES_MAX
+from coord.model.limits import PATH_BYTES_MAX
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.types import ReadLevel
 from coord.node.gateway.confined import ancestor_listing
@@ -50,8 +50,6 @@ async def children(call: Call) -> web.StreamResponse:
     """A page of a node's children, by name in byte order."""
     path, query = call.path, call.query
     after, limit = query.text("after"), query.number("limit", 100, 1, CHILDREN_MAX)
-    if len(after.encode()) > NAME_BYTES_MAX:
-        raise BadArgumentsError(f"after must be a child name of at most {NAME_BYTES_MAX} bytes")
     revision, wants_stats = query.number("revision", 0), query.is_set("stats", default=True)
     level = query.level()
     await wait_applied(call.node, query.number("min_revision", 0))

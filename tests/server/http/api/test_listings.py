@@ -47,11 +47,7 @@ async def test_children_come_in_pages_with_their_stats(api: Api) -> None:
     assert (await api.refused("GET", "/v1/children/nothing")).status == 404
 
 
-@pytest.mark.parametrize(
-    "query",
-    ["limit=0", "limit=1001", "limit=x", "after=" + "x" * 65_535],
-    ids=lambda query: query[:12],
-)
+@pytest.mark.parametrize("query", ["limit=0", "limit=1001", "limit=x"])
 async def test_pages_have_bounds(api: Api, query: str) -> None:
     """And say so."""
     assert (await api.refused("GET", f"/v1/children/?{query}")).status == 400
