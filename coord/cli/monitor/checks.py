@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coord.cli.cluster import diagnosis, tls_report
 from coord.cli.common.output import elapsed, listed, moment
-from coord.cli.monitor.reports import Report
+from coord.cli.monitor.reports import NOT_JOINED, Report
 from coord.model.histogram import quantile
 from coord.model.limits import MIB, SPACE_RESERVE_BYTES
 
@@ -35,6 +35,7 @@ _LIMITS: Final = {
     "sessions": ("sessions", "limits.sessions_max"),
     "ephemerals": ("ephemeral znodes in one session", "limits.ephemerals_per_session_max"),
     "watches": ("watches on one connection", "limits.watches_per_connection_max"),
+    "watch_bytes": ("bytes of watches", "limits.watch_bytes_max"),
 }
 _SETTING_OF_HIT: Final = {name: key for name, (_, key) in _LIMITS.items()} | {
     "connections": "limits.connections_max or limits.connections_per_address_max",
@@ -77,7 +78,8 @@ def servers_text(ids: Sequence[int]) -> str:
 
 
 def _missing(report: Report) -> Result:
-    return Result(NOT_CHECKED, report.error if report.status else "no answer", "", (report.id,))
+    why = (report.error or NOT_JOINED) if report.status else "no answer"
+    return Result(NOT_CHECKED, why, "", (report.id,))
 
 
 def _each(rule: Callable[[Report], Results], *, needs_details: bool = True) -> Check:
@@ -85,7 +87,7 @@ def _each(rule: Callable[[Report], Results], *, needs_details: bool = True) -> C
 
     def check(reports: Sequence[Report]) -> Results:
         for report in reports:
-            if report.details if needs_details else report.status:
+            if report.details if needs_details else report.view.members:
                 yield from (replace(result, servers=(report.id,)) for result in rule(report))
             elif report.id:
                 yield _missing(report)
@@ -286,16 +288,22 @@ def _disk_latency(report: Report) -> Results:
 
 
 def _event_loop(report: Report) -> Results:
+    remedy = (
+        "check for CPU contention, CPU limits and swapping, and look for 'slow time slice'"
+        " in the log"
+    )
+    if not report.details:
+        if stalls := report.status.get("stalls"):
+            yield Result(WARNING, f"stalls since the server started: {stalls}", remedy)
+        else:
+            yield _missing(report)
+        return
     histogram = report.details["loop_lag"]
     total = sum(histogram[1])
     # A stall is one late tick however long it lasts, and one is enough to cause an election.
     for bound_ms, allowed in (400, 0), (100, max(2, total / 100)):
         if (late := _slower_than(histogram, bound_ms)) > allowed:
             message = f"{late} of {total} ticks ran over {bound_ms} ms late {_window(report)}"
-            remedy = (
-                "check for CPU contention, CPU limits and swapping, and look for 'slow time slice'"
-                " in the log"
-            )
             yield Result(WARNING, message, remedy)
             return
     if total < TICKS_MIN:
@@ -305,10 +313,7 @@ def _event_loop(report: Report) -> Results:
 
 
 def _disk_space(report: Report) -> Results:
-    disk = report.status.get("disk")
-    if not disk or not report.view.members:
-        yield Result(NOT_CHECKED, "the server has not joined a cluster")
-        return
+    disk = report.status["disk"]
     reserve = report.details.get("reserve_bytes", SPACE_RESERVE_BYTES)
     # Room for a new snapshot, and for one received from the leader.
     wanted = max(FREE_BYTES_MIN, 2 * disk["tree"] + 2 * reserve)
@@ -393,9 +398,6 @@ def _limit_hits(report: Report) -> Results:
 
 def _certificates(report: Report) -> Results:
     tls = report.status.get("tls")
-    if not report.view.members and not tls:
-        yield Result(NOT_CHECKED, "the server has not joined a cluster")
-        return
     if not tls:
         yield Result(OK, "TLS is off")
         return
@@ -426,7 +428,7 @@ CHECKS: Final[dict[str, Check]] = {
     "disk-space": _each(_disk_space, needs_details=False),
     "file-system": _each(_file_system),
     "quota": _each(_quota),
-    "event-loop": _each(_event_loop),
+    "event-loop": _each(_event_loop, needs_details=False),
     "open-files": _each(_open_files),
     "limits": _each(_limits),
     "limit-hits": _each(_limit_hits),

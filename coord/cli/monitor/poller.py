@@ -12,12 +12,10 @@ from coord.cli.cluster import diagnosis
 from coord.cli.cluster.diagnosis import MemberView
 from coord.cli.common import ask
 from coord.cli.common.context import Target
-from coord.cli.monitor.reports import Report
+from coord.cli.monitor.reports import NOT_JOINED, Report
 from coord.model.errors import (
-    AuthFailedError,
     ConnectionLostError,
     CoordError,
-    NoAuthError,
     UnimplementedError,
 )
 from coord.model.requests import STATUS
@@ -42,6 +40,8 @@ class Poller:
         self._members: Sequence[MemberView] = ()
         """Remembered, so that the others are still found when every named server is down."""
         self._cluster = ""
+        self._serving: set[str] = set()
+        """Addresses whose last answer was a full report."""
 
     def close(self) -> None:
         """Close all connections."""
@@ -103,29 +103,36 @@ class Poller:
             async with asyncio.timeout(self._patience_s):
                 try:
                     return await self._request(channel, server)
-                except ConnectionLostError as error:
-                    if error.definite:
+                except (ConnectionLostError, UnimplementedError) as error:
+                    if isinstance(error, ConnectionLostError) and error.definite:
                         raise
-                    # A server closes idle connections, and those of a long interval are idle.
+                    # The server has closed an idle connection, or was restarted or downgraded.
                     return await self._request(channel, server)
         except TimeoutError:
             error_text = f"no answer within {self._patience_s:g} s"
             return Report(address, error=error_text, has_timed_out=True)
         except CoordError as error:
-            return Report(address, error=str(error).removeprefix(f"{address}: "))
+            return Report(address, error=str(error).removeprefix(address).lstrip(": "))
 
     async def _request(self, channel: ask.Channel, server: int) -> Report:
+        address, status = channel.address, None
+        if not server and address not in self._serving:
+            # A server that waits for its cluster closes the connection on any other request.
+            status = (await channel.ask(STATUS))[0]
+            if not status["members"]:
+                return Report(address, status["node"], status, error=NOT_JOINED)
+        if not server:
+            self._serving.discard(address)
         arguments = {**self._arguments, "server": server} if server else self._arguments
         sent_ms, began_s = time.time() * 1_000, time.monotonic()
         try:
-            details, why = (await channel.ask(self._op, arguments))[0], ""
-            status = details["status"]
-        except (ConnectionLostError, NoAuthError, AuthFailedError):
-            raise
-        except CoordError as error:
-            if server:
+            details = (await channel.ask(self._op, arguments))[0]
+        except UnimplementedError:
+            if status is None:
                 raise
-            details, why = {}, TOO_OLD if isinstance(error, UnimplementedError) else str(error)
-            status = (await channel.ask(STATUS))[0]
+            return Report(address, status["node"], status, error=TOO_OLD, sent_ms=sent_ms)
         took_ms = (time.monotonic() - began_s) * 1_000
-        return Report(channel.address, status["node"], status, details, why, "", sent_ms, took_ms)
+        if not server:
+            self._serving.add(address)
+        status = details["status"]
+        return Report(address, status["node"], status, details, "", "", sent_ms, took_ms)

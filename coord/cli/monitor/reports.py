@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from coord.cli.cluster.diagnosis import NodeView
 from coord.cli.common.ask import Answer
+
+NOT_JOINED: Final = "it has not joined a cluster"
 
 
 @dataclass(frozen=True, slots=True)

@@ -116,6 +116,13 @@ def test_old_servers_pass_only_what_their_status_shows():
     assert {it.level for name in CHECKS.keys() - passed for it in results[name]} == {NOT_CHECKED}
 
 
+def test_an_old_server_reports_its_stalls():
+    """Its status counts them."""
+    results = examine([old(1, stalls=2), old(2), old(3)])["event-loop"]
+
+    assert [(it.level, it.servers) for it in results] == [(WARNING, (1,)), (NOT_CHECKED, (2, 3))]
+
+
 def test_a_member_that_only_its_peers_reach_is_not_a_finding():
     """As for a 0.1.0 compose cluster seen from the host."""
     hidden = [Report(f"n{n}:2181", n, error="Name or service not known") for n in (2, 3)]

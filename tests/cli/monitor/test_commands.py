@@ -37,14 +37,21 @@ def test_one_reachable_server_is_enough(tmp_path):
     initial = ",".join(f"{it.id}={it.peer}/127.0.0.1:{free_port()}" for it in nodes)
     with contextlib.closing(cluster):
         nodes[0].start(initial)
+        hosts = "--hosts", nodes[0].client
+        while "no server is reachable" in (alone := _run("doctor", *hosts)).stdout:
+            assert "without replying" not in alone.stdout
+            assert nodes[0].process.poll() is None
+            select.select([nodes[0].process.stdout], [], [], 0.1)
         nodes[1].start(initial, "--set", "limits.sessions_max=777")
         for node in nodes:
             node.wait_ready()
-        hosts = "--hosts", nodes[0].client
         doctor = _run("doctor", *hosts, "--json")
         quiet = _run("doctor", *hosts, "-q", "--fail-on", "critical", "--skip", "file-system")
         top = _run("top", *hosts, "--json", "--count", "2", "--interval", "200ms")
 
+    # A server that waits for its peers was once reported as unreachable.
+    assert alone.exit_code == 69
+    assert "waiting to form" in alone.stdout
     answer = json.loads(doctor.stdout)
     assert doctor.exit_code == 1
     assert [it["via"] for it in answer["servers"]] == [None, nodes[0].client]
