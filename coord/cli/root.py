@@ -116,7 +116,7 @@ EXTRA_OF_MODULE: Final = {
 POSIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "termios"})
 POSIX_COMMANDS: Final = frozenset({
     "agent", "cron", "dev", "dns", "elect", "export", "handover", "import", "lock", "mirror",
-    "register", "render", "repair", "restore", "serve", "vip",
+    "register", "render", "repair", "restore", "serve", "verify", "vip",
 })  # fmt: skip
 
 
