@@ -36,6 +36,7 @@ END_ALL_SESSIONS: Final = 306
 EDIT_ACCOUNTS: Final = 307
 WRITE_PART: Final = 308
 JOIN_PARTS: Final = 309
+COUNT_SUBTREE: Final = 320
 
 KIND_OF: Final = requests.KIND_OF
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
@@ -64,20 +65,27 @@ def _fields(operation: Any) -> Any:
     return (operation[0], None, *operation[2:]) if operation[1] is NULL_DATA else operation
 
 
-def entries_of(write: bytes, session: int, generation: int, seq: int) -> list[bytes]:
-    """The log entries of an encoded write: itself, or its parts and the command that joins them.
+def entry_count(write: bytes) -> int:
+    """The log entries that an encoded write takes: one, or its parts and one that joins them.
 
     Raft, the peer links and the redo file thus never handle an entry that would delay a heartbeat.
     """
+    return 1 if len(write) <= COMMAND_BYTES_MAX else -(-len(write) // WRITE_PART_BYTES) + 1
+
+
+def entry_of(write: bytes, session: int, generation: int, seq: int, number: int) -> bytes:
+    """One of those entries, counted from 0."""
     if len(write) <= COMMAND_BYTES_MAX:
-        return [write]
-    head = (session, generation, seq, 0, None)
-    view, size = memoryview(write), WRITE_PART_BYTES
-    parts = [
-        _pack((WRITE_PART, *head, number, view[at : at + size]))
-        for number, at in enumerate(range(0, len(write), size))
-    ]
-    return [*parts, _pack((JOIN_PARTS, *head, len(parts)))]
+        return write
+    head, at = (session, generation, seq, 0, None), number * WRITE_PART_BYTES
+    if at >= len(write):
+        return _pack((JOIN_PARTS, *head, number))
+    return _pack((WRITE_PART, *head, number, memoryview(write)[at : at + WRITE_PART_BYTES]))
+
+
+def entries_of(write: bytes, session: int, generation: int, seq: int) -> list[bytes]:
+    """All of those entries."""
+    return [entry_of(write, session, generation, seq, n) for n in range(entry_count(write))]
 
 
 def open_session(timeout_ms: int, secret_hash: bytes, address: str, client: str) -> bytes:
@@ -118,6 +126,11 @@ def reap_node(path: str, mzxid: int, pzxid: int) -> bytes:
 def raise_feature_level(level: int) -> bytes:
     """Allow the entry types of ``level`` once every member has announced it."""
     return _pack((RAISE_FEATURE_LEVEL, 0, 0, 0, 0, None, level))
+
+
+def count_subtree(path: str) -> bytes:
+    """Announce that the zookeeper_stats znode ``path`` will be created. It changes no record."""
+    return _pack((COUNT_SUBTREE, 0, 0, 0, 0, None, path))
 
 
 def end_all_sessions() -> bytes:

@@ -132,7 +132,7 @@ async def test_a_page_of_history_ends_between_two_revisions(client: Peer) -> Non
     assert [row["kind"] for row in rows] == ["data", "created", "deleted", "created"]
 
 
-def test_a_transaction_counts_one_subtree_at_most(client: Peer) -> None:
+def test_a_transaction_counts_one_subtree_at_most_at_level_1(client: Peer) -> None:
     """Hundreds of counts in one entry would hold up every member for minutes."""
     home = "/zookeeper/quota/a"
     stats = f"{home}/zookeeper_stats"
@@ -141,5 +141,4 @@ def test_a_transaction_counts_one_subtree_at_most(client: Peer) -> None:
     twice = (create(stats), rq.Delete(stats, -1), create(stats))
 
     assert client.call(rq.Multi(twice)).code == BadArgumentsError.code
-    client.seq -= 1  # What never entered the log has used no number.
     assert client.call(rq.Multi((create(f"{home}/zookeeper_limits"), *twice[:2]))).code == 0

@@ -18,6 +18,7 @@ from coord.model.limits import KIB
 from coord.raft import Index, LogSlice
 from coord.raft.unstable import cut_to_bytes, payload_bytes
 from coord.store.apply.state_machine import cut_batch
+from coord.store.query.counts import FLUSHED_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -80,6 +81,8 @@ class Applier:
             NewerFormatError,
             *store.tree.damage,
         )
+        self._flush_waiters: deque[tuple[int, Callable[[], None]]] = deque()
+        """Each with the count of flushes that it waits for."""
         self._apply_failures = 0
         self.applied_entries = 0
         self.is_held = False
@@ -113,6 +116,25 @@ class Applier:
         """Forget the waiting reads: after a leader change their index may never be committed."""
         self._reads.clear()
 
+    def when_flushed(self, then: Callable[[], None]) -> None:
+        """Flush what has been applied so far, in steps, and then call ``then``. It is also called
+        if the flush fails, and at once if so little is unflushed that one step is enough."""
+        machine = self._store.machine
+        if self._store.tree.unflushed_bytes <= FLUSHED_BYTES_MAX:
+            then()
+        else:
+            self._flush_waiters.append((machine.folds + 1 + machine.is_folding, then))
+            self._wake()
+
+    def _serve_flush_waiters(self) -> None:
+        waiters, machine = self._flush_waiters, self._store.machine
+        while waiters:
+            is_flushed = machine.folds >= waiters[0][0] or not self._store.tree.has_pending
+            if not is_flushed and not self._apply_failures:
+                machine.begin_fold()
+                return
+            waiters.popleft()[1]()
+
     def suspend(self) -> None:
         """Abandon the batch and the flush in progress, and apply nothing until ``resume``."""
         self._suspended = True
@@ -126,6 +148,7 @@ class Applier:
     def discard(self) -> None:
         """Drop the queued entries, because an installed snapshot covers them."""
         self._committed.clear()
+        self._flush_waiters = deque((0, then) for _, then in self._flush_waiters)
 
     def run(self) -> None:
         """Apply what is committed, at most APPLY_BUDGET_MS at a time."""
@@ -155,18 +178,27 @@ class Applier:
 
     def has_work(self) -> bool:
         """Entries are waiting to be applied, or the tree needs flushing."""
-        if self._committed or self._applying is not None:
+        if self._committed or self._applying is not None or self._flush_waiters:
             return True
-        return self._store.machine.has_fold_work()
+        machine = self._store.machine
+        return machine.has_fold_work() or machine.counts.has_work
 
     def _apply_step(self) -> bool:
         """A step of the batch on its way; between two batches, one of the fold. True: there was
         only a fold to go on with, which nobody waits for."""
         machine = self._store.machine
+        if self._flush_waiters and self._applying is None:
+            self._serve_flush_waiters()
+            if not self.has_work():
+                return True
         if self._applying is None and machine.has_fold_work():
             machine.fold_step()
             if not self._committed or machine.must_fold:
                 return not machine.must_fold
+        if self._applying is None and machine.counts.has_work:
+            machine.counts.step()
+            if not self._committed:
+                return True
         if self._applying is None:
             self._current = self._take_committed()
             self._applying = machine.apply_steps(self._current, APPLY_CHANGES_MAX)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from coord.model import commands
-from coord.model.errors import CorruptionError
+from coord.model.errors import CorruptionError, StorageError
 from coord.node.core.lock_paths import LockPathSweeper
 from coord.store.log.raft_log import LogWrite
-from coord.store.query.counts import FLUSHED_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,8 +39,7 @@ class Housekeeping:
         """The last look found as many as it takes on: look again soon."""
         self._folds = 0
         """Of the machine, at the last look."""
-        self._snapshot_due_at: int | None = None
-        """The machine's ``folds`` when a snapshot became due."""
+        self._awaits_flush = False
         self.snapshots_taken = 0
         self.last_error: str | None = None
         self.on_snapshot_refused: Callable[[SnapshotMeta], None] = lambda _meta: None
@@ -54,24 +53,19 @@ class Housekeeping:
             machine.begin_fold()
             self._driver.wake()
         self._folds = machine.folds
-        if not self._store.snapshots.should_take():
-            self._snapshot_due_at = None
-        elif self._store.tree.unflushed_bytes <= FLUSHED_BYTES_MAX:
+        if self._store.snapshots.should_take():
             self.take_snapshot(lambda _outcome: None)
-        elif self._snapshot_due_at is None:
-            # Flush in steps first, and copy the file as that flush leaves it.
-            self._snapshot_due_at = machine.folds
-            machine.begin_fold()
-            self._driver.wake()
-        elif self._snapshot_due_at != machine.folds:
-            self._snapshot_due_at = None
-            self.take_snapshot(lambda _outcome: None, flush=False)
 
-    def take_snapshot(
-        self, on_done: Callable[[SnapshotMeta | BaseException], None], *, flush: bool = True
-    ) -> bool:
+    def take_snapshot(self, on_done: Callable[[SnapshotMeta | BaseException], None]) -> bool:
         """Start one; False if one is running. ``on_done`` gets the snapshot or the reason."""
+        if self._awaits_flush or self._store.snapshots.is_busy:
+            return False
+        self._awaits_flush = True
+        index = self._store.machine.applied_index
+        self._driver.applier.when_flushed(partial(self._take, on_done, index))
+        return True
 
+    def _take(self, on_done: Callable[[SnapshotMeta | BaseException], None], index: int) -> None:
         def done(outcome: SnapshotMeta | BaseException) -> None:
             if isinstance(outcome, CorruptionError):
                 # A copy of the tree that does not pass its check is a tree that would not either.
@@ -85,7 +79,10 @@ class Housekeeping:
                 self.cut_log()
             on_done(outcome)
 
-        return self._store.snapshots.take(done, flush=flush)
+        self._awaits_flush = False
+        # After a flush in steps, the file is copied without what has been applied meanwhile.
+        if not self._store.snapshots.take(done, flush=self._store.machine.flushed_index < index):
+            on_done(StorageError("a snapshot from the leader is being installed"))
 
     def cut_log(self) -> None:
         """Drop what a verified snapshot covers and no follower is being sent."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
-from coord.model.errors import BadArgumentsError, CoordError, NoSpaceError, OverloadedError
+from coord.model.errors import CoordError, NoSpaceError, OverloadedError
 from coord.model.limits import (
     KIB,
     NODE_BYTES_IN_FLIGHT_MAX,
@@ -21,7 +21,6 @@ from coord.model.limits import (
     WRITES_IN_FLIGHT_MAX,
 )
 from coord.node.gateway.connection import Pause
-from coord.store.apply.quotas import has_counted
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -50,7 +49,7 @@ class Admission:
     Invariant: every connection in line is paused (``Pause.ADMISSION``).
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *_collaborators: object) -> None:
         self.writes_in_flight = 0
         self.bytes_in_flight = 0
         self.has_space = True
@@ -86,10 +85,6 @@ class Admission:
                 f"this session has {WRITES_IN_FLIGHT_MAX} unacknowledged write results"
             )
         if type(request) is rq.Multi:
-            if _counts_often(request):
-                return BadArgumentsError(
-                    "a transaction can create only one zookeeper_stats znode: each scans a subtree"
-                ).at_limit("quota_scans")
             conn.settle()
             if conn.owed_bytes >= RESULT_BYTES_KEPT_MAX:
                 return OverloadedError("this session has 4 MiB of unacknowledged write results")
@@ -158,12 +153,6 @@ def _is_light(conn: Connection, request: Any) -> bool:
     operations = request.operations if type(request) is rq.Multi else (request,)
     size = sum(OPERATION_BYTES + len(getattr(each, "data", None) or b"") for each in operations)
     return size <= LIGHT_BYTES_MAX
-
-
-def _counts_often(request: rq.Multi) -> bool:
-    """Every member would stand still for as long as all of it takes."""
-    creates = (it for it in request.operations if type(it) is rq.Create)
-    return sum(has_counted(it.path) for it in creates) > 1
 
 
 def _frees(request: Any) -> bool:

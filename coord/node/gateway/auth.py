@@ -20,7 +20,8 @@ def with_acls_resolved(request: Any, conn: Connection) -> Any:
     if kind is rq.Create or kind is rq.SetAcl:
         if request.acl == OPEN:
             return request
-        return request._replace(acl=resolve_acl(request.acl, conn.identities or ()))
+        acl = resolve_acl(request.acl, conn.identities or (), is_zookeeper=conn.is_zookeeper)
+        return request._replace(acl=acl)
     if kind is rq.Multi:
         return _multi_with_acls_resolved(request, conn)
     return request
@@ -29,6 +30,8 @@ def with_acls_resolved(request: Any, conn: Connection) -> Any:
 def _multi_with_acls_resolved(request: rq.Multi, conn: Connection) -> rq.Multi:
     """Only the first operations, where these are more already than a command may hold: the write
     is refused for its size in any case, and a small request must not grow beyond all measure."""
+    if all([getattr(it, "acl", OPEN) == OPEN for it in request.operations]):  # noqa: C419
+        return request
     resolved: list[Any] = []
     room = WRITE_BYTES_MAX
     for operation in request.operations:

@@ -25,13 +25,16 @@ class QuotaWrite(NamedTuple):
     request: Any
     seq: int
     acked: int
+    has_waited: bool = False
+    """For the count of a subtree; see ``quota_counts``."""
 
 
 def affects_quota(request: Any) -> bool:
     """Whether a write needs the check. Runs for every write."""
     kind = type(request)
     if kind is rq.Multi:
-        return any(map(quota_target, request.operations))
+        paths = [getattr(it, "path", "") for it in request.operations]
+        return QUOTA_PREFIX in "".join(paths) and any(map(quota_target, request.operations))
     if kind is rq.Close or not request.path.startswith(QUOTA_PREFIX):
         return False
     return quota_target(request) is not None

@@ -44,6 +44,8 @@ class AppliedBatch:
     unread: dict[tuple[str, bytes], bytes]
     """Blob keys, by (path, prev_stat), of the old values that ``changes`` leave out. They can be
     read from the tree's file until the next step of a flush."""
+    parts: list[tuple[int, int, int, int]]
+    """(session, generation, seq, number) of each part of a large write, stored or not."""
 
     def __init__(self, first: int, last: int, term: int) -> None:
         self.first = first
@@ -53,6 +55,7 @@ class AppliedBatch:
         self.changes = []
         self.over_quota = {}
         self.unread = {}
+        self.parts = []
 
     def absorb(self, later: AppliedBatch) -> None:
         """Take over the batch that followed."""
@@ -61,6 +64,7 @@ class AppliedBatch:
         self.changes += later.changes
         self.over_quota |= later.over_quota
         self.unread |= later.unread
+        self.parts += later.parts
 
 
 @dataclass(frozen=True, slots=True)

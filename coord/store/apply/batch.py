@@ -16,6 +16,7 @@ from coord.model.errors import (
     SessionMovedError,
 )
 from coord.store.apply.applied import Applied, AppliedBatch, ApplyLimits
+from coord.store.apply.subtree_counts import SubtreeCounts
 from coord.store.apply.tree import Tree
 from coord.store.tables.digest import MASK, Totals
 from coord.store.tables.journal import JournalTail, JournalWriter
@@ -28,6 +29,8 @@ from coord.store.tables.write_behind import BehindWriter
 
 STEP_OPERATIONS: Final = 250
 """Operations between two yields: a few milliseconds."""
+STEP_ACL_BYTES: Final = 256 * 1_024
+"""``Tree.acl_bytes`` that take about as long."""
 
 Steps = Generator[None, None, None]
 Outcome = tuple[int, Any, tuple[Any, ...]]
@@ -45,6 +48,7 @@ class Run:
         "_history_before",
         "_others",
         "batch",
+        "counts",
         "ended_due",
         "first_block",
         "format",
@@ -55,6 +59,7 @@ class Run:
         "oldest_ms",
         "sessions",
         "tables",
+        "to_count",
         "totals",
         "tree",
         "txn",
@@ -73,7 +78,11 @@ class Run:
         keys: PathKeys,
         limited: frozenset[bytes],
         accounts: Accounts,
+        counts: SubtreeCounts,
     ) -> None:
+        self.counts = counts
+        self.to_count: list[str] = []
+        """The zookeeper_stats znodes that this batch has announced."""
         self.txn = txn
         self.tables = tables
         self.limits = limits

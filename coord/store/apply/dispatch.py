@@ -11,9 +11,9 @@ from coord.model.errors import OK, NewerFormatError
 from coord.model.features import ACCOUNTS_LEVEL, bounds_at
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
-from coord.store.apply.batch import Run, Steps, obstacle
+from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps, obstacle
+from coord.store.apply.long_commands import decode_in_steps
 from coord.store.apply.multi import apply_multi
-from coord.store.apply.quotas import measure_ahead
 from coord.store.apply.reaping import apply_reap
 from coord.store.apply.session_commands import (
     attach_session,
@@ -27,17 +27,17 @@ from coord.store.apply.writes import apply_write, apply_writes, operations_of
 from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
 
 
-def apply_command(run: Run, index: int, payload: bytes) -> Steps:
+def apply_command(run: Run, index: int, payload: bytes) -> Steps:  # noqa: C901, PLR0912
     """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
     a newer member may have known it, so that skipping it would make the members differ."""
-    wall_ms, log_ms, fields = commands.decode(payload)
+    wall_ms, log_ms, fields = yield from decode_in_steps(payload)
     kind, session, generation, seq, acked, who, *arguments = fields
     run.enter(index, wall_ms, log_ms, session, who)
     match kind:
         case requests.MULTI:
-            yield from _transaction(run, session, generation, seq, acked, arguments[0])
+            yield from _transaction(run, session, generation, seq, acked, arguments)
         case requests.CREATE:
-            yield from measure_ahead(run.tree, arguments[0])
+            yield from run.counts.measure(run.tree, arguments[0])
             apply_writes(run, LogSlice(Index(index), Term(0), EntryKind.NORMAL, [payload]), 0, 1)
             run.tree.measured = None
         case commands.OPEN_SESSION:
@@ -58,6 +58,8 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
             edit_accounts(run, *arguments)
         case commands.WRITE_PART:
             keep_part(run, session, generation, seq, *arguments)
+        case commands.COUNT_SUBTREE:
+            run.to_count.append(arguments[0])
         case commands.JOIN_PARTS:
             yield from _joined_write(run, session, generation, seq, *arguments)
         case _:
@@ -73,13 +75,14 @@ def _joined_write(run: Run, session: int, generation: int, seq: int, count: int)
         return
     kind, _, _, _, acked, run.tree.who, *arguments = fields
     if kind == requests.MULTI:
-        yield from _transaction(run, session, generation, seq, acked, arguments[0])
+        yield from _transaction(run, session, generation, seq, acked, arguments)
     else:
         apply_write(run, fields, operations_of(run.tree)[kind])
+        yield
 
 
 def _transaction(
-    run: Run, session: int, generation: int, seq: int, acked: int, operations: list[list[Any]]
+    run: Run, session: int, generation: int, seq: int, acked: int, arguments: list[Any]
 ) -> Steps:
     kind = requests.MULTI
     if session:
@@ -88,8 +91,10 @@ def _transaction(
         if refused is not None:
             run.answer(kind, session, generation, seq, *refused)
             return
-    outcome = yield from apply_multi(run, operations)
+    outcome = yield from apply_multi(run, *arguments[:2])
     run.finish(kind, session, generation, seq, acked, outcome)
+    if len(arguments[0]) > STEP_OPERATIONS:
+        yield
 
 
 def _raise_feature_level(run: Run, level: int) -> None:

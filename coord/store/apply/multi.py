@@ -14,9 +14,9 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.features import Bounds
-from coord.store.apply.batch import STEP_OPERATIONS, Outcome, Run
+from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Outcome, Run
 from coord.store.apply.conditions import check, compare, guard, refuse
-from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
+from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
 from coord.store.tables.records import Undo, roll_back
 
@@ -33,29 +33,35 @@ _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
     requests.REFUSE: lambda _tree, code, reason: refuse(code, reason),
 }
 _SIZED: Final = (bytes, str)
+_LIGHT_STEP: Final = 10 * STEP_OPERATIONS
+"""Operations measured in one step."""
 
 
-def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, Outcome]:
+def apply_multi(
+    run: Run, operations: list[list[Any]], history_bytes: int = 0
+) -> Generator[None, None, Outcome]:
     """Run a transaction against the tree of ``run``; on failure the tree is as it was.
 
     The outcome of a failure is TransactionError's code with (message, one code per operation): 0
-    before the one that failed, its own, −2 behind it.
+    before the one that failed, its own, −2 behind it. ``history_bytes``: the limit of the server
+    that proposed it, if that is not the default.
     """
-    too_large = _excess(operations, run.tree.bounds)
+    too_large = yield from _excess(operations, run.tree.bounds)
     if too_large is not None:
         return TooLargeError.code, too_large, (too_large,)
     tree = run.tree
-    undo: Undo = []
+    undo = Undo()
     changes, limited, buried = len(tree.changes), tree.limited, tree.buried
     tree.counted = []
     _watch(tree, undo)
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
     changed = kept = 0
-    kept_max = tree.bounds.txn_history_bytes
+    kept_max = history_bytes or tree.bounds.txn_history_bytes
     for operation in operations:
         if operation[0] == requests.CREATE and operation[1].endswith(STATS_SUFFIX):
-            yield from measure_ahead(tree, operation[1])
+            yield from run.counts.measure(tree, operation[1])
+            yield
         try:
             function = _FUNCTIONS.get(operation[0]) or _unknown
             if tree.who is not None:
@@ -75,7 +81,9 @@ def apply_multi(run: Run, operations: list[list[Any]]) -> Generator[None, None, 
             tree.measured = None
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
-        if not len(results) % STEP_OPERATIONS or _orders_values(operation):
+        is_heavy = tree.acl_bytes > STEP_ACL_BYTES or _orders_values(operation)
+        if is_heavy or not len(results) % STEP_OPERATIONS:
+            tree.acl_bytes = 0
             yield
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
@@ -103,10 +111,15 @@ def _unknown(*_arguments: object) -> tuple[Any, ...]:
     raise BadArgumentsError("a transaction cannot hold an operation of this kind")
 
 
-def _excess(operations: list[list[Any]], bounds: Bounds) -> str | None:
+def _excess(operations: list[list[Any]], bounds: Bounds) -> Generator[None, None, str | None]:
     if len(operations) > bounds.txn_operations:
         return f"{len(operations)} operations; at most {bounds.txn_operations} are allowed"
-    size = sum([len(part) for one in operations for part in one if type(part) in _SIZED])
+    size = 0
+    for at in range(0, len(operations), _LIGHT_STEP):
+        if at:
+            yield
+        some = operations[at : at + _LIGHT_STEP]
+        size += sum([len(part) for one in some for part in one if type(part) in _SIZED])
     if size > bounds.txn_bytes:
         return f"{size} bytes of paths and data; at most {bounds.txn_bytes} are allowed"
     return None

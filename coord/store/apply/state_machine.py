@@ -27,12 +27,14 @@ from coord.model.limits import (
 from coord.raft.types import EntryKind, Index, LogSlice
 from coord.raft.unstable import sub_run
 from coord.store.apply.applied import AppliedBatch, ApplyLimits
-from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps
+from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Run, Steps
 from coord.store.apply.dispatch import apply_command
 from coord.store.apply.empty_tree import initialise
+from coord.store.apply.long_commands import is_transaction
 from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
 from coord.store.apply.retention import end_block, last_fold
+from coord.store.apply.subtree_counts import SubtreeCounts
 from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import ReadTxn, WriteTxn
 from coord.store.engine.layers import Layer
@@ -83,6 +85,7 @@ class StateMachine:
         self._env = env
         env.freeze = self._freeze
         self._tables = open_tables(env)
+        self.counts = SubtreeCounts(env, self._tables)
         self._limits = limits or ApplyLimits()
         self._keys = PathKeys()
         self._busy = False
@@ -91,6 +94,10 @@ class StateMachine:
         self._sampled, self._sampled_ms = 0, -DIGEST_SAMPLE_MS
         """Index and log_ms of the last sample. A member that forgets them in a restart may sample
         where others do not, until the next index that everyone samples."""
+        self.flushed_index = 0
+        """The applied index of the last flush since this object was made."""
+        self.on_flushed: Callable[[], None] = lambda: None
+        """Called in the last step of each flush. It must not use the tree."""
         self.sessions = SessionTable()
         self.digests: deque[tuple[int, int]] = deque(maxlen=DIGEST_SAMPLES_KEPT)
         self.cluster_id = b""
@@ -331,6 +338,8 @@ class StateMachine:
             txn.put(STATE, state.encode(), db=meta)
 
             def adopt() -> None:
+                self.flushed_index = frozen.applied
+                self.on_flushed()
                 self._env.head = self._state = _with(self._state, digest, size)
                 self.digests = deque(samples, maxlen=DIGEST_SAMPLES_KEPT)
 
@@ -349,6 +358,7 @@ class StateMachine:
             self._keys,
             self._limited,
             self.accounts,
+            self.counts,
         )
         run.tree.bounds = bounds_at(self.feature_level)
         return run
@@ -366,14 +376,17 @@ class StateMachine:
                 run.work = 0
                 yield
             start, stop = at, min(count, block_end(block_of(first + at)) - first + 1)
-            at = apply_writes(run, piece, at, stop)
+            if not is_transaction(piece.payloads[at]):  # Or it would be decoded twice.
+                at = apply_writes(run, piece, at, stop)
             run.work += at - start
-            if at < stop:
+            if at < stop and run.tree.acl_bytes <= STEP_ACL_BYTES:
                 payload, changed = piece.payloads[at], len(run.tree.changes)
                 yield from apply_command(run, first + at, payload)
                 run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)
                 at += 1
                 is_full = 0 < changes_max <= len(run.tree.changes)
+            if run.tree.acl_bytes > STEP_ACL_BYTES:
+                run.tree.acl_bytes, run.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
             if not run.index % JOURNAL_BLOCK_ENTRIES:
                 yield from end_block(run)
         return is_full
@@ -396,6 +409,8 @@ class StateMachine:
             self._read_facts(facts)
         self._limited = run.tree.limited
         self.accounts = run.tree.accounts
+        if run.to_count or self.counts.by_path:
+            self.counts.on_applied(run.tree.changes, state.log_ms, run.to_count)
         batch = run.batch
         batch.unread = run.tree.unread
         batch.over_quota = run.tree.over_quota

@@ -11,11 +11,10 @@ import struct
 from collections.abc import Generator
 from typing import Any, Final
 
-import msgpack
-
 from coord.model import requests
 from coord.model.errors import SequenceGapError
 from coord.store.apply.batch import Run, obstacle
+from coord.store.apply.long_commands import fields_in_steps
 from coord.store.tables.schema import CRC_BYTES
 
 _KEY: Final = struct.Struct(">6sQH")
@@ -25,6 +24,7 @@ _WRITE: Final = struct.Struct(">QQ")
 
 def keep_part(run: Run, session: int, generation: int, seq: int, number: int, part: bytes) -> None:
     """Store a part if it is the next one missing. A resent or stray part has no effect."""
+    run.batch.parts.append((session, generation, seq, number))
     row = run.sessions.get(session)
     if row is None or (row.generation, row.last_seq + 1) != (generation, seq):
         return
@@ -59,9 +59,7 @@ def join_parts(
         yield
     whole = b"".join(parts)
     yield
-    fields: list[Any] = msgpack.unpackb(whole)
-    yield
-    return fields
+    return (yield from fields_in_steps(whole))
 
 
 def drop_parts(run: Run, session: int) -> None:

@@ -17,10 +17,10 @@ from coord.model.commands import STAMP
 from coord.model.errors import OK, CorruptionError, RequestError
 from coord.raft.types import LogSlice
 from coord.store.apply.applied import Applied
-from coord.store.apply.batch import Outcome, Run, obstacle
+from coord.store.apply.batch import STEP_ACL_BYTES, Outcome, Run, obstacle
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
-from coord.store.tables.journal_rows import ROW_HEAD, pack_extra
+from coord.store.tables.journal_rows import CHANGE_INLINE_BYTES_MAX, ROW_HEAD, pack_extra
 from coord.store.tables.sessions import NOBODY, SessionRow
 
 SET: Final = requests.SET
@@ -42,11 +42,11 @@ def operations_of(tree: Tree) -> dict[int, Callable[..., tuple[Any, ...]]]:
 
 
 def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
-    """Apply payloads start … stop − 1 of a slice; returns where it stopped: at ``stop``, or at the
-    first payload that is no simple write. All of them belong to one block of the journal. Raises
-    CorruptionError for one that does not decode."""
+    """Apply payloads start … stop − 1 of a slice; returns where it stopped: at ``stop``, after
+    large ACLs, or at the first payload that is no simple write. All of them belong to one block of
+    the journal. Raises CorruptionError for one that does not decode."""
     tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
-    operations = operations_of(tree)
+    kinds = operations_of(tree)
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
     answer, keep = run.batch.results.append, run.journal.rows.append
     payloads, first, stamp, kept_stamp = piece.payloads, piece.first, b"", b""
@@ -64,7 +64,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
             message = f"committed entry {first + at} does not decode: {error}"
             raise CorruptionError(message) from error
-        if kind != SET and _takes_steps(tree, fields, operations):
+        if tree.acl_bytes > STEP_ACL_BYTES or (kind != SET and _takes_steps(tree, fields, kinds)):
             return at
         run.index = tree.index = index = first + at
         tree.index_packed = packed = index.to_bytes(8, "big")
@@ -73,19 +73,21 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
         )
         tree.session, tree.who = session, who
         if fields[2] != current or seq != last + 1 or seq - known > most:
-            apply_write(run, fields, operations[kind])
+            apply_write(run, fields, kinds[kind])
             tree.row = changes
             continue
-        detail, code = None, 0
+        detail, code, apart = None, 0, 0
         try:
             if has_accounts and who is not None:
                 tree.require_role(kind, fields[6:])
             if kind == SET:
                 body: tuple[Any, ...] = set_data(fields[6], fields[7], fields[8])
             else:
-                body = operations[kind](*fields[6:])
+                body = kinds[kind](*fields[6:])
                 ephemerals = (row_of(session) or NOBODY).ephemerals
             change = changes.pop()
+            if len(change) > CHANGE_INLINE_BYTES_MAX:
+                apart, change = run.journal.spill(index, [change])
         except RequestError as error:
             code, detail, change = error.code, str(error), b""
             body = (detail,)
@@ -102,7 +104,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
         extra = b"" if who is None and not code else pack_extra(who, detail)
         sizes = len(address), len(extra)
         length = _ROW_BYTES + sizes[0] + sizes[1] + len(change)
-        head = _pack_row(length, packed, kept_stamp, kind, code, session, seq, acked, 0, *sizes)
+        head = _pack_row(length, packed, kept_stamp, kind, code, session, seq, acked, apart, *sizes)
         keep(_join((head, address, extra, change)))
         answer(_new(Applied, (index, kind, session, current, seq, code, body)))
     return stop

@@ -68,6 +68,8 @@ class Tables(NamedTuple):
     meta: Table
 
 
+COPIED_BYTES_MAX: Final = 4_096
+"""Below this size, copying a record is cheaper than making a view of it."""
 SEALED_BY_WRITER: Final = frozenset(("journal", "meta"))
 """Tables whose records get their checksum from whoever puts them, not from the fold."""
 REMEMBERED: Final = frozenset(("nodes", "blobs", "gone"))
@@ -86,6 +88,12 @@ def seal(key: bytes, body: bytes) -> bytes:
     return _CRC.pack(crc32(body, crc32(key))) + body
 
 
+def resealed(key: bytes, record: bytes) -> bytes:
+    """A record with its real CRC in place of the placeholder. It is copied only once."""
+    body = memoryview(record)[CRC_BYTES:]
+    return b"".join((_CRC.pack(crc32(body, crc32(key))), body))
+
+
 def unseal(table: str, key: bytes, record: bytes) -> bytes:
     """The body of a record. Raises CorruptionError if the checksum does not match."""
     body = record[CRC_BYTES:]  # A value can have 16 MiB, so it is copied only once.
@@ -96,7 +104,8 @@ def unseal(table: str, key: bytes, record: bytes) -> bytes:
 
 def verify(table: str, key: bytes, record: bytes) -> int:
     """The record's checksum. Raises CorruptionError, naming table and key, if it is wrong."""
-    computed = crc32(record[CRC_BYTES:], crc32(key))
+    body = record[CRC_BYTES:] if len(record) < COPIED_BYTES_MAX else memoryview(record)[CRC_BYTES:]
+    computed = crc32(body, crc32(key))
     stored = int.from_bytes(record[:CRC_BYTES], "big")
     if stored != computed or len(record) < CRC_BYTES:
         raise CorruptionError(

@@ -30,7 +30,13 @@ from coord.model.limits import MIB
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
 from coord.store.tables.digest import FACTOR
-from coord.store.tables.schema import CRC_BYTES, REMEMBERED, SEALED_BY_WRITER, seal
+from coord.store.tables.schema import (
+    COPIED_BYTES_MAX,
+    CRC_BYTES,
+    REMEMBERED,
+    SEALED_BY_WRITER,
+    resealed,
+)
 
 if TYPE_CHECKING:
     from coord.store.tables.state import State
@@ -131,7 +137,7 @@ class BehindTable:
 
     def sealed(self, key: bytes, record: bytes) -> bytes:
         """A record of a layer with its real checksum."""
-        return seal(key, record[CRC_BYTES:]) if self.is_lazy else record
+        return resealed(key, record) if self.is_lazy else record
 
     def changed(self, start: bytes, stop: bytes | None, layers: tuple[SortedLayer, ...]) -> Layer:
         """The layers' unsealed records in a range. A later layer hides an earlier one."""
@@ -401,7 +407,8 @@ def _fold_sealing(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, in
             if record is None:
                 delete(key, db=base)
         if record is not None:
-            body = record[CRC_BYTES:]
+            is_small = len(record) < COPIED_BYTES_MAX
+            body = record[CRC_BYTES:] if is_small else memoryview(record)[CRC_BYTES:]
             crc = crc32(body, crc32(key))
             put(key, _pack_crc(crc) + body, db=base)
             digest += (crc + FACTOR) * crc

@@ -28,7 +28,8 @@ def entries(log, session, request=CREATE):
     """The log entries of the session's next write."""
     generation = log.machine.sessions.get(session).generation
     write = log.command(session, request)
-    return commands.entries_of(write, session, generation, log.seqs[session])
+    numbers = range(commands.entry_count(write))
+    return [commands.entry_of(write, session, generation, log.seqs[session], n) for n in numbers]
 
 
 def parts_left(log):

@@ -106,7 +106,7 @@ def test_a_page_before_all_that_is_kept_is_empty(log: Log) -> None:
     """History was cut between two pages."""
     log.create("/a")
     log.set("/a", b"")
-    journal = log.reader._journal()
+    journal = log.reader.journal()
     journal.floor = 1
     assert list(history_of(journal, "/a", 2, 1)) == []
 

@@ -1,0 +1,59 @@
+"""Decodes a long command in steps."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from io import BytesIO
+from itertools import islice
+from typing import Any, Final
+
+import msgpack
+
+from coord.model import requests
+from coord.model.commands import STAMP, decode
+from coord.model.errors import CorruptionError
+from coord.model.limits import KIB
+
+LONG_COMMAND_BYTES: Final = 64 * KIB
+DECODED_AT_ONCE: Final = 2_000
+"""Operations of a transaction in one step."""
+_OPERATIONS_AT: Final = 6
+_MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
+"""The array header and the kind, without and with a history limit."""
+
+
+def decode_in_steps(payload: bytes) -> Generator[None, None, tuple[int, int, list[Any]]]:
+    """``commands.decode``, with pauses in a long transaction."""
+    if len(payload) <= LONG_COMMAND_BYTES or not is_transaction(payload):
+        return decode(payload)
+    wall_ms, log_ms = STAMP.unpack_from(payload)
+    fields = yield from fields_in_steps(payload[STAMP.size :])
+    return wall_ms, log_ms, fields
+
+
+def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
+    """The fields of a command without its stamp. Raises CorruptionError."""
+    try:
+        if not command.startswith(_MULTI_HEADS):
+            fields: list[Any] = msgpack.unpackb(command)
+            yield
+            return fields
+        unpacker = msgpack.Unpacker(BytesIO(command), max_buffer_size=len(command))
+        unpacker.read_array_header()
+        fields = list(islice(unpacker, _OPERATIONS_AT))
+        count = unpacker.read_array_header()
+        operations: list[Any] = []
+        for at in range(0, count, DECODED_AT_ONCE):
+            operations += islice(unpacker, min(DECODED_AT_ONCE, count - at))
+            yield
+        fields += [operations, *unpacker]
+    except (ValueError, msgpack.UnpackException) as error:
+        raise CorruptionError(f"a committed entry does not decode: {error}") from error
+    if len(operations) != count:
+        raise CorruptionError(f"a committed entry has {len(operations)} of {count} operations")
+    return fields
+
+
+def is_transaction(payload: bytes) -> bool:
+    """Whether an entry is a transaction, found without decoding it."""
+    return payload.startswith(_MULTI_HEADS, STAMP.size)
