@@ -82,28 +82,28 @@ class Screen:
 @contextlib.contextmanager
 def _on_quit_key(leave: Callable[[], object]) -> Iterator[None]:
     """Read single keys without echo. Where that is impossible, Ctrl-C still works."""
-    if sys.platform == "win32" or not sys.stdin.isatty():
-        yield
-        return
-    import termios
-    import tty
+    if sys.platform != "win32" and sys.stdin.isatty():
+        import termios
+        import tty
 
-    loop, keyboard = asyncio.get_running_loop(), sys.stdin.fileno()
+        loop, keyboard = asyncio.get_running_loop(), sys.stdin.fileno()
 
-    def on_input() -> None:
+        def on_input() -> None:
+            try:
+                keys = os.read(keyboard, 1_024)
+            except OSError:
+                keys = b""
+            if not keys or b"q" in keys.lower():
+                leave()
+
+        saved = termios.tcgetattr(keyboard)
+        tty.setcbreak(keyboard)
+        loop.add_reader(keyboard, on_input)
         try:
-            keys = os.read(keyboard, 1_024)
-        except OSError:
-            keys = b""
-        if not keys or b"q" in keys.lower():
-            leave()
-
-    saved = termios.tcgetattr(keyboard)
-    tty.setcbreak(keyboard)
-    loop.add_reader(keyboard, on_input)
-    try:
+            yield
+        finally:
+            loop.remove_reader(keyboard)
+            with contextlib.suppress(termios.error):  # The terminal may be gone.
+                termios.tcsetattr(keyboard, termios.TCSAFLUSH, saved)
+    else:
         yield
-    finally:
-        loop.remove_reader(keyboard)
-        with contextlib.suppress(termios.error):  # The terminal may be gone.
-            termios.tcsetattr(keyboard, termios.TCSAFLUSH, saved)
