@@ -59,6 +59,8 @@ def _server(before: Report | None, now: Report, leader: Report | None) -> Frame:
     # Each half comes from one report, so the time between the servers' answers does not count.
     unsent = [it.lag or 0 for it in leader.view.members if it.id == now.id] if leader else []
     row |= {"role": view.role, "connections": view.connections, "watches": view.watches}
+    if any(it.id == now.id and it.observer for it in view.members):
+        row["role"] = "observer"
     row["lag"] = sum(unsent) + max(0, view.commit - view.applied)
     if before is None or _has_restarted(before, now):
         return row

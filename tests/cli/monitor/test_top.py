@@ -60,6 +60,14 @@ def test_old_and_dead_servers_show_what_is_known():
     assert "not reported by any server" in text
 
 
+def test_an_observer_is_named_as_in_coord_status():
+    """Its own status calls it a follower."""
+    now = _later(3)
+    now.status["members"][2]["role"] = "learner"
+
+    assert frame_of([], [now], NOW_MS)["servers"][0]["role"] == "observer"
+
+
 def _crowded():
     paths = [[f"/{'配置' * 60}/\x1b[2J/{n}", 9_999_999, 5] for n in range(50)]
     clients = [[f"10.0.0.9:{n}", n, "a\x1b]0;b\x07\n", 10, 1] for n in range(50)]
