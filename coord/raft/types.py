@@ -194,7 +194,9 @@ def _decode_member(data: bytes, offset: int) -> tuple[Member, int]:
         offset += length
     if node < 1:
         raise ValueError("a member id is not positive")
-    return Member(NodeId(node), Incarnation(incarnation), MemberRole(role), *addresses), offset
+    peer, client, http = addresses
+    member = Member(NodeId(node), Incarnation(incarnation), MemberRole(role), peer, client, http)
+    return member, offset
 
 
 @dataclass(frozen=True, slots=True)
