@@ -144,12 +144,20 @@ class Admin:
                 self.accounts.show(conn, request.arguments, partial(self._finish, conn, xid))
             elif request.op == rq.ACCOUNT_CHANGE:
                 self.accounts.change(conn, request.arguments, partial(self._finish, conn, xid))
+            elif request.op == rq.DIGEST:
+                self._driver.applier.when_flushed(partial(self._answer, conn, xid, request))
             elif request.op in self._registered:
                 self._registered[request.op](conn, request, partial(self._finish, conn, xid))
             elif request.op in LEADER_ONLY:
                 self.ask_leader(conn, request, partial(self._finish, conn, xid))
             else:
                 self._reply(conn, xid, self._run(conn, request.op, request.arguments))
+        except CoordError as error:
+            self._fail(conn, xid, error)
+
+    def _answer(self, conn: Connection, xid: int, request: rq.Admin) -> None:
+        try:
+            self._reply(conn, xid, self._run(conn, request.op, request.arguments))
         except CoordError as error:
             self._fail(conn, xid, error)
 
