@@ -15,6 +15,7 @@ from coord.model.errors import ConfigError
 
 BEHIND_MAX: Final = 10_000
 """Committed entries that a node may still have to apply and count as caught up, as for /readyz."""
+_REFUSED_LOGINS: Final = ("wrong user name or password", "the token is", "the token has expired")
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,6 +228,9 @@ def _nobody(views: Sequence[NodeView]) -> Diagnosis:
     elif any(LOGIN_REQUIRED in view.error for view in views):
         headline = "the servers require a login"
         advice = ("log in with --auth-user, --auth-file or COORD_AUTH",)
+    elif any(text in view.error for view in views for text in _REFUSED_LOGINS):
+        headline = "the servers refused the login"
+        advice = ("check the credentials in --auth-user, --auth-file or COORD_AUTH",)
     return Diagnosis(
         serving=False,
         healthy=False,

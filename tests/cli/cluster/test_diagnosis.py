@@ -258,3 +258,9 @@ def test_an_observer_does_not_endanger_the_quorum(state, ending):
     assert found.headline == f"serving, led by server 1, with observers {ending}"
     assert "quorum" not in _text(found)
     assert "stop" not in _text(found)
+
+
+@pytest.mark.parametrize("why", ["wrong user name or password", "the token has expired"])
+def test_a_refused_login_is_not_an_outage(why):
+    """The advice used to be to start the servers."""
+    assert diagnose([_down(1, why)]).headline == "the servers refused the login"
