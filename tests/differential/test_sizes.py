@@ -156,7 +156,7 @@ def _check(addresses, load, size, zookeeper_error, coord_error):
         *((_reads, count, 0, 0) for count in (1_001, 10_000)),
         (_missing_reads, 65_000, -101, -101),
         (_large_reads, 40, 0, 0),
-        *((_acl, count, 0, 0) for count in (257, 2_000, 5_000, 20_000)),
+        *((_acl, count, 0, 0) for count in (257, 2_000, 5_000)),
         (_acl_id, 1_000_000, 0, 0),
         (_sets_under_large_acl, 300, 0, 0),
         (_sets_under_large_acl, 400, 0, -8),

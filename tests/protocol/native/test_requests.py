@@ -199,7 +199,7 @@ def test_broken_writes(op: int, arguments: list[Any], error: type[RequestError])
         (rq.GET, ["/a", False, 0, 0], BadArgumentsError),
         (rq.EXISTS, [3], BadArgumentsError),
         (rq.CHILDREN, ["/", False, 0, 5], BadArgumentsError),
-        (rq.CHILDREN, ["/", False, 0, "é" * 32_768], BadArgumentsError),
+        (rq.CHILDREN, ["/", False, 0, "é" * 2**19], BadArgumentsError),
         (rq.CHILDREN, ["/", False, 0, "", 10_001], BadArgumentsError),
         (rq.CHILDREN, ["/", False, 0, "", 0, -1], BadArgumentsError),
         (rq.PING, [0], BadArgumentsError),
