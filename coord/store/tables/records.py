@@ -13,8 +13,8 @@ from coord.store.engine.kv import Table
 from coord.store.tables.schema import verify
 from coord.store.tables.write_behind import BehindTable, BehindWriter
 
-Undo = list[tuple[BehindTable, bytes, bool, "bytes | None"]]
-"""For each write: its table and key, whether ``fresh`` had the key, and its record there."""
+Undo = dict[tuple[BehindTable, bytes], tuple[bool, "bytes | None"]]
+"""By table and key, before the first write: whether ``fresh`` had the key, and its record there."""
 
 
 class Records:
@@ -52,13 +52,13 @@ class Records:
         """Replace (None: delete) a record."""
         fresh = self._fresh
         if self.undo is not None:
-            self.undo.append((self._table, key, key in fresh, fresh.get(key)))
+            self.undo.setdefault((self._table, key), (key in fresh, fresh.get(key)))
         fresh[key] = record
 
 
 def roll_back(undo: Undo) -> None:
-    """Give every record named in ``undo`` the value it had, newest first."""
-    for table, key, was_written, record in reversed(undo):
+    """Give every record named in ``undo`` the value it had."""
+    for (table, key), (was_written, record) in undo.items():
         if was_written:
             table.fresh[key] = record
         else:
