@@ -113,6 +113,14 @@ DIFFERENCES: Final = (
         zookeeper_39=[-5, None],
     ),
     Difference(
+        "a null ACL in a multi",
+        "as in 3.8, it fails its own operation; 3.9 fails the multi as a whole",
+        provocations.null_acl_in_multi,
+        zookeeper_38=[0, -114],
+        coord=[0, -114],
+        zookeeper_39=[-5, None],
+    ),
+    Difference(
         "createContainer with a persistent flag in a multi",
         "as in 3.8, the flag decides and the znode is kept; 3.9 creates a container",
         provocations.container_opcode_in_multi,

@@ -176,6 +176,14 @@ def unknown_flag_in_multi(address: Address) -> Any:
     return [reply.err, reply.body and reply.body[0][1]]
 
 
+def null_acl_in_multi(address: Address) -> Any:
+    """The multi's error, and its part's."""
+    step = Step(0, "multi", {"operations": [["create2", _node("~/a") | {"acl": None}]]})
+    reply = _played(address, step).outcomes[0].reply
+    assert reply is not None
+    return [reply.err, reply.body and reply.body[0][1]]
+
+
 def null_path_in_multi(address: Address) -> Any:
     """The multi's error, and its part's."""
     part = ["setData", {"path": None, "data": "", "version": -1}]

@@ -237,8 +237,10 @@ class _Drawing:
                 args["flags"] = 9  # what a TTL mode without a TTL spoils differs
             if not IS_38 and args.get("flags", 0) not in range(7):
                 args["flags"] = 4  # 3.9 fails the whole multi
+            if not IS_38 and args.get("acl", []) is None:
+                args["acl"] = []  # also for a null ACL
             if name in {"setData", "check"} and args["path"] is None:
-                args["path"] = "a"  # and so does what a null path spoils
+                args["path"] = "a"  # 3.8 overlooks a null path after a failed operation
             operations.append([name, args])
             self._world.apply(session, name, args)
         changed, self._world = self._world, world
