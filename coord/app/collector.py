@@ -1,0 +1,41 @@
+"""Keeps the pauses of Python's cycle collector short.
+
+A collection cannot be divided, and takes time for every object that it visits. The young
+generations are therefore kept small. Requests and connections leave no cycles, so the oldest
+generation is collected only when the heap has grown enough to suggest a leak.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Callable
+from typing import Final
+
+THRESHOLDS: Final = (10_000, 2, 2**31 - 1)
+"""A young collection visits about 40,000 objects at most. A full one never starts by itself."""
+CHECK_S: Final = 60.0
+LEAK_BLOCKS_MIN: Final = 4_000_000
+"""Allocated blocks, about 250 MB, below which the oldest generation is left alone."""
+
+
+class Collector:
+    """The collection policy of a running server."""
+
+    def __init__(self, call_later: Callable[[float, Callable[[], None]], object]) -> None:
+        self._call_later = call_later
+        self._blocks_max = LEAK_BLOCKS_MIN
+
+    def start(self) -> None:
+        """Exempt what startup has created from later collections, and start watching the heap."""
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(*THRESHOLDS)
+        self._call_later(CHECK_S, self.check)
+
+    def check(self) -> None:
+        """Collect everything if the heap is large and has doubled since that was last done."""
+        if sys.getallocatedblocks() >= self._blocks_max:
+            gc.collect()
+            self._blocks_max = max(LEAK_BLOCKS_MIN, 2 * sys.getallocatedblocks())
+        self._call_later(CHECK_S, self.check)
