@@ -355,6 +355,7 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
         log.written_bytes,
         lambda: keeper.machine.data_bytes,
         options.quota_bytes,
+        snapshot_bytes=lambda: sum(meta.length for meta in shelf.kept()),
     )
     return MemberStore(
         log,

@@ -7,11 +7,12 @@ import asyncio
 import os
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from coord.model.errors import NoSpaceError
+from coord.model.errors import LimitError, NoSpaceError
 from coord_client import Client, connect
 from tests.integration.processes import Cluster, ServedNode
 
@@ -98,3 +99,31 @@ async def test_a_full_disk_refuses_and_resumes(cluster: Cluster) -> None:
         await refused(client, wanted=False)
     assert all(node.process is not None for node in cluster.nodes.values())
     assert [node.process.poll() for node in cluster.nodes.values() if node.process] == [None] * 3
+
+
+@pytest.mark.long
+async def test_clients_cannot_take_the_space_of_snapshots(cluster: Cluster) -> None:
+    """They filled the disk until no snapshot fitted, and so the log was never compacted again."""
+    node = cluster.nodes[1]
+    node.start(f"1={node.peer}", "--set", f"storage.reserve_bytes={RESERVE}")
+    await asyncio.to_thread(node.wait_ready)
+    async with connect(node.client) as client, asyncio.timeout(PATIENCE_S):
+        paths = [(await client.create("/a")).path]
+        with pytest.raises(NoSpaceError):  # noqa: PT012
+            while True:
+                paths.append((await client.create(f"/{len(paths)}", os.urandom(1_000))).path)
+                await asyncio.gather(
+                    *(client.create(f"{paths[-1]}/{n}", os.urandom(20_000)) for n in range(4))
+                )
+        assert len(paths) > 50, "a good part of the disk is used first"
+
+        for path in paths[-3:]:
+            await client.delete(path, recursive=True)
+            revision = (await client.admin.status())["applied"]
+            while True:
+                with suppress(LimitError):  # An automatic one is running.
+                    assert (await client.admin.snapshot(PATIENCE_S))[0] >= revision
+                    break
+                await asyncio.sleep(0.05)
+    assert node.process is not None
+    assert node.process.poll() is None

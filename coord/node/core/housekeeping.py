@@ -53,6 +53,8 @@ class Housekeeping:
             machine.begin_fold()
             self._driver.wake()
         self._folds = machine.folds
+        if self._store.space.disk_is_short:
+            self._store.snapshots.make_room()
         if self._store.snapshots.should_take():
             self.take_snapshot(lambda _outcome: None)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -72,6 +73,7 @@ class SnapshotStore:
         self._log_writer: LogWriter | None = None
         self._busy = False
         self._retry_at_bytes = 0
+        self._tree_bytes = 0
         self._sent: set[bytes] = set()
         """Checksums of snapshots read from since one was last taken: they are being sent."""
         self._sent_before: set[bytes] = set()
@@ -82,6 +84,14 @@ class SnapshotStore:
         self._kept: tuple[SnapshotMeta, ...] = ()
         """What the loop goes by. The shelf may be a step ahead, on the worker thread."""
         self._note_kept()
+        space.snapshot_sizes = self._sizes
+        space.look()
+
+    def _sizes(self) -> tuple[int, int]:
+        env = self._keeper.env
+        with suppress(*env.failures):  # Apply deals with a tree that cannot be read.
+            self._tree_bytes = env.used_bytes()
+        return self._kept[0].length if self._kept else 0, self._tree_bytes + env.unflushed_bytes
 
     def attach(self, worker: Worker, log_writer: LogWriter) -> None:
         """Give it what long work and log transactions go through; before ``take``."""
@@ -100,9 +110,19 @@ class SnapshotStore:
     # --- taking ---------------------------------------------------------------------------------
 
     def should_take(self) -> bool:
-        """The log has outgrown the last snapshot."""
-        grown = self._log.log_bytes()
-        if self._busy or grown <= max(self._policy.log_bytes_min, self._retry_at_bytes):
+        """The log has outgrown the last snapshot or the free space, or space is short and the tree
+        has become smaller than its snapshot."""
+        grown, space = self._log.log_bytes(), self._space
+        if self._busy or grown <= self._retry_at_bytes:
+            return False
+        least = space.reserve_bytes // 4
+        if grown > max(least, space.headroom_bytes // 4):
+            return True
+        if space.headroom_bytes < 0:
+            newest, tree = self._sizes()
+            if newest > tree + least:
+                return True
+        if grown <= self._policy.log_bytes_min:
             return False
         wanted = max(self._policy.log_bytes_min, self._keeper.env.used_bytes())
         return grown > wanted + wanted * self._policy.delay_eighths // 8
@@ -116,9 +136,11 @@ class SnapshotStore:
         """
         if self._busy:
             return False
-        if self._shortage():
-            self._make_room()
-        shortage = self._shortage()
+        # The log and the tree grow during the copy, and must not find the disk full.
+        ample = 2 * (self._keeper.env.used_bytes() + self._space.reserve_bytes)
+        # Deleted space returns with a delay, so it must not be measured again here.
+        fits = not self._space.shortage(ample) or self.make_room()
+        shortage = "" if fits else self._shortage()
         if shortage:
             on_done(StorageError(f"not enough space to take a snapshot: {shortage}"))
             return True
@@ -159,15 +181,20 @@ class SnapshotStore:
     def _shortage(self) -> str:
         return self._space.shortage(self._keeper.env.used_bytes())
 
-    def _make_room(self) -> None:
-        """Delete the older snapshots if a new one then fits: without it the log only grows."""
-        in_use = self._sent | self._sent_before
-        spare = [meta for meta in self._kept[1:] if meta.checksum not in in_use]
-        needed = self._keeper.env.used_bytes() - sum(meta.length for meta in spare)
-        if spare and not self._space.shortage(max(0, needed)):
-            for meta in spare:
-                self._shelf.drop(meta)
-            self._note_kept()
+    def make_room(self) -> bool:
+        """Delete the older snapshots if a new one then fits: without it the log only grows. One
+        that is being sent goes only if it must. Returns whether a new one fits."""
+        if self._busy:
+            return False
+        older, in_use = self._kept[1:], self._sent | self._sent_before
+        for spare in ([meta for meta in older if meta.checksum not in in_use], list(older)):
+            needed = self._keeper.env.used_bytes() - sum(meta.length for meta in spare)
+            if not self._space.shortage(needed):
+                for meta in spare:
+                    self._shelf.drop(meta)
+                self._note_kept()
+                return True
+        return False
 
     def _put_off(self) -> None:
         """Try again when the log has grown once more, not at every look; but for want of room, as
@@ -222,9 +249,8 @@ class SnapshotStore:
         log, policy = self._log, self._policy
         last = log.last_index()
         newest = range(max(log.first_index(), last - policy.log_entries_kept + 1), last + 1)
-        excess = bisect_left(
-            newest, -policy.log_bytes_kept_max, key=lambda index: -log.bytes_after(Index(index - 1))
-        )
+        most = min(policy.log_bytes_kept_max, max(0, self._space.headroom_bytes // 4))
+        excess = bisect_left(newest, -most, key=lambda index: -log.bytes_after(Index(index - 1)))
         return newest.start + excess
 
     # --- sending and receiving ------------------------------------------------------------------

@@ -163,3 +163,26 @@ def test_unflushed_changes_count_as_used_space(tmp_path):
     guard.look()
     assert not guard.writes_allowed()
     assert reserve.held
+
+
+def test_writes_leave_room_for_the_next_two_snapshots(tmp_path: Path) -> None:
+    """Stored snapshots count as room, also while a large deleted one still takes its space."""
+    large = 1 << 30
+    disk, stored = Disk(tmp_path, 2 * SIZE + 2 * large), [0]
+    guard = SpaceGuard(disk.free, ReserveFile(tmp_path, SIZE), snapshot_bytes=lambda: stored[0])
+
+    def is_allowed(newest: int, tree: int) -> bool:
+        guard.snapshot_sizes = lambda: (newest, tree)
+        guard.look()
+        return guard.writes_allowed()
+
+    assert is_allowed(0, large)
+    assert not is_allowed(0, large + 1)
+    assert guard.disk_is_short
+    disk.room, stored[0] = 2 * SIZE, 2 * large
+    assert is_allowed(large, large)
+    stored[0] = large
+    assert is_allowed(large, large)
+    for _ in range(100):
+        guard.writes_allowed()
+    assert not is_allowed(large, large), "the space never came back"
