@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 LINGER_MS: Final = 5_000
 """For the last bytes of a connection that the node ends: nobody holds one by not reading."""
+_SLACK_BYTES: Final = 2 * REPLY_BURST_BYTES
+"""An event with two of the largest values is written in pieces, behind earlier output."""
 
 Words = Callable[[bytes, str], bytes | None]
 """Answers a four-letter word; None: closed without an answer."""
@@ -46,6 +48,7 @@ class ClientConnection(asyncio.Protocol):
         "_serves_zookeeper",
         "_timer",
         "_transport",
+        "_unsent",
         "_words",
     )
 
@@ -70,6 +73,8 @@ class ClientConnection(asyncio.Protocol):
         self._codec: NativeCodec | ZooKeeperCodec | None = None
         self._head = b""
         self._address = ""
+        self._unsent = 0
+        """An upper bound for the bytes in the transport's buffer, as of the last write."""
         self._longest = 0
         """The largest write since the socket last drained."""
         self._timer: asyncio.TimerHandle | None = None
@@ -103,6 +108,11 @@ class ClientConnection(asyncio.Protocol):
             self._gateway.receive(conn, items)
             if conn.waiting:
                 conn.weigh(len(data))
+        else:
+            self._input_waits()
+
+    def _input_waits(self) -> None:
+        """Input was received that is not a complete request yet."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         """EOF, reset or our own close."""
@@ -130,14 +140,16 @@ class ClientConnection(asyncio.Protocol):
 
     def write(self, data: bytes) -> None:
         """Queue bytes for the client. Events cannot wait: a client that does not even read those
-        is dropped at the bound, and resumes later. Two large values may exceed the bound."""
+        is dropped at the bound, and resumes later. One reply may be longer than the bound."""
         transport = self._transport
         if transport is not None:
-            if transport.get_write_buffer_size() > CONNECTION_OUTBOX_BYTES_MAX + 2 * self._longest:
+            unsent = transport.get_write_buffer_size()
+            self._unsent = unsent + len(data)
+            if unsent > CONNECTION_OUTBOX_BYTES_MAX + self._longest:
                 transport.abort()
             else:
                 if len(data) > REPLY_BURST_BYTES:
-                    self._longest = max(self._longest, len(data))
+                    self._longest = max(self._longest, len(data) + _SLACK_BYTES)
                 transport.write(data)
 
     def close(self) -> None:

@@ -9,12 +9,13 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.model.limits import DATA_BYTES_MAX
+from coord.model.limits import DATA_BYTES_MAX, INPUT_BYTES_MAX, OUTPUT_BYTES_MAX
 from coord.node.peers.link import set_keepalive
 from coord.protocol.sniff import SNIFF_TIMEOUT_MS
+from coord.server.accepting import Accepting
 from coord.server.connection import Words
 from coord.server.newcomers import Newcomers
-from coord.server.pacing import PacedConnection, UnsentOutput
+from coord.server.pacing import PacedConnection, Shared
 from coord.tls.acceptor import Acceptor, Factory, FailureLog
 
 if TYPE_CHECKING:
@@ -22,8 +23,6 @@ if TYPE_CHECKING:
 
 KEEPALIVE_IDLE_S: Final = 30
 KEEPALIVE_INTERVAL_S: Final = 10
-BACKLOG: Final = 4_096
-"""When a server fails, all its clients connect to the others at once."""
 REFUSALS_PER_LINE: Final = 1_000
 """Refused connections per log line: a stampede must not fill the disk."""
 
@@ -46,6 +45,8 @@ class ClientListener:
         words: Words = lambda _word, _address: None,
         serves_zookeeper: bool = True,
         request_bytes_max: int = DATA_BYTES_MAX,
+        input_bytes_max: int = INPUT_BYTES_MAX,
+        output_bytes_max: int = OUTPUT_BYTES_MAX,
     ) -> None:
         self.gateway = gateway
         self.words = words
@@ -53,13 +54,14 @@ class ClientListener:
         self.request_bytes_max = request_bytes_max
         self.before_input = before_input
         self.newcomers = Newcomers(SNIFF_TIMEOUT_MS)
-        self.unsent = UnsentOutput()
+        self.shared = Shared(gateway.slices, input_bytes_max, output_bytes_max)
         self.refused = 0
         self.tls_failures = FailureLog("client")
         self._connections_max = connections_max
         self._per_address_max = per_address_max
+        self._crowded = min(connections_max, per_address_max) // 2
         self._on_closed = on_closed
-        self._server: asyncio.Server | None = None
+        self._server: Accepting | None = None
         self._open: set[ListenedConnection] = set()
         self._by_address: Counter[str] = Counter()
         """Invariant: the counts are positive and add up to ``len(_open)``."""
@@ -67,14 +69,17 @@ class ClientListener:
 
     async def start(self, sock: socket.socket, tls: Acceptor | None = None) -> None:
         """Accept on a bound socket."""
-        loop = asyncio.get_running_loop()
         # Accepted sockets inherit it: a client that vanished is noticed in a minute, not never.
         set_keepalive(sock, KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S)
         factory: Factory = self._accept
         if tls is not None:
             tls.pending_max = self._handshakes_max
             factory = tls.wrap(factory)
-        self._server = await loop.create_server(factory, sock=sock, backlog=BACKLOG)
+        self._server = Accepting(sock, factory, self._is_making_room)
+
+    def _is_making_room(self) -> bool:
+        """Clients that reconnect must not be refused because their old connections still count."""
+        return bool(self.shared.closing) and len(self._open) > self._crowded
 
     def _handshakes_max(self) -> int:
         return max(1, self._connections_max - len(self._open))
@@ -147,7 +152,7 @@ class ListenedConnection(PacedConnection):
         super().__init__(
             listener.gateway,
             listener.newcomers,
-            listener.unsent,
+            listener.shared,
             words=listener.words,
             serves_zookeeper=listener.serves_zookeeper,
             request_bytes_max=listener.request_bytes_max,

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Hashable
-from typing import Protocol
+from typing import Final, Protocol
+
+GIVEN_UP_AT_ONCE: Final = 200
 
 
 class Newcomer(Hashable, Protocol):
@@ -44,12 +46,16 @@ class Newcomers:
         self._due_s.pop(newcomer, None)
 
     def _set_timer(self, delay_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._look)
 
     def _look(self) -> None:
         self._timer = None
         now_s = asyncio.get_running_loop().time()
-        while self._due_s:
+        for _ in range(GIVEN_UP_AT_ONCE):
+            if not self._due_s:
+                return
             oldest = next(iter(self._due_s))
             left_s = self._due_s[oldest] - now_s
             if left_s > 0:
@@ -57,3 +63,4 @@ class Newcomers:
                 return
             del self._due_s[oldest]
             oldest.give_up()
+        self._set_timer(0)

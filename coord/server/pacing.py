@@ -1,4 +1,4 @@
-"""Keeps socket input and output within the event loop's budget, and bounds unsent output.
+"""Keeps socket input and output within the event loop's budget, and its buffers within limits.
 
 Once the budget is spent, bytes wait here for their connection's turn. To the gateway and to the
 client that is indistinguishable from a slow network, so no ordering rule is involved.
@@ -6,20 +6,27 @@ client that is indistinguishable from a slow network, so no ordering rule is inv
 
 from __future__ import annotations
 
-import logging
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from coord.model.limits import DATA_BYTES_MAX, KIB, MIB, REPLY_BURST_BYTES
+from coord.model.limits import (
+    DATA_BYTES_MAX,
+    INPUT_BYTES_MAX,
+    KIB,
+    OUTPUT_BYTES_MAX,
+    REPLY_BURST_BYTES,
+)
+from coord.model.types import NO_SESSION
 from coord.node.gateway.time_slices import describe
 from coord.node.time_slices import INLINE_WORK, TimeSlices
 from coord.protocol.zookeeper.server import ZooKeeperCodec
+from coord.server.buffers import UNCOUNTED_BYTES, Buffers
 from coord.server.connection import ClientConnection, Words
 
 if TYPE_CHECKING:
+    from coord.model.errors import CoordError
     from coord.node.gateway.gateway import Gateway
     from coord.server.newcomers import Newcomers
-
-log = logging.getLogger(__name__)
 
 HEARTBEAT_BYTES_MAX: Final = 16
 """A read this short, such as a heartbeat of either protocol, never waits."""
@@ -30,8 +37,7 @@ HELD_WRITES_MAX: Final = 64
 HELD_WRITE_BYTES_MAX: Final = 16 * KIB
 READ_WORK: Final = 16
 WRITE_WORK: Final = 20
-UNSENT_BYTES_MAX: Final = 256 * MIB
-"""Output that the congested connections of one server may hold together."""
+CLOSE_WORK: Final = 60
 
 
 class PacedConnection(ClientConnection):
@@ -42,19 +48,18 @@ class PacedConnection(ClientConnection):
 
     __slots__ = (
         "_input",
-        "_is_congested",
         "_is_paused",
         "_output",
+        "_shared",
         "_slices",
         "_undecoded",
-        "_unsent",
     )
 
     def __init__(
         self,
         gateway: Gateway,
         newcomers: Newcomers,
-        unsent: UnsentOutput,
+        shared: Shared,
         *,
         words: Words = lambda _word, _address: None,
         serves_zookeeper: bool = True,
@@ -68,7 +73,7 @@ class PacedConnection(ClientConnection):
             serves_zookeeper=serves_zookeeper,
             request_bytes_max=request_bytes_max,
         )
-        self._unsent = unsent
+        self._shared = shared
         self._slices: TimeSlices = gateway.slices
         self._input = b""
         self._undecoded = 0
@@ -76,7 +81,6 @@ class PacedConnection(ClientConnection):
         self._is_paused = False
         """The gateway has asked not to read."""
         self._output: list[bytes] | None = None
-        self._is_congested = False
 
     # --- input ----------------------------------------------------------------------------------
 
@@ -85,6 +89,7 @@ class PacedConnection(ClientConnection):
         slices, size = self._slices, len(data)
         if self._has_input():  # TLS may still deliver what it has decrypted.
             self._input += data
+            self._input_waits()
         elif size <= PIECE_BYTES_MIN and (slices.left > 0 or size <= HEARTBEAT_BYTES_MAX):
             ClientConnection.data_received(self, data)
             slices.charge(READ_WORK + (size + self._undecoded >> 3))
@@ -113,6 +118,22 @@ class PacedConnection(ClientConnection):
     def _hold(self, data: bytes) -> None:
         self._input = data
         super().pause_reading()
+        self._input_waits()
+
+    def _input_waits(self) -> None:
+        if self._is_open():
+            self._shared.input.hold(self, self.input_bytes())
+
+    def input_bytes(self) -> int:
+        """Bytes received and not decoded yet."""
+        return len(self._input) + (0 if self._codec is None else self._codec.buffered)
+
+    def give_up(self) -> None:
+        """Close a silent connection, but not one whose first bytes wait for their turn."""
+        if self._input:
+            self._newcomers.add(self)
+        else:
+            super().give_up()
 
     def _feed(self, data: bytes) -> bytes:
         slices, conn, at = self._slices, self._conn, 0
@@ -132,6 +153,8 @@ class PacedConnection(ClientConnection):
             else:
                 slices.charge(READ_WORK + min(self._undecoded >> 2, INLINE_WORK))
                 self._undecoded = 0
+        if len(data) > UNCOUNTED_BYTES:
+            self._input_waits()
         return data[at:] if self._is_open() else b""
 
     def _feed_rest(self) -> bool:
@@ -144,6 +167,8 @@ class PacedConnection(ClientConnection):
         else:
             self._input = self._feed(data)
             self._read_again()
+        if self._input:
+            self._input_waits()
         return not self._has_input()
 
     def _read_again(self) -> None:
@@ -180,8 +205,12 @@ class PacedConnection(ClientConnection):
     def _write(self, data: bytes) -> None:
         ClientConnection.write(self, data)
         self._slices.charge(WRITE_WORK + (len(data) >> 11))
-        if self._is_congested and self._transport is not None:
-            self._unsent.hold(self, self._transport.get_write_buffer_size())
+        if self._unsent > UNCOUNTED_BYTES and self._is_open():
+            self._shared.output.hold(self, self._unsent)
+
+    def output_bytes(self) -> int:
+        """Bytes in the transport's buffer."""
+        return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def _write_rest(self) -> bool:
         output, self._output = self._output, None
@@ -194,31 +223,31 @@ class PacedConnection(ClientConnection):
         self._write_rest()
         super().close()
 
-    def pause_writing(self) -> None:
-        """The socket is full."""
-        self._is_congested = True
-        super().pause_writing()
-
     def resume_writing(self) -> None:
         """The socket has drained."""
-        self._release_unsent()
+        self._shared.output.release(self)
         super().resume_writing()
+
+    # --- closing --------------------------------------------------------------------------------
+
+    def eof_received(self) -> bool:
+        """Close now, or in turn if the budget is spent: thousands of clients can leave at once."""
+        if self._slices.left > 0:
+            self._slices.charge(CLOSE_WORK)
+            return False
+        self._shared.close_later(self)
+        return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         """The socket is closed."""
-        self._release_unsent()
+        self._shared.input.release(self)
+        self._shared.output.release(self)
+        self._input = b""
         super().connection_lost(exc)
 
-    def _release_unsent(self) -> None:
-        if self._is_congested:
-            self._is_congested = False
-            self._unsent.release(self)
-
-    def drop_slow_reader(self) -> None:
-        """Close at once. The client can reconnect and keeps its session."""
-        log.warning(
-            "closing connection: too much unsent output on this server", extra=self._describe()
-        )
+    def drop(self, error: CoordError) -> None:
+        """Close at once because of a limit. The client can reconnect and keeps its session."""
+        self._gateway.traffic.limits.refused(self._conn or _Newcomer(self._address), error)
         if self._transport is not None:
             self._transport.abort()
 
@@ -229,22 +258,40 @@ class PacedConnection(ClientConnection):
         return {"address": self._address} if self._conn is None else describe(self._conn, None)
 
 
-class UnsentOutput:
-    """The output held by one server's congested connections, the longest congested first."""
+class _Newcomer:
+    """Names a connection whose protocol is not known yet."""
 
-    def __init__(self) -> None:
-        self._held: dict[PacedConnection, int] = {}
-        self._total = 0
+    def __init__(self, address: str) -> None:
+        self.session = NO_SESSION
+        self.address = address
 
-    def hold(self, connection: PacedConnection, size: int) -> None:
-        """Record a connection's unsent bytes. Above the limit, the slowest readers are closed."""
-        self._total += size - self._held.get(connection, 0)
-        self._held[connection] = size
-        while self._total > UNSENT_BYTES_MAX and len(self._held) > 1:
-            slowest = next(iter(self._held))
-            self.release(slowest)
-            slowest.drop_slow_reader()
 
-    def release(self, connection: PacedConnection) -> None:
-        """The connection has drained or closed."""
-        self._total -= self._held.pop(connection, 0)
+class Shared:
+    """What the connections of one listener share: buffer limits, and the queue for closing."""
+
+    def __init__(
+        self,
+        slices: TimeSlices,
+        input_bytes_max: int = INPUT_BYTES_MAX,
+        output_bytes_max: int = OUTPUT_BYTES_MAX,
+    ) -> None:
+        self.input: Buffers[PacedConnection] = Buffers(
+            "input", input_bytes_max, PacedConnection.input_bytes, PacedConnection.drop
+        )
+        self.output: Buffers[PacedConnection] = Buffers(
+            "output", output_bytes_max, PacedConnection.output_bytes, PacedConnection.drop
+        )
+        self.closing: deque[PacedConnection] = deque()
+        self._slices = slices
+
+    def close_later(self, connection: PacedConnection) -> None:
+        """Queue a connection that its client has closed."""
+        if not self.closing:
+            self._slices.add(self._close_some, lambda: {"request": "close connections"})
+        self.closing.append(connection)
+
+    def _close_some(self) -> bool:
+        while self.closing and self._slices.left > 0:
+            self.closing.popleft().close()
+            self._slices.charge(CLOSE_WORK)
+        return not self.closing

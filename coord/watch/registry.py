@@ -161,6 +161,11 @@ class WatchRegistry:
         """The number of watches. Unlike ``counts``, it does not visit each path."""
         return self._usage.watches
 
+    @property
+    def used_bytes(self) -> int:
+        """The memory that counts against the server's limit."""
+        return self._usage.size
+
     def count_of(self, owner: Owner) -> int:
         """Watches of one owner."""
         return self._usage.counts.get(owner, 0)

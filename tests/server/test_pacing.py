@@ -5,25 +5,24 @@ from __future__ import annotations
 import pytest
 
 from coord.model import requests as rq
-from coord.model.limits import MIB
-from coord.node.time_slices import INLINE_WORK
+from coord.model.limits import KIB, MIB
+from coord.node.time_slices import INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.sniff import HELLO, VERSION
-from coord.server import pacing
 from coord.server.newcomers import Newcomers
-from coord.server.pacing import PacedConnection, UnsentOutput
+from coord.server.pacing import CLOSE_WORK, PacedConnection, Shared
 from tests.node.single import Single, get
 
 
 class Socket:
     """A transport, and the paced connection on it."""
 
-    def __init__(self, single, unsent=None):
+    def __init__(self, single, shared=None):
         self.replies, self.unsent_bytes = [], 0
         self.is_reading, self.closing = True, False
         self._codec, self._xid = ClientCodec(), 0
         self.paced = PacedConnection(
-            single.node.gateway, Newcomers(5_000), unsent or UnsentOutput()
+            single.node.gateway, Newcomers(5_000), shared or Shared(single.node.slices)
         )
         self.paced.connection_made(self)
         self.paced.data_received(HELLO + bytes([VERSION]))
@@ -112,16 +111,60 @@ async def test_output_that_waits_is_sent_before_closing(single):
     assert socket.closing
 
 
-@pytest.mark.uncompiled
-async def test_the_slowest_reader_is_closed_when_all_hold_too_much(single, monkeypatch):
-    """A connection that has drained no longer counts."""
-    monkeypatch.setattr(pacing, "UNSENT_BYTES_MAX", 25 * MIB)
-    unsent = UnsentOutput()
-    sockets = [Socket(single, unsent) for _ in range(4)]
+@pytest.mark.parametrize("size", [10 * MIB, 100 * KIB])
+async def test_the_slowest_reader_is_closed_when_all_hold_too_much(single, size):
+    """Buffers that are too small to congest a socket count too. One that has drained does not."""
+    shared = Shared(single.node.slices, output_bytes_max=size * 5 // 2)
+    sockets = [Socket(single, shared) for _ in range(4)]
     for socket in sockets:
-        socket.unsent_bytes = 10 * MIB
-        socket.paced.pause_writing()
+        socket.unsent_bytes = size
         socket.paced.write(b"")
-        sockets[0].paced.resume_writing()
+        sockets[0].unsent_bytes = 0
 
     assert [socket.closing for socket in sockets] == [False, True, False, False]
+    assert single.node.gateway.traffic.limits.counts == {"output_bytes": 1}
+
+
+@pytest.mark.parametrize("piece", [1_000, 100_000])
+async def test_the_slowest_sender_is_closed_when_all_hold_too_much(single, piece, caplog):
+    """Unfinished requests used to be bounded only per connection. A finished one does not count."""
+    shared = Shared(single.node.slices, input_bytes_max=250_000)
+    sockets = [Socket(single, shared) for _ in range(4)]
+    frame = encode_request(1, rq.Set("/", bytes(100_000), -1), 1, 0)
+    for socket in sockets:
+        data = frame if socket is sockets[0] else frame[:100_000]
+        for at in range(0, len(data), piece):
+            socket.paced.data_received(data[at : at + piece])
+            single.run()
+
+    assert [socket.closing for socket in sockets] == [False, True, False, False]
+    assert single.node.gateway.traffic.limits.counts == {"input_bytes": 1}
+    assert "limits.input_bytes_max" in caplog.records[-1].why
+
+
+async def test_clients_that_leave_together_are_closed_in_slices(single):
+    """Ten thousand disconnects took one slice."""
+    shared = Shared(single.node.slices)
+    sockets = [Socket(single, shared) for _ in range(400)]
+    single.run()
+    kept = [socket for socket in sockets if socket.paced.eof_received()]
+    assert len(sockets) - len(kept) <= INLINE_WORK // CLOSE_WORK
+
+    closed = [0]
+    while single.hands.soon:
+        single.hands.soon.popleft()()
+        closed.append(sum(socket.closing for socket in kept))
+        assert closed[-1] - closed[-2] <= TURN_WORK // CLOSE_WORK + 1
+    assert closed[-1] == len(kept)
+
+
+async def test_a_handshake_that_waits_for_its_turn_is_not_timed_out(single):
+    """On a busy server, reconnecting clients were closed as if they had sent nothing."""
+    single.node.slices.charge(INLINE_WORK)
+    socket = Socket(single)
+    socket.send(get("/", 2), get("/", 2))
+    socket.paced.give_up()
+    single.run()
+
+    assert not socket.closing
+    assert len(socket.replies) == 2

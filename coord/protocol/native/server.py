@@ -98,6 +98,11 @@ class NativeCodec:
         self._last_xid = -1
         """−1 until the hello has been read."""
 
+    @property
+    def buffered(self) -> int:
+        """Bytes received and not decoded yet."""
+        return len(self._rest)
+
     def feed(self, data: bytes) -> list[Decoded]:
         """Requests completed by ``data``, in order; a malformed one is the error to answer.
 

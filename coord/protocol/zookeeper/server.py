@@ -149,6 +149,11 @@ class ZooKeeperCodec:
         """Whether ``feed`` has work left without further input."""
         return self._multi is not None
 
+    @property
+    def buffered(self) -> int:
+        """Bytes received and not decoded yet."""
+        return len(self._rest)
+
     def feed(self, data: bytes) -> list[Decoded]:
         """Requests completed by ``data``, in order; a malformed one is the error to answer.
 

@@ -1,0 +1,37 @@
+"""A backlog of connections is accepted a few at a time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+
+from coord.server.accepting import ACCEPTED_AT_ONCE, Accepting
+
+
+async def test_a_backlog_is_accepted_in_slices_and_only_when_allowed():
+    """Accepting thousands at once stalled the server and took the descriptors kept for storage."""
+    made, is_waiting = [], True
+
+    class Refusing(asyncio.Protocol):
+        def connection_made(self, transport):
+            made.append(transport.get_extra_info("socket").getsockopt(6, socket.TCP_NODELAY))
+            transport.abort()
+
+    with contextlib.ExitStack() as stack:
+        sock = socket.create_server(("127.0.0.1", 0))
+        stack.callback(Accepting(sock, Refusing, lambda: is_waiting).close)
+        for _ in range(100):
+            stack.enter_context(socket.create_connection(sock.getsockname()))
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert not made
+
+        is_waiting = False
+        async with asyncio.timeout(30):
+            while (before := len(made)) < 100:
+                await asyncio.sleep(0)
+                assert len(made) - before <= ACCEPTED_AT_ONCE
+        for _ in range(3):
+            await asyncio.sleep(0)
+    assert all(made)
