@@ -28,6 +28,7 @@ from coord.model.limits import (
     KIB,
     REPLY_BURST_BYTES,
     SESSIONLESS_IDLE_MS_MAX,
+    TXN_HISTORY_BYTES_MAX,
 )
 from coord.model.types import NO_SESSION, ReadLevel
 from coord.node.core.lock_paths import keep_lock_path
@@ -97,6 +98,7 @@ class Gateway(Responder):
         *,
         offers_read_only: bool,
         ephemerals_max: int = EPHEMERALS_PER_SESSION_MAX,
+        multi_bytes_max: int = TXN_HISTORY_BYTES_MAX,
     ) -> None:
         self.connections: dict[Connection, None] = {}
         self.attached: dict[int, Connection] = {}
@@ -112,7 +114,7 @@ class Gateway(Responder):
         self._offers_read_only = offers_read_only
         self.traffic = traffic
         self._store = store
-        self._limits = WriteLimits(store, traffic.limits, ephemerals_max)
+        self._limits = WriteLimits(store, traffic.limits, ephemerals_max, multi_bytes_max)
         reads.limit_hits = traffic.limits
         self._reads = reads
         self._rounds = rounds
@@ -501,6 +503,7 @@ class Gateway(Responder):
             command = commands.encode_write(
                 request, conn.session, conn.generation, seq, acked, conn.identities
             )
+            command = self._limits.with_setting(command) if kind is rq.Multi else command
             if len(command) > COMMAND_BYTES_MAX:
                 refusal = self._limits.size_refusal(request, len(command))
                 if refusal is not None:

@@ -55,7 +55,9 @@ class LimitHits:
         """Record the result of a failed write if a limit of apply caused it."""
         if code == TransactionError.code:
             code = next(each for each in body[1] if each != OK)
-        if code in _CODES and REFUSED_EARLIER not in body[0]:
+        if code == TooLargeError.code and "bytes before and after" in body[0]:
+            self._record(conn, "multi_bytes", f"{body[0]} (limits.multi_bytes_max)")
+        elif code in _CODES and REFUSED_EARLIER not in body[0]:
             self._record(conn, "write_size" if code == TooLargeError.code else "other", body[0])
         elif code == InvalidAclError.code and _ACL_TOO_LONG.search(body[0]):
             self._record(conn, "acl", body[0])

@@ -17,11 +17,12 @@ from coord.model.errors import (
     StorageError,
     TooLargeError,
 )
-from coord.model.limits import REQUEST_BYTES_MAX
+from coord.model.limits import TXN_HISTORY_BYTES_MAX
 from coord.model.znode import Stat
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import LISTED_BETWEEN, Listing
 from coord.node.gateway.reads import READ_WORK, page_size
+from coord.node.gateway.write_limits import check_operation_count
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
     _Answer = Callable[[Connection, Any], tuple[Any, ...] | None]
     """The body of a reply; None: ask again in the next turn."""
 
-MULTI_READ_BYTES_MAX: Final = REQUEST_BYTES_MAX
-"""Of all results together. ZooKeeper's clients accept no reply above their jute.maxbuffer."""
 READ_AT_ONCE: Final = 100
 """More reads than these have a turn of their own."""
 COUNTED_AT_ONCE: Final = 1_000
@@ -54,7 +53,10 @@ class Questions:
         rq.WhoAmI,
     )
 
-    def __init__(self, reads: ReadServer, turns: Turns) -> None:
+    def __init__(
+        self, reads: ReadServer, turns: Turns, multi_bytes_max: int = TXN_HISTORY_BYTES_MAX
+    ) -> None:
+        self._multi_bytes_max = multi_bytes_max
         self.gateway: Responder
         self._reads = reads
         self._turns = turns
@@ -108,10 +110,11 @@ class Questions:
 
         def read_on(conn: Connection, request: rq.MultiRead) -> tuple[Any, ...] | None:
             nonlocal done, size
+            check_operation_count(len(request.reads), self._multi_bytes_max)
             while done < len(request.reads):
                 read = request.reads[done]
                 listing = self._prepare(conn, read, listings) if type(read) is rq.Children else None
-                _check_size(size + (listing.wire_bytes if listing else 0))
+                self._check_size(size + (listing.wire_bytes if listing else 0))
                 if listing is None or listing.is_complete:
                     done, size = done + 1, size + (listing.wire_bytes if listing else 0)
                 if listing is not None and self._turns.slices.left <= 0:
@@ -148,9 +151,14 @@ class Questions:
                 results.append((error.code,))
                 continue
             size += _bytes_of(body[0])
-            _check_size(size)
+            self._check_size(size)
             results.append((OK, *body))
         return tuple(results)
+
+    def _check_size(self, size: int) -> None:
+        if size > self._multi_bytes_max:
+            text = f"the results exceed {self._multi_bytes_max} bytes (limits.multi_bytes_max)"
+            raise TooLargeError(text).at_limit("multi_bytes")
 
     def _prepared(
         self, conn: Connection, read: Any, listings: dict[rq.Children, Listing]
@@ -235,13 +243,6 @@ class Questions:
 
 def _who_am_i(conn: Connection, _request: rq.WhoAmI) -> tuple[Any, ...]:
     return (user_names(conn.identities_here),)
-
-
-def _check_size(size: int) -> None:
-    if size > MULTI_READ_BYTES_MAX:
-        raise TooLargeError("multiRead results exceed 32 MiB; request fewer znodes").at_limit(
-            "multi_read_bytes"
-        )
 
 
 def _bytes_of(found: bytes | list[str]) -> int:

@@ -364,7 +364,7 @@ def test_too_many_watches_are_refused(single: Single, monkeypatch: pytest.Monkey
 
 def test_a_path_too_long_for_any_node_is_not_watched(single: Single) -> None:
     """It would only take memory."""
-    peer = zoo(single)
+    peer = zoo(single, request_bytes_max=3 * PATH_BYTES_MAX)
     path = "/a" * PATH_BYTES_MAX
 
     assert peer.call(exists(path, watch=True)).err == -127
