@@ -40,6 +40,8 @@ from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
 from coord.node.gateway.interfaces import Handshakes, Responder, Service
 from coord.node.gateway.outboxes import Outboxes
+from coord.node.gateway.part_sender import PartSender
+from coord.node.gateway.quota_counts import QuotaCounts
 from coord.node.gateway.quota_writes import QuotaWrite, affects_quota, authorize
 from coord.node.gateway.repeats import answer_to, result_frame
 from coord.node.gateway.write_limits import WriteLimits
@@ -106,7 +108,9 @@ class Gateway(Responder):
         self.attachments: Handshakes
         self.logins = logins
         self.audit: Audit | None = None
-        self.admission = Admission()
+        self._quota_counts = QuotaCounts(store, forwarder, turns)
+        self._parts = PartSender(forwarder)
+        self.admission = Admission(store, turns.slices.scheduler, self._parts, self.release)
         self.draining = False
         self.is_cut_off = False
         """The leader has not confirmed this node's contacts for too long: what ZooKeeper's clients
@@ -517,7 +521,7 @@ class Gateway(Responder):
             conn.owe(seq, result_bytes(request))
         self.admission.writes_in_flight += 1
         self.admission.bytes_in_flight += len(command)
-        self._forwarder.commands += commands.entries_of(command, conn.session, conn.generation, seq)
+        self._parts.send(conn, seq, command)
 
     def _keep_lock_path(self, conn: Connection, seq: int, create: rq.Create) -> None:
         if prerequisites := keep_lock_path(self._reads.reader, create, conn.identities_here):
@@ -530,6 +534,8 @@ class Gateway(Responder):
         self._forwarder.wake()
 
     def _check_quota_write(self, conn: Connection, xid: int, write: QuotaWrite) -> None:
+        if self._quota_counts.holds(conn, xid, write):
+            return
         steps = authorize(lambda: self._reads.reader, write.request, conn.identities_here)
 
         def step() -> bool:
@@ -606,6 +612,8 @@ class Gateway(Responder):
         revoked = self.logins.reauthorize()
         if batch.changes:
             self._delivery.publish(batch)
+        if batch.parts:
+            self._parts.on_applied(batch.parts)
         attached, touched = self.attached, []
         for applied in batch.results:
             if applied.kind >= commands.OPEN_SESSION:
@@ -682,7 +690,7 @@ class Gateway(Responder):
         for conn in self.attached.values():
             for seq, _, command in conn.in_flight:
                 yield from conn.prerequisites.get(seq, ())
-                yield from commands.entries_of(command, conn.session, conn.generation, seq)
+                yield from self._parts.sent(conn, seq, command)
 
     # --- output ---------------------------------------------------------------------------------
 
