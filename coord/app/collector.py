@@ -1,8 +1,8 @@
 """Keeps the pauses of Python's cycle collector short.
 
 A collection cannot be divided, and takes time for every object that it visits. The young
-generations are therefore kept small. Requests and connections leave no cycles, so the oldest
-generation is collected only when the heap has grown enough to suggest a leak.
+generations are therefore kept small. Client connections leave no cycles, so the oldest generation
+is collected only if a leak is likely: the heap has grown, and young collections find many cycles.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ THRESHOLDS: Final = (10_000, 2, 2**31 - 1)
 CHECK_S: Final = 60.0
 LEAK_BLOCKS_MIN: Final = 4_000_000
 """Allocated blocks, about 250 MB, below which the oldest generation is left alone."""
+YOUNG_GARBAGE_MIN: Final = 1_000_000
+"""Objects that young collections must have freed. A heap that grows without cycles is in use."""
 
 
 class Collector:
@@ -25,6 +27,7 @@ class Collector:
     def __init__(self, call_later: Callable[[float, Callable[[], None]], object]) -> None:
         self._call_later = call_later
         self._blocks_max = LEAK_BLOCKS_MIN
+        self._garbage_max = YOUNG_GARBAGE_MIN
 
     def start(self) -> None:
         """Exempt what startup has created from later collections, and start watching the heap."""
@@ -34,8 +37,10 @@ class Collector:
         self._call_later(CHECK_S, self.check)
 
     def check(self) -> None:
-        """Collect everything if the heap is large and has doubled since that was last done."""
-        if sys.getallocatedblocks() >= self._blocks_max:
+        """Collect everything if a leak has become likely since that was last done."""
+        garbage = sum(generation["collected"] for generation in gc.get_stats()[:-1])
+        if garbage >= self._garbage_max and sys.getallocatedblocks() >= self._blocks_max:
             gc.collect()
+            self._garbage_max = garbage + YOUNG_GARBAGE_MIN
             self._blocks_max = max(LEAK_BLOCKS_MIN, 2 * sys.getallocatedblocks())
         self._call_later(CHECK_S, self.check)

@@ -5,15 +5,18 @@ from __future__ import annotations
 from coord.app import collector
 
 
-def test_a_full_collection_needs_a_large_heap_that_has_doubled(monkeypatch):
+def test_a_full_collection_needs_cycles_and_a_large_heap_that_has_doubled(monkeypatch):
     """It ran after every 20,000 connections, and took 145 ms with 10,000 sessions."""
-    blocks, collected, checks = [0], [], []
-    monkeypatch.setattr(collector.sys, "getallocatedblocks", lambda: blocks[0])
-    monkeypatch.setattr(collector.gc, "collect", lambda: collected.append(blocks[0]))
+    heap, collected, checks = [(0, 0)], [], []
+    monkeypatch.setattr(collector.sys, "getallocatedblocks", lambda: heap[-1][0])
+    monkeypatch.setattr(collector.gc, "get_stats", lambda: [{"collected": heap[-1][1]}, {}])
+    monkeypatch.setattr(collector.gc, "collect", lambda: collected.append(heap[-1]))
     collector.Collector(lambda _delay_s, check: checks.append(check)).check()
-    least = collector.LEAK_BLOCKS_MIN
+    large, many = collector.LEAK_BLOCKS_MIN, collector.YOUNG_GARBAGE_MIN
+    leaks = [(large, many), (2 * large, 2 * many)]
 
-    for blocks[0] in (least - 1, least, 2 * least - 1, 2 * least):
+    for state in ((large, 0), (large - 1, many), leaks[0], (large, 2 * many), leaks[1]):
+        heap.append(state)
         checks.pop()()
 
-    assert collected == [least, 2 * least]
+    assert collected == leaks
