@@ -36,7 +36,7 @@ from coord.store.log.log_records import Identity
 from coord.store.log.raft_log import RaftLog, format_records
 from coord.store.log.redo_environment import open_log
 from coord.store.recovery.snapshot_store import SnapshotStore
-from coord.store.recovery.space import ReserveFile, SpaceGuard, free_bytes_of
+from coord.store.recovery.space import ReserveFile, SpaceGuard, free_bytes_of, snapshot_bytes_in
 from coord.store.recovery.tree_recovery import TreeKeeper
 from coord.store.recovery.trust import read_boot_id
 from coord.store.store import MemberStore, StoreOptions
@@ -112,6 +112,7 @@ def open_member_store(
         lambda: keeper.machine.data_bytes,
         options.quota_bytes,
         lambda: keeper.env.unflushed_bytes,
+        snapshot_bytes_in(directory / SNAPSHOTS),
     )
     return MemberStore(
         log,
