@@ -83,11 +83,6 @@ def entry_of(write: bytes, session: int, generation: int, seq: int, number: int)
     return _pack((WRITE_PART, *head, number, memoryview(write)[at : at + WRITE_PART_BYTES]))
 
 
-def entries_of(write: bytes, session: int, generation: int, seq: int) -> list[bytes]:
-    """All of those entries."""
-    return [entry_of(write, session, generation, seq, n) for n in range(entry_count(write))]
-
-
 def open_session(timeout_ms: int, secret_hash: bytes, address: str, client: str) -> bytes:
     """Create a session; its id becomes the index of this entry. Result body: (secret_hash,)."""
     return _pack((OPEN_SESSION, 0, 0, 0, 0, None, timeout_ms, secret_hash, address, client))

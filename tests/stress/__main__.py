@@ -22,6 +22,7 @@ import traceback
 from pathlib import Path
 
 from coord_client.errors import CoordError
+from tests.stress import watch_cases  # noqa: F401 (registers its cases)
 from tests.stress.cases import CASES
 from tests.stress.world import Result, World, running_cluster
 

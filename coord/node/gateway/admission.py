@@ -2,6 +2,8 @@
 
 The log is first in, first out, so a small write waits for all that were accepted before it. Large
 writes and long pipelines therefore take turns at a window that is much smaller than the limits.
+Large writes also wait here for a flush of the tree. Otherwise apply would have to stop for it, and
+with it every write.
 
 At the limits a native client gets an error and retries. ZooKeeper's protocol has no such error, so
 those connections wait in the same line.
@@ -14,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model import requests as rq
 from coord.model.errors import CoordError, NoSpaceError, OverloadedError
 from coord.model.limits import (
+    COMMAND_BYTES_MAX,
     KIB,
     NODE_BYTES_IN_FLIGHT_MAX,
     NODE_WRITES_IN_FLIGHT_MAX,
@@ -26,6 +29,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from coord.node.gateway.connection import Connection
+    from coord.node.gateway.part_sender import PartSender
+    from coord.node.ports import Scheduler
+    from coord.store.store import MemberStore
 
 _DELETES: Final = frozenset({rq.Delete, rq.Close})
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
@@ -36,8 +42,11 @@ WINDOW_BYTES: Final = 512 * KIB
 """With this much in flight, about 20 ms of work, only light writes are accepted at once."""
 OPERATION_BYTES: Final = 512
 """What an operation counts in the window besides its size."""
+EPHEMERAL_OPERATIONS: Final = 2
+"""The work of deleting an ephemeral znode at the end of its session."""
 LIGHT_IN_FLIGHT_MAX: Final = 8
 LIGHT_BYTES_MAX: Final = 16 * KIB
+_LIGHT_DATA_BYTES_MAX: Final = LIGHT_BYTES_MAX - OPERATION_BYTES
 READ_IN_LINE_MAX: Final = 16
 """Native connections in line whose sockets are still read, so that their heartbeats arrive."""
 _WINDOW_FULL: Final = OverloadedError("this server is busy with large writes; retry later")
@@ -49,14 +58,30 @@ class Admission:
     Invariant: every connection in line is paused (``Pause.ADMISSION``).
     """
 
-    def __init__(self, *_collaborators: object) -> None:
+    def __init__(
+        self,
+        store: MemberStore,
+        scheduler: Scheduler,
+        parts: PartSender,
+        release: Callable[[Connection, Pause], None],
+    ) -> None:
+        self._store = store
+        self._scheduler = scheduler
+        self._parts = parts
+        self._release = release
+        self._flushes = -1
+        """The tree's flushes when the last large write was accepted."""
+        self._is_turn_due = False
+        self._ended: Connection | None = None
+        """The connection that ended last. The gateway may still submit its queued writes."""
         self.writes_in_flight = 0
         self.bytes_in_flight = 0
         self.has_space = True
         """As of the last tick; the reserve is far more than one tick can write."""
         self.cluster_has_space = True
         """As the leader said last: what this node takes on, all members must write."""
-        self._line: dict[Connection, None] = {}
+        self._line: dict[Connection, bool] = {}
+        """With whether the connection's next write is large."""
         self._transactions: list[tuple[Connection, int, int]] = []
         """(connection, seq, operations) of the transactions in flight."""
         self._operations = 0
@@ -64,6 +89,11 @@ class Admission:
     def _is_window_full(self) -> bool:
         operations = self.writes_in_flight + self._operations
         return self.bytes_in_flight + OPERATION_BYTES * operations >= WINDOW_BYTES
+
+    def _awaits_flush(self) -> bool:
+        """At least one large write passes per flush: small writes can keep flushes going."""
+        machine = self._store.machine
+        return machine.folds == self._flushes and machine.has_fold_work()
 
     def is_full(self) -> bool:
         """No more user writes for now."""
@@ -74,8 +104,10 @@ class Admission:
 
     def refusal(self, conn: Connection, request: Any, seq: int) -> CoordError | None:
         """Refusals that leave the seq unused: the client may send it again."""
+        if self.bytes_in_flight > COMMAND_BYTES_MAX and self._parts.is_sending(conn):
+            return _WINDOW_FULL
         if type(request) is rq.Close:
-            return None
+            return self._close_refusal(conn, seq)
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
             return OverloadedError("this server has 20,000 writes in flight; retry later")
         if self.bytes_in_flight >= NODE_BYTES_IN_FLIGHT_MAX:
@@ -93,12 +125,35 @@ class Admission:
                 "disk space or the data quota is nearly exhausted on this server or on too many"
                 " others; delete znodes or free disk space, and writes resume automatically"
             )
-        if self._is_window_full() and not _is_light(conn, request):
+        if _is_large(request):
+            if not self._accepts_large():
+                return _WINDOW_FULL
+        elif len(conn.in_flight) >= LIGHT_IN_FLIGHT_MAX and self._is_window_full():
             return _WINDOW_FULL
         if type(request) is rq.Multi:
-            self._transactions.append((conn, seq, len(request.operations)))
-            self._operations += len(request.operations)
+            self._count(conn, seq, len(request.operations))
         return None
+
+    def _close_refusal(self, conn: Connection, seq: int) -> CoordError | None:
+        """Closing a session deletes its ephemeral znodes, so it can be a large write. It does not
+        wait if its connection has ended, because it would then be dropped."""
+        row = self._store.machine.sessions.get(conn.session)
+        operations = EPHEMERAL_OPERATIONS * row.ephemerals if row else 0
+        if OPERATION_BYTES * operations > LIGHT_BYTES_MAX and conn is not self._ended:
+            if not self._accepts_large():
+                return _WINDOW_FULL
+            self._count(conn, seq, operations)
+        return None
+
+    def _accepts_large(self) -> bool:
+        if self._is_window_full() or self._awaits_flush():
+            return False
+        self._flushes = self._store.machine.folds
+        return True
+
+    def _count(self, conn: Connection, seq: int, operations: int) -> None:
+        self._transactions.append((conn, seq, operations))
+        self._operations += operations
 
     @staticmethod
     def queues(conn: Connection, refusal: CoordError) -> bool:
@@ -109,6 +164,8 @@ class Admission:
 
     def forget(self, conn: Connection) -> None:
         """The connection has ended: nobody waits for its writes."""
+        self._ended = conn
+        self._parts.finish(conn)
         self.writes_in_flight -= len(conn.in_flight)
         self.bytes_in_flight -= sum(len(command) for _, _, command in conn.in_flight)
         conn.in_flight.clear()
@@ -122,16 +179,37 @@ class Admission:
         conn.pause(Pause.ADMISSION)
         if conn.is_zookeeper or len(self._line) >= READ_IN_LINE_MAX:
             conn.stop_reading()
-        self._line[conn] = None
+        request = conn.waiting[0].request
+        self._line[conn] = type(request) is rq.Close or _is_large(request)
+        self._store.machine.on_flushed = self._request_turn
 
     def admit(self, release: Callable[[Connection, Pause], None]) -> None:
         """Let connections go on while there is room, first come first served."""
         if self._transactions:
             self._forget_applied()
+        if self._line:
+            self._admit(release, is_own_turn=False)
+
+    def _admit(self, release: Callable[[Connection, Pause], None], *, is_own_turn: bool) -> None:
         while self._line and not self.is_full() and not self._is_window_full():
-            conn = next(iter(self._line))
+            conn, is_large = next(iter(self._line.items()))
+            if is_large and self._awaits_flush():
+                return
+            if is_large and not is_own_turn:
+                # Encoding it must not add to the iteration that has published a large batch.
+                self._request_turn()
+                return
             del self._line[conn]
             release(conn, Pause.ADMISSION)
+
+    def _request_turn(self) -> None:
+        if self._line and not self._is_turn_due:
+            self._is_turn_due = True
+            self._scheduler.call_soon(self._turn)
+
+    def _turn(self) -> None:
+        self._is_turn_due = False
+        self._admit(self._release, is_own_turn=True)
 
     def _forget_applied(self) -> None:
         self._transactions = [
@@ -146,13 +224,14 @@ class Admission:
         return (conn for conn in self._line if conn.paused)
 
 
-def _is_light(conn: Connection, request: Any) -> bool:
-    """Whether a write is small and its session has few others in flight."""
-    if len(conn.in_flight) >= LIGHT_IN_FLIGHT_MAX:
-        return False
-    operations = request.operations if type(request) is rq.Multi else (request,)
-    size = sum(OPERATION_BYTES + len(getattr(each, "data", None) or b"") for each in operations)
-    return size <= LIGHT_BYTES_MAX
+def _is_large(request: Any) -> bool:
+    kind = type(request)
+    if kind is not rq.Multi:
+        return (kind is rq.Set or kind is rq.Create) and len(request.data) > _LIGHT_DATA_BYTES_MAX
+    size = OPERATION_BYTES * len(request.operations)
+    if size <= LIGHT_BYTES_MAX:
+        size += sum([len(getattr(each, "data", None) or b"") for each in request.operations])
+    return size > LIGHT_BYTES_MAX
 
 
 def _frees(request: Any) -> bool:

@@ -1,0 +1,180 @@
+"""Large writes are admitted, sent and applied in steps, so that a small write waits little."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import commands
+from coord.model import requests as rq
+from coord.model.errors import CorruptionError
+from coord.model.limits import MIB, WRITE_PART_BYTES
+from coord.node.gateway import quota_counts
+from coord.node.gateway.part_sender import PARTS_AHEAD
+from coord.store.apply import long_commands, quotas
+from coord.store.tables import write_behind
+from tests.node import zookeeper as zk
+from tests.node.gateway.test_time_slices import MEGABYTE, growth, iterate, write
+from tests.node.single import Single, create, get, put
+
+pytestmark = pytest.mark.uncompiled
+VALUE = bytes(range(256)) * (5 * MIB // 256)
+CLOSE = zk.Request(-11, b"")
+
+
+def roomy_client(single):
+    """A ZooKeeper client of a server with a raised request limit."""
+    peer = zk.zoo(single)
+    peer._codec._max = 20 * MIB
+    return peer
+
+
+def test_a_small_write_passes_the_parts_of_a_large_one():
+    """All parts entered the log at once, and every other write waited for them."""
+    single = Single(feature_level=2)
+    large, small = roomy_client(single), single.client()
+    start = small.call(create("/a")).revision
+    first, second = large.send(zk.put("/a", VALUE), zk.put("/a", b"last"))
+
+    (xid,) = small.send(create("/b"))
+    steps = growth(single, single.store.log.written_bytes)
+
+    assert max(steps) < (PARTS_AHEAD + 1) * WRITE_PART_BYTES
+    assert small.reply(xid).revision == start + PARTS_AHEAD + 1
+    assert (large.reply(first).err, large.reply(second).err) == (0, 0)
+    assert small.call(get("/a")).body[0] == b"last"
+    assert single.node.forwarder.resends == 0
+
+
+def test_lost_parts_are_sent_again():
+    """The remaining parts follow them."""
+    single = Single(feature_level=2)
+    peer = roomy_client(single)
+    peer.ok(zk.create("/a"))
+    (xid,) = peer.send(zk.put("/a", VALUE))
+    single.node.forwarder.commands.clear()
+
+    single.pass_ms(3_000)
+
+    assert peer.reply(xid).err == 0
+    assert single.store.reader().get("/a")[0] == VALUE
+
+
+def test_a_client_may_hang_up_behind_a_large_write_and_a_close():
+    """Both take effect, so its ephemeral znodes do not wait for the session to expire."""
+    single = Single(feature_level=2)
+    peer = roomy_client(single)
+    peer.ok(zk.create("/a"))
+    peer.ok(zk.multi(*(zk.create(f"/a/{n}", flags=1) for n in range(100))))
+    peer.send(zk.put("/a", VALUE), CLOSE)
+
+    single.node.gateway.lost(peer.conn)
+    single.run()
+
+    assert single.store.reader().get("/a")[0] == VALUE
+    assert single.store.machine.sessions.get(peer.conn.session) is None
+
+
+def test_sessions_with_many_ephemerals_close_one_at_a_time():
+    """A small write waited for all of them."""
+    single = Single(feature_level=2)
+    peers, small = [zk.zoo(single) for _ in range(3)], single.client()
+    for number, peer in enumerate(peers):
+        peer.ok(zk.multi(*(zk.create(f"/{number}-{n}", flags=1) for n in range(600))))
+    start = single.store.machine.applied_index
+    for peer in peers:
+        peer.send(CLOSE)
+
+    assert small.call(create("/a")).revision == start + 2
+    assert list(single.store.machine.sessions.rows) == [small.conn.session]
+
+
+def test_a_large_write_waits_for_a_flush_and_a_small_one_does_not():
+    """Apply stopped for the flush instead, with every write behind it."""
+    single = Single(feature_level=2)
+    large, small = single.client(), single.client()
+    write(large, *(create(f"/{n}") for n in range(1_000)))
+    single.store.machine.begin_fold()
+    (waiting,), (passing,) = large.send(put("/0", MEGABYTE)), small.send(put("/1", b"x"))
+    assert single.node.gateway.admission.writes_in_flight == 1
+
+    single.run()
+
+    assert small.reply(passing).revision < large.reply(waiting).revision
+
+
+def test_a_snapshot_on_request_flushes_in_steps(monkeypatch):
+    """It holds every write that was applied before the request."""
+    single = Single(feature_level=2)
+    peer = single.client()
+    write(peer, *(create(f"/{n}", bytes(500)) for n in range(1_000)))
+    index, taken = single.store.machine.applied_index, []
+    sealed, crc32 = [], write_behind.crc32
+    monkeypatch.setattr(write_behind, "crc32", lambda *it: (sealed.append(1), crc32(*it))[1])
+
+    assert single.node.housekeeping.take_snapshot(taken.append)
+    assert not single.node.housekeeping.take_snapshot(taken.append)
+    assert not sealed
+    steps = growth(single, lambda: len(sealed) // 2)
+
+    assert max(steps) <= write_behind.STEP_RECORDS < sum(steps)
+    assert [it.index for it in taken] == [index]
+
+
+def test_a_long_transaction_is_decoded_in_steps():
+    """A truncated one is corruption, not a shorter transaction."""
+    count = 3 * long_commands.DECODED_AT_ONCE + 1
+    request = rq.Multi(tuple(create(f"/{n}", b"abc") for n in range(count)))
+    payload = commands.STAMP.pack(1, 2) + commands.encode_write(request, 7, 1, 2, 1, None)
+    steps = long_commands.decode_in_steps(payload)
+
+    for _ in range(4):
+        next(steps)
+    with pytest.raises(StopIteration) as end:
+        next(steps)
+
+    assert end.value.value == commands.decode(payload)
+    with pytest.raises(CorruptionError):
+        list(long_commands.decode_in_steps(payload[:-5]))
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_writes_continue_while_a_quota_counts_its_subtree(in_transaction, monkeypatch):
+    """Apply stopped for the scan, for seconds with a million znodes. The count includes them."""
+    monkeypatch.setattr(quotas, "COUNTED_AT_ONCE", 10)
+    monkeypatch.setattr(quota_counts, "SMALL_TREE_BYTES", 0)
+    monkeypatch.setattr(quotas, "measure_ahead", None)
+    single = Single(feature_level=2)
+    owner, other = single.client(), single.client()
+    write(owner, create("/d", b"1"), *(create(f"/d/{n}", b"abc") for n in range(300)))
+    write(owner, create("/zookeeper/quota/d"), create("/dd"))
+    stats, counts = create("/zookeeper/quota/d/zookeeper_stats"), single.store.machine.counts
+    (xid,) = owner.send(rq.Multi((put("/d", b""), stats)) if in_transaction else stats)
+    while not counts.has_work:
+        assert iterate(single)
+
+    changes = (rq.Delete("/d/0", -1), put("/d/99", bytes(2_003)), create("/d/1/a", b"xy"))
+    (passing,) = other.send(rq.Multi((*changes, put("/dd", b"outside"))))
+    while other.reply(passing) is None:
+        assert iterate(single)
+    assert not counts.is_complete(stats.path)
+    single.pass_ms(100)
+
+    assert owner.reply(xid).code == 0
+    assert owner.call(get(stats.path)).body[0] == b"count=301,bytes=%d" % (2_900 - in_transaction)
+    assert not counts.by_path
+    assert not single.store.tree.pins
+
+
+def test_a_quota_is_created_although_its_announcement_was_lost(monkeypatch):
+    """Apply then counts the subtree itself."""
+    monkeypatch.setattr(quota_counts, "SMALL_TREE_BYTES", 0)
+    single = Single(feature_level=2)
+    peer = single.client()
+    write(peer, create("/d", b"abc"), create("/zookeeper/quota/d"))
+    monkeypatch.setattr(single.node.forwarder, "forward", lambda _command: None)
+    stats = create("/zookeeper/quota/d/zookeeper_stats")
+    peer.send(stats)
+
+    single.pass_ms(2 * quota_counts.START_MS_MAX)
+
+    assert peer.call(get(stats.path)).body[0] == b"count=1,bytes=3"
