@@ -263,6 +263,7 @@ def settings_of(config: Config, store: MemberStore) -> NodeSettings:
         reconfig=config.zookeeper.reconfig,
         read_only=config.zookeeper.read_only,
         auth_required=config.auth.required,
+        multi_bytes_max=config.limits.multi_bytes_max,
         sessions_max=config.limits.sessions_max,
         ephemerals_per_session_max=config.limits.ephemerals_per_session_max,
         watches_per_connection_max=config.limits.watches_per_connection_max,

@@ -188,7 +188,7 @@ class Node:
             self.rounds,
             self.streams,
             (
-                Questions(self.reads, turns),
+                Questions(self.reads, turns, self.settings.multi_bytes_max),
                 WatchRequests(self.registry, self.reads, turns),
                 SaslLogins(self.logins, random_bytes),
                 Reconfigurer(
@@ -207,6 +207,7 @@ class Node:
             turns,
             self.logins,
             offers_read_only=self.settings.read_only,
+            multi_bytes_max=self.settings.multi_bytes_max,
             ephemerals_max=self.settings.ephemerals_per_session_max,
         )
         turns.gateway = gateway

@@ -12,6 +12,7 @@ from coord.model.limits import (
     SESSION_TIMEOUT_MS_MIN,
     SESSIONS_MAX,
     TICK_MS,
+    TXN_HISTORY_BYTES_MAX,
     WATCH_BYTES_MAX,
     WATCHES_PER_CONNECTION_MAX,
 )
@@ -46,6 +47,7 @@ class NodeSettings:
     """ZooKeeper clients may change the membership."""
     read_only: bool = False
     """Without a leader, sessions that allow it are served reads of the last applied state."""
+    multi_bytes_max: int = TXN_HISTORY_BYTES_MAX
     sessions_max: int = SESSIONS_MAX
     ephemerals_per_session_max: int = EPHEMERALS_PER_SESSION_MAX
     watches_per_connection_max: int = WATCHES_PER_CONNECTION_MAX
