@@ -354,6 +354,8 @@ class Application:
             on_closed=self._on_connection_closed,
             serves_zookeeper=zookeeper.enabled,
             request_bytes_max=zookeeper.request_bytes_max,
+            input_bytes_max=limits.input_bytes_max,
+            output_bytes_max=limits.output_bytes_max,
         )
         diagnostics.attach(self._config, node, listener)
         if zookeeper.words:
