@@ -143,6 +143,7 @@ class Inspector:
             "sessions": [len(sessions), settings.sessions_max],
             "ephemerals": [ephemerals, settings.ephemerals_per_session_max],
             "watches": [watches, settings.watches_per_connection_max],
+            "watch_bytes": [node.registry.used_bytes, settings.watch_bytes_max],
         }
 
     # --- coord top ------------------------------------------------------------------------------

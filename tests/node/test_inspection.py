@@ -107,13 +107,16 @@ def test_a_long_path_is_shortened():
 def test_diagnostics_report_usage_and_forget_old_refusals():
     """A limit that was hit once must not fail every later coord doctor."""
     single = Single(sessions_max=1)
-    single.client().call(create("/a")._replace(mode=1))
+    client = single.client()
+    client.call(create("/a")._replace(mode=1))
+    client.call(get("/a", watch=True))
     refused, watcher = Peer(single), Peer(single)
     assert refused.connect().code != 0
 
     report = _report(watcher, rq.DIAGNOSTICS)
     assert report["usage"]["sessions"] == [1, 1]
-    assert report["usage"]["ephemerals"][0] == 1
+    assert report["usage"]["ephemerals"][0] == report["usage"]["watches"][0] == 1
+    assert report["usage"]["watch_bytes"][0] > 0
     assert report["limit_hits"] == {"sessions": 1}
     single.node.inspector.take_baseline()
     assert _report(watcher, rq.DIAGNOSTICS)["limit_hits"] == {"sessions": 1}

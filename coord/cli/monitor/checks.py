@@ -40,6 +40,9 @@ _LIMITS: Final = {
 _SETTING_OF_HIT: Final = {name: key for name, (_, key) in _LIMITS.items()} | {
     "connections": "limits.connections_max or limits.connections_per_address_max",
     "request_bytes": "zookeeper.request_bytes_max",
+    "multi_bytes": "limits.multi_bytes_max",
+    "input_bytes": "limits.input_bytes_max",
+    "output_bytes": "limits.output_bytes_max",
 }
 
 
