@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import json
 import logging
 import os
@@ -23,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import coord
 from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, wiring, words
+from coord.app.collector import Collector
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
 from coord.app.parts import Parts
@@ -57,10 +57,6 @@ POLL_S: Final = 0.01
 FIRST_ELECTION_WITHIN_S: Final = 0.3
 SWITCH_INTERVAL_S: Final = 0.0005
 """The log's writer thread needs the interpreter for microseconds at a time; let it have it soon."""
-GC_THRESHOLDS: Final = (20_000, 20, 1_000_000)
-"""The oldest generation is never collected by itself: 77 ms with 200,000 watches."""
-CLOSED_PER_COLLECTION: Final = 20_000
-"""Connections closed between two collections of everything, so that cycles do not pile up."""
 SPARE_DESCRIPTORS: Final = 512
 _NOT_ACCEPTED: Final = "socket.accept()"
 """How asyncio begins to tell that it lacks descriptors or memory for a connection, and that it will
@@ -173,7 +169,6 @@ class Application:
         self._parent_ended = False
         self._deadline = threading.Timer(STOP_WITHIN_S, self._on_stop_overdue)
         self._deadline.daemon = True
-        self._closed_connections = 0
         self._tracking_joins: asyncio.Task[None] | None = None
 
     async def live(
@@ -351,7 +346,6 @@ class Application:
             connections_max=limits.connections_max,
             per_address_max=limits.connections_per_address_max,
             before_input=transport.before_input,
-            on_closed=self._on_connection_closed,
             serves_zookeeper=zookeeper.enabled,
             request_bytes_max=zookeeper.request_bytes_max,
             input_bytes_max=limits.input_bytes_max,
@@ -379,7 +373,7 @@ class Application:
         is_current = node.store.machine.applied_term == node.raft.term
         if node.raft.leader and is_current and node.has_joined:
             self._announce(node)
-            _settle_memory()
+            Collector(loop.call_later).start()
         else:
             loop.call_later(POLL_S, self._watch_readiness, loop, node)
 
@@ -403,11 +397,6 @@ class Application:
             loop.call_later(self._notifier.watchdog_s, self._feed_watchdog, loop)
 
     # --- while it runs ----------------------------------------------------------------------------
-
-    def _on_connection_closed(self) -> None:
-        self._closed_connections += 1
-        if self._closed_connections % CLOSED_PER_COLLECTION == 0:
-            gc.collect()
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._stop_asked.is_set():
@@ -512,10 +501,3 @@ async def _listening(start: Awaitable[None], address: str, purpose: str) -> None
         await start
     except OSError as error:
         raise binding.explained(error, address, purpose) from error
-
-
-def _settle_memory() -> None:
-    """What was made for good is not looked at by the collector again."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
