@@ -165,7 +165,7 @@ def test_a_node_is_announced_once_the_others_count_on_it(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """A supervisor that waits for that before it stops the next node leaves a majority."""
-    monkeypatch.setattr("coord.app.application._settle_memory", lambda: None)
+    monkeypatch.setattr("coord.app.collector.Collector.start", lambda _self: None)
     single, loop = Single(), asyncio.new_event_loop()
     listed = Membership((replace(single.membership.members[0], role=role),))
     monkeypatch.setattr(type(single.node.raft), "membership", listed)
