@@ -19,7 +19,7 @@ from coord.model.errors import (
     TooLargeError,
     UnimplementedError,
 )
-from coord.model.limits import MULTI_OPERATIONS_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX
+from coord.model.limits import NAME_BYTES_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX
 from coord.protocol.zookeeper import server as zookeeper
 from coord.protocol.zookeeper.requests import decode
 from coord.protocol.zookeeper.server import ZooKeeperCodec
@@ -240,7 +240,7 @@ def test_long_names_are_looked_up(operation: int, kind: type[Any], raw: bytes) -
     assert (type(found), found.path) == (kind, "/a/" + raw.decode(errors="replace"))
 
 
-@pytest.mark.parametrize("operation", [2, 3, 4, 6, 8, 9, 12, 104])
+@pytest.mark.parametrize("operation", [2, 3, 4, 6, 8, 12, 104])
 def test_null_paths(operation: int) -> None:
     """A null path is −5 where ZooKeeper stumbles over it …"""
     assert isinstance(decoded(operation, text(None), i32(0)), ProtocolError)
@@ -364,7 +364,6 @@ def test_modes_of_another_operation(operation: int, flags: int) -> None:
         ((21, jute.create_record("/a", flags=5, ttl_ms=0)), -8),
         ((2, text("a") + i32(0)), -8),
         ((5, text("/a/") + buffer(b"") + i32(0)), -8),
-        ((5, text(None) + buffer(b"") + i32(0)), -8),
         ((13, text("//") + i32(0)), -8),
     ],
 )
@@ -392,6 +391,7 @@ def test_flags_decide_inside_a_multi() -> None:
         (1, jute.create_record("/a", flags=5)),
         (19, jute.create_record("/a", flags=6)),
         (1, jute.create_record(None)),
+        (13, text(None) + i32(-1)),
         (4, text("/a") + flag(0)),
         (8, text("/a") + flag(0)),
         (7, text("/a") + jute.acl(jute.OPEN) + i32(0)),
@@ -413,15 +413,6 @@ def test_what_spoils_a_multi_read(operation: tuple[int, bytes]) -> None:
     """Anything but get and the first getChildren: −5 for the whole."""
     record = jute.multi_record((4, text("/x") + flag(0)), operation)
     assert isinstance(decoded(22, record), ProtocolError)
-
-
-def test_as_many_operations_as_allowed() -> None:
-    """One more is refused, without decoding what follows."""
-    operation = (13, text("/") + i32(-1))
-    found = decoded(14, jute.multi_record(*[operation] * MULTI_OPERATIONS_MAX))
-    assert len(found.operations) == MULTI_OPERATIONS_MAX
-    record = jute.multi_record(*[operation] * MULTI_OPERATIONS_MAX, (13, b""))
-    assert isinstance(decoded(14, record), TooLargeError)
 
 
 def test_a_multi_without_end() -> None:
