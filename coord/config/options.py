@@ -403,7 +403,7 @@ _ALL: Final = (
         "storage.reserve_bytes",
         _size(1 * MIB, 64 * GIB),
         limits.SPACE_RESERVE_BYTES,
-        "Minimum free disk space. Below it, writes other than deletes are refused.",
+        "Disk space to keep free besides room for a snapshot. Below it, only deletes are accepted.",
         parsers.show_bytes,
     ),
     Option(
