@@ -141,7 +141,9 @@ class Coord:
         directory: Path,
         reap_interval_ms: int = NO_REAPING_MS,
         request_bytes_max: int = REQUEST_BYTES_MAX,
+        flags: tuple[str, ...] = (),
     ) -> None:
+        self._flags = flags
         self._request_bytes_max = request_bytes_max
         self.name = "coord"
         self._reap_interval_ms = reap_interval_ms
@@ -157,6 +159,7 @@ class Coord:
             f"tree.reap_interval_ms={self._reap_interval_ms}",
             "--set",
             f"zookeeper.request_bytes_max={self._request_bytes_max}",
+            *self._flags,
             environment={"COORD_ZOOKEEPER_SUPER_DIGEST": SUPER_DIGEST},
         )
         self._node.wait_ready()

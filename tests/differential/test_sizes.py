@@ -19,6 +19,12 @@ pytestmark = [
     pytest.mark.timeout(300),
 ]
 CLOSED = "closed"
+PATIENT = (
+    "--set=raft.election_timeout_ms_max=4s",
+    "--set=raft.stuck_commit_ms=8s",
+    "--set=sessions.timeout_ms_min=4s",
+)
+"""A server closes its connections after a stall of 1.5 election timeouts, as on a busy machine."""
 
 
 def _create(path, data="", acl=OPEN_ACL, flags=0):
@@ -176,7 +182,7 @@ def test_raised_request_limit(tmp_path):
     raised = {"request_bytes_max": 17 * limits.MIB}
     with (
         ZooKeeper(tmp_path / "zk", **raised) as first,
-        Coord(tmp_path / "coord", **raised) as second,
+        Coord(tmp_path / "coord", flags=PATIENT, **raised) as second,
     ):
         addresses = first.address, second.address
         for size in (limits.MIB + 1, limits.COMMAND_BYTES_MAX, limits.VALUE_BYTES_MAX):

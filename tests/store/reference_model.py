@@ -121,6 +121,7 @@ class ReferenceModel:
         self.sessions: dict[int, ModelSession] = {}
         self.ended: dict[int, ModelSession] = {}
         self.changes: list[tuple[Change, int, bytes | None]] = []
+        self.level = 1
         self.index = 0
         self.wall_ms = 0
         self.log_ms = 0
@@ -161,7 +162,7 @@ class ReferenceModel:
             commands.EXPIRE_SESSION: self._expire,
             commands.END_ALL_SESSIONS: self._end_all,
             commands.REAP_NODE: self._reap,
-            commands.RAISE_FEATURE_LEVEL: lambda _, __, level: (0, 0, 0, 0, (level,)),
+            commands.RAISE_FEATURE_LEVEL: lambda _, __, level: self._raise_level(level),
         }
         outcome: tuple[int, int, int, int, Body]
         if kind in handlers:
@@ -513,11 +514,15 @@ class ReferenceModel:
         if wanted not in (-1, actual):
             raise BadVersionError
 
-    @staticmethod
-    def _acl(acl: Any) -> tuple[tuple[int, str, str], ...]:
+    def _raise_level(self, level: int) -> tuple[Any, ...]:
+        self.level = level
+        return 0, 0, 0, 0, (level,)
+
+    def _acl(self, acl: Any) -> tuple[tuple[int, str, str], ...]:
         if not acl:
             raise InvalidAclError
-        return tuple(dict.fromkeys((perms, scheme, name) for perms, scheme, name in acl))
+        entries = [(perms, scheme, name) for perms, scheme, name in acl]
+        return tuple(entries if self.level >= 2 else dict.fromkeys(entries))
 
     @staticmethod
     def _packed_acl(node: ModelNode | None) -> bytes:

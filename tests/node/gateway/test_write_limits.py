@@ -168,7 +168,8 @@ def test_a_path_or_an_acl_above_64_kib(name, acl):
     for value in (bytes(5_000), b"three"):
         peer.ok(put(path, value))
         assert native.call(rq.Get(path, False, 1)).body[0] == value
-    peer.ok(multi(create(QUOTA), create(f"{QUOTA}/zookeeper_stats")))
+    peer.send(multi(create(QUOTA), create(f"{QUOTA}/zookeeper_stats")))
+    single.pass_ms(100)  # A large tree is counted in the background first.
     assert b"count=3,bytes=8" in peer.ok(get(f"{QUOTA}/zookeeper_stats")).body
     for other in (LARGE_ACL, jute.OPEN, acl):
         peer.ok(set_acl(path, other))
