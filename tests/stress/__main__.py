@@ -28,7 +28,7 @@ from tests.stress.world import Result, World, running_cluster
 
 SIZES = ("usual", "tenfold", "limit")
 CASE_S_MAX = 900
-ROW = "{:<14} {:>9} {:>8} {:>9} {:>9} {:>7} {:>9}  {}"
+ROW = "{:<14} {:>9} {:>8} {:>9} {:>9} {:>7} {:>7} {:>9}  {}"
 
 
 def _parser():
@@ -71,7 +71,7 @@ def _show(result, options):
         return
     figures = (f"{result.seconds:.1f}", result.elections, round(result.slice_ms))
     verdict = "FAILED: " + ", ".join(failures) if failures else "ok"
-    more = (round(result.p99_ms), result.heap_mib, verdict)
+    more = (round(result.p99_ms), round(result.max_ms), result.heap_mib, verdict)
     print(ROW.format(result.case, result.size, *figures, *more), flush=True)
     for stack, cpu_ms in result.stacks:
         print(f"    {cpu_ms:>3} ms {stack}", flush=True)
@@ -89,8 +89,8 @@ def main():
     _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     if not options.json:
-        head = ("case", "size", "seconds", "elections", "slice ms", "p99 ms", "heap MiB", "")
-        print(ROW.format(*head), flush=True)
+        head = ("case", "size", "seconds", "elections", "slice ms", "p99 ms", "max ms", "heap MiB")
+        print(ROW.format(*head, ""), flush=True)
     failed = 0
     for name in options.cases or CASES:
         with (

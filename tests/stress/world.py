@@ -33,6 +33,8 @@ class Result:
     elections: int = 0
     slice_ms: float = 0
     p99_ms: float = 0
+    max_ms: float = 0
+    """The longest wait of a small write. In a load of about 2 s, that is also the p99."""
     heap_mib: int = 0
     errors: list[str] = field(default_factory=list)
     stacks: list = field(default_factory=list)
@@ -143,6 +145,7 @@ class World:
         latencies_ms, has_lost_session = json.loads(output)
         done = sorted(it for it in latencies_ms if it is not None)
         result.p99_ms = done[len(done) * 99 // 100] if done else 0
+        result.max_ms = max(done, default=0)
         result.errors += ["a small write failed"] * (len(done) < len(latencies_ms))
         result.errors += ["lost session"] * has_lost_session
         result.elections = await self._term() - term
