@@ -103,7 +103,7 @@ TREES: Final = (
         (0,),
         "a transaction that fails leaves nothing behind",
         _MULTI,
-        "    roll_back(undo)\n",
+        "    roll_back(undo)\n    for table, records in copies:\n        table.restore(records)\n",
         "",
         drill=True,
     ),

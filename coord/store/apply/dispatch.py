@@ -27,7 +27,7 @@ from coord.store.apply.writes import apply_write, apply_writes, operations_of
 from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
 
 
-def apply_command(run: Run, index: int, payload: bytes) -> Steps:  # noqa: C901, PLR0912
+def apply_command(run: Run, index: int, payload: bytes) -> Steps:
     """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
     a newer member may have known it, so that skipping it would make the members differ."""
     wall_ms, log_ms, fields = yield from decode_in_steps(payload)

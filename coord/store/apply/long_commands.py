@@ -1,4 +1,4 @@
-"""Decodes a long command in steps."""
+"""Recognises commands that take long to apply, and decodes them in steps."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ from typing import Any, Final
 
 import msgpack
 
-from coord.model import requests
+from coord.model import commands, requests
 from coord.model.commands import STAMP, decode
 from coord.model.errors import CorruptionError
 from coord.model.limits import KIB
+from coord.store.apply.batch import STEP_OPERATIONS, Run
 
 LONG_COMMAND_BYTES: Final = 64 * KIB
+_STEP_BYTES: Final = 32 * STEP_OPERATIONS
+"""A transaction of this size can take more than one step."""
 DECODED_AT_ONCE: Final = 2_000
 """Operations of a transaction in one step."""
 _OPERATIONS_AT: Final = 6
@@ -52,6 +55,19 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
     if len(operations) != count:
         raise CorruptionError(f"a committed entry has {len(operations)} of {count} operations")
     return fields
+
+
+def takes_long(run: Run, payload: bytes) -> bool:
+    """Whether applying a command that is no simple write takes several steps."""
+    if is_transaction(payload):
+        return len(payload) > _STEP_BYTES
+    if len(payload) > _STEP_BYTES:
+        return False
+    kind, session = decode(payload)[2][:2]
+    if kind in (commands.CLOSE_SESSION, commands.EXPIRE_SESSION):
+        row = run.sessions.get(session)
+        return row is not None and row.ephemerals > STEP_OPERATIONS
+    return bool(kind == commands.JOIN_PARTS)
 
 
 def is_transaction(payload: bytes) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from coord.model import requests
 from coord.model.errors import (
@@ -18,7 +18,9 @@ from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Outcome, Ru
 from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
+from coord.store.engine.layers import Layer
 from coord.store.tables.records import Undo, roll_back
+from coord.store.tables.write_behind import BehindTable
 
 NOT_TRIED: Final = -2
 """ZooKeeper's RuntimeInconsistency: the result of operations behind the one that failed."""
@@ -32,6 +34,8 @@ _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
     requests.GUARD: guard,
     requests.REFUSE: lambda _tree, code, reason: refuse(code, reason),
 }
+_COPIED_FROM: Final = 4
+"""Operations from which an undo log can cost more than copies."""
 _SIZED: Final = (bytes, str)
 _LIGHT_STEP: Final = 10 * STEP_OPERATIONS
 """Operations measured in one step."""
@@ -53,7 +57,9 @@ def apply_multi(
     undo = Undo()
     changes, limited, buried = len(tree.changes), tree.limited, tree.buried
     tree.counted = []
-    _watch(tree, undo)
+    copies = _copies(tree, len(operations))
+    if not copies:
+        _watch(tree, undo)
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
     changed = kept = 0
@@ -90,6 +96,8 @@ def apply_multi(
     if failure is None:
         return OK, bytes([operation[0] for operation in operations]), tuple(results)
     roll_back(undo)
+    for table, records in copies:
+        table.restore(records)
     for session, change in counted:
         run.sessions.count_ephemerals(session, -change)
     del tree.changes[changes:]
@@ -123,6 +131,16 @@ def _excess(operations: list[list[Any]], bounds: Bounds) -> Generator[None, None
     if size > bounds.txn_bytes:
         return f"{size} bytes of paths and data; at most {bounds.txn_bytes} are allowed"
     return None
+
+
+def _copies(tree: Tree, operations: int) -> list[tuple[BehindTable, Layer]]:
+    """What the batch has written so far, if copying that is cheaper than an undo log."""
+    all_ = tree.tables
+    used = (all_.nodes, all_.blobs, all_.ephemerals, all_.reap, all_.gone, all_.graves)
+    tables = cast("tuple[BehindTable, ...]", used)
+    if operations < _COPIED_FROM or sum([len(it.fresh) for it in tables]) > 16 * operations:
+        return []
+    return [(table, table.fresh.copy()) for table in tables]
 
 
 def _watch(tree: Tree, undo: Undo | None) -> None:

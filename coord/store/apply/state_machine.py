@@ -30,7 +30,7 @@ from coord.store.apply.applied import AppliedBatch, ApplyLimits
 from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Run, Steps
 from coord.store.apply.dispatch import apply_command
 from coord.store.apply.empty_tree import initialise
-from coord.store.apply.long_commands import is_transaction
+from coord.store.apply.long_commands import is_transaction, takes_long
 from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
 from coord.store.apply.retention import end_block, last_fold
@@ -238,7 +238,8 @@ class StateMachine:
 
         ``slices``: at most to the next sampled index (``cut_batch``). Nothing is visible before
         the last step. Closing the generator early applies nothing. With ``changes_max``, the batch
-        ends early at a transaction or session end that brings it to that many changes.
+        ends early at a transaction or session end that brings it to that many changes, and before
+        a long one, so that earlier results do not wait for it.
         """
         assert not self._busy, "batches are applied one after the other"
         assert not self._is_sample_due, "the fold that samples the digest here has begun"
@@ -248,8 +249,10 @@ class StateMachine:
                 run, term = self._run(txn), slices[0].term
                 for piece in slices:
                     assert piece.first == run.index + 1, "entries are applied in order"
-                    term = piece.term
-                    if (yield from self._piece(run, piece, changes_max)):
+                    is_full = yield from self._piece(run, piece, changes_max)
+                    if run.index >= piece.first:
+                        term = piece.term
+                    if is_full:
                         break
                 run.journal.write()
                 state = run.state(self._state, term)
@@ -381,6 +384,8 @@ class StateMachine:
             run.work += at - start
             if at < stop and run.tree.acl_bytes <= STEP_ACL_BYTES:
                 payload, changed = piece.payloads[at], len(run.tree.changes)
+                if changes_max and run.batch.results and takes_long(run, payload):
+                    return True
                 yield from apply_command(run, first + at, payload)
                 run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)
                 at += 1

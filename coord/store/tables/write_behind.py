@@ -114,6 +114,12 @@ class BehindTable:
         """Whether only the engine holds the record."""
         return key not in self.fresh and key not in self.dirty
 
+    def restore(self, records: Layer) -> None:
+        """Put ``fresh`` back to an earlier copy."""
+        self.fresh.clear()
+        self.fresh.update(records)
+        self.written.forget()
+
     def settle(self, folded: Changed) -> None:
         """These records are in the engine now; what has changed since stays dirty."""
         clean, dirty = self.clean, self.dirty

@@ -178,3 +178,19 @@ def test_a_quota_is_created_although_its_announcement_was_lost(monkeypatch):
     single.pass_ms(2 * quota_counts.START_MS_MAX)
 
     assert peer.call(get(stats.path)).body[0] == b"count=1,bytes=3"
+
+
+@pytest.mark.parametrize("is_close", [False, True])
+def test_a_result_does_not_wait_for_a_later_long_command(is_close):
+    """Both were applied in one batch, whose results are published together."""
+    single = Single(feature_level=2)
+    small, large = single.client(), zk.zoo(single)
+    large.ok(zk.multi(*(zk.create(f"/{n}", flags=1) for n in range(600))))
+    batches, publish = [], single.node.gateway.on_applied
+    single.node.gateway.on_applied = lambda it: (batches.append(len(it.changes)), publish(it))
+    small.send(create("/a"))
+    large.send(CLOSE if is_close else zk.multi(*(zk.put(f"/{n}", b"data") for n in range(600))))
+
+    single.run()
+
+    assert batches == [1, 600]
