@@ -25,14 +25,19 @@ log = logging.getLogger(__name__)
 
 INLINE_WORK: Final = 12_000
 """Budget for the work that is done on arrival, in one iteration."""
+CROWD_RESERVE_WORK: Final = 10_000
+"""The part of that budget which a crowd may not use."""
 TURN_WORK: Final = 4_000
-"""Budget for each of the two queues, in one iteration."""
+"""Budget for each queue, in one iteration."""
 FIRST_SLICE_WORK: Final = 200
 """Budget for the first slice of deferred work: enough for a few small requests."""
 JOB_WORK: Final = 20
 """The cost of running a job at all."""
 TURN_MS: Final = 10
 """A turn also ends after this long, in case the estimates are too low for this machine."""
+REST_MS: Final = 15
+"""After a slice this long, long jobs rest for as long. A write needs several iterations of the
+loop, and would otherwise wait for such a slice in each."""
 SLOW_SLICE_MS: Final = 100
 SLOW_LOG_INTERVAL_MS: Final = 1_000
 LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
@@ -48,6 +53,9 @@ class TimeSlices:
 
     Deferred work first gets a short slice ahead of the long jobs, as in the FQ-CoDel packet
     scheduler. A session that asks for little therefore never waits for those that ask for much.
+
+    Connections that have just opened, or were notified with many others, form a crowd: thousands of
+    them send small requests at once. They have a queue of their own, so others do not wait for it.
     """
 
     def __init__(self, scheduler: Scheduler, clock: Clock) -> None:
@@ -59,10 +67,12 @@ class TimeSlices:
         self.scheduler = scheduler
         self._clock = clock
         self._new: deque[tuple[Job, Describe]] = deque()
+        self._crowd: deque[tuple[Job, Describe]] = deque()
         self._long: deque[tuple[Job, Describe]] = deque()
         self._exclusive: tuple[Job, Describe] | None = None
         self._is_turn_due = False
         self._is_in_turn = False
+        self._is_resting = False
         self._ticked_ms = -1
         self._quiet_until_ms = 0
 
@@ -77,9 +87,10 @@ class TimeSlices:
         self._long.append((job, describe))
         self._request_turn()
 
-    def defer(self, job: Job, describe: Describe) -> None:
+    def defer(self, job: Job, describe: Describe, is_crowd: bool = False) -> None:
         """Queue work that found the budget spent. What a job leaves over counts as long."""
-        (self._long if self._is_in_turn else self._new).append((job, describe))
+        first = self._crowd if is_crowd else self._new
+        (self._long if self._is_in_turn else first).append((job, describe))
         self._request_turn()
 
     def run_alone(self, job: Job, describe: Describe) -> None:
@@ -130,16 +141,23 @@ class TimeSlices:
             self._exclusive = None
         self._is_in_turn = True
         self._serve(self._new, FIRST_SLICE_WORK)
-        self._serve(self._long, TURN_WORK)
+        self._serve(self._crowd, FIRST_SLICE_WORK)
+        if not self._is_resting and self._serve(self._long, TURN_WORK) >= REST_MS and self._long:
+            self._is_resting = True
+            self.scheduler.call_later(REST_MS, self._end_rest)
         self._is_in_turn = self._is_turn_due = False
         self.left = INLINE_WORK
-        if self._new or self._long:
+        if self._new or self._crowd or (self._long and not self._is_resting):
             self._request_turn()
 
-    def _serve(self, jobs: deque[tuple[Job, Describe]], slice_work: int) -> None:
-        """Give jobs one slice each until the queue's budget is spent."""
+    def _end_rest(self) -> None:
+        self._is_resting = False
+        self._request_turn()
+
+    def _serve(self, jobs: deque[tuple[Job, Describe]], slice_work: int) -> int:
+        """Give jobs one slice each until the queue's budget is spent. Returns the milliseconds."""
         if not jobs:
-            return
+            return 0
         room = TURN_WORK
         began_ms = now_ms = self._clock.monotonic_ms()
         for _ in range(len(jobs)):
@@ -152,4 +170,5 @@ class TimeSlices:
             before_ms, now_ms = now_ms, self._clock.monotonic_ms()
             self.report(now_ms - before_ms, describe)
             if room <= 0 or now_ms - began_ms >= TURN_MS:
-                return
+                break
+        return now_ms - began_ms

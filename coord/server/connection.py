@@ -122,6 +122,7 @@ class ClientConnection(asyncio.Protocol):
         self._transport = None
         if self._conn is not None:
             self._gateway.lost(self._conn)
+            self._conn = None  # It refers back to this object, and full collections are rare.
         if self._on_closed is not None:
             self._on_closed(self)
 

@@ -18,7 +18,7 @@ from coord.model.limits import (
 )
 from coord.model.types import NO_SESSION
 from coord.node.gateway.time_slices import describe
-from coord.node.time_slices import INLINE_WORK, TimeSlices
+from coord.node.time_slices import CROWD_RESERVE_WORK, INLINE_WORK, TimeSlices
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.buffers import UNCOUNTED_BYTES, Buffers
 from coord.server.connection import ClientConnection, Words
@@ -43,7 +43,7 @@ CLOSE_WORK: Final = 60
 class PacedConnection(ClientConnection):
     """A client connection that takes turns with the others when the server is busy.
 
-    Invariant: the socket is not read while ``_input`` waits.
+    Invariant: the socket is not read while more than one small read waits in ``_input``.
     """
 
     __slots__ = (
@@ -86,17 +86,27 @@ class PacedConnection(ClientConnection):
 
     def data_received(self, data: bytes) -> None:
         """Handle as many requests as the budget allows, and keep the rest."""
-        slices, size = self._slices, len(data)
-        if self._has_input():  # TLS may still deliver what it has decrypted.
-            self._input += data
-            self._input_waits()
-        elif size <= PIECE_BYTES_MIN and (slices.left > 0 or size <= HEARTBEAT_BYTES_MAX):
+        slices, size, conn = self._slices, len(data), self._conn
+        reserve = 0
+        if conn is None or (conn.crowd_reads and conn.traffic.received):
+            reserve = CROWD_RESERVE_WORK
+            if conn is not None and size > HEARTBEAT_BYTES_MAX:
+                conn.crowd_reads -= 1
+        if self._has_input():
+            self._hold(self._input + data)
+        elif size <= PIECE_BYTES_MIN and (slices.left > reserve or size <= HEARTBEAT_BYTES_MAX):
             ClientConnection.data_received(self, data)
             slices.charge(READ_WORK + (size + self._undecoded >> 3))
             self._undecoded = 0
             if self._is_decoding():
                 self._hold(b"")
                 slices.add(self._feed_rest, self._describe)
+        elif size <= PIECE_BYTES_MIN and conn is not None:
+            self._input = data  # Pausing the socket would cost as much as serving the request.
+            slices.defer(self._feed_rest, self._describe, reserve > 0)
+        elif size <= PIECE_BYTES_MIN:
+            self._hold(data)
+            slices.defer(self._feed_rest, self._describe, is_crowd=True)
         elif size + self._undecoded > INLINE_BYTES_MAX:
             self._hold(data)
             slices.add(self._feed_rest, self._describe)
@@ -200,7 +210,8 @@ class PacedConnection(ClientConnection):
             self._write(data)  # Beside an exclusive job, only heartbeats are answered.
         else:
             self._output = [data]
-            self._slices.defer(self._write_rest, self._describe)
+            is_crowd = self._conn is not None and self._conn.crowd_reads > 0
+            self._slices.defer(self._write_rest, self._describe, is_crowd)
 
     def _write(self, data: bytes) -> None:
         ClientConnection.write(self, data)
@@ -232,7 +243,11 @@ class PacedConnection(ClientConnection):
 
     def eof_received(self) -> bool:
         """Close now, or in turn if the budget is spent: thousands of clients can leave at once."""
+        if self._input:
+            data, self._input = self._input, b""
+            ClientConnection.data_received(self, data)
         if self._slices.left > 0:
+            self._write_rest()
             self._slices.charge(CLOSE_WORK)
             return False
         self._shared.close_later(self)

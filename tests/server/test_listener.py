@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from coord.node.gateway.connection import Connection
 from coord.node.time_slices import TimeSlices
 from coord.server.listener import ClientListener
 from tests.node.single import Hands
@@ -26,6 +27,7 @@ class Front:
         self.heard: list[str] = []
         self.news = asyncio.Event()
         self.slices = TimeSlices(Hands(), Hands())
+        self.slices.left = 10**9
         self.listener = ClientListener(
             self,  # type: ignore[arg-type]  # a gateway, as far as a connection uses it
             connections_max=connections_max,
@@ -41,7 +43,7 @@ class Front:
 
     def open(self, link: Any, codec: Any, address: str) -> object:
         self.note("open")
-        return object()
+        return Connection(link, codec, address)
 
     def lost(self, connection: object) -> None:
         self.note("lost")

@@ -6,6 +6,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.limits import KIB, MIB
+from coord.node.gateway.connection import CROWD_READS
 from coord.node.time_slices import INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.sniff import HELLO, VERSION
@@ -140,6 +141,35 @@ async def test_the_slowest_sender_is_closed_when_all_hold_too_much(single, piece
     assert [socket.closing for socket in sockets] == [False, True, False, False]
     assert single.node.gateway.traffic.limits.counts == {"input_bytes": 1}
     assert "limits.input_bytes_max" in caplog.records[-1].why
+
+
+async def test_an_established_client_does_not_wait_for_a_crowd(single):
+    """It used to queue behind the first requests of every client that had just reconnected."""
+    old = Socket(single)
+    for _ in range(CROWD_READS):
+        old.send(get("/", 2), get("/", 2))
+    crowd = [Socket(single) for _ in range(600)]
+    single.node.slices.charge(INLINE_WORK)
+    for socket in (*crowd, old):
+        socket.send(get("/", 2), get("/", 2))
+    single.hands.soon.popleft()()
+
+    assert len(old.replies) == 2 * CROWD_READS + 2
+    assert 0 < sum(bool(socket.replies) for socket in crowd) < 200
+    single.run()
+    assert all(len(socket.replies) == 2 for socket in crowd)
+
+
+async def test_a_request_that_waits_is_served_if_its_client_leaves(single):
+    """A client may end its session and hang up at once."""
+    socket = Socket(single)
+    single.node.slices.charge(INLINE_WORK)
+    socket.send(get("/", 2), get("/", 2))
+    assert socket.paced.eof_received()
+    single.run()
+
+    assert len(socket.replies) == 2
+    assert socket.closing
 
 
 async def test_clients_that_leave_together_are_closed_in_slices(single):

@@ -54,6 +54,9 @@ class Pause(IntEnum):
     """Many replies wait behind watch events that are not sent yet."""
 
 
+CROWD_READS: Final = 3
+"""Enough to log in and restore watches, or to read what an event has announced."""
+
 InFlight = tuple[int, int, bytes]
 """(seq, xid, command) of a write that was proposed or forwarded and is not applied here yet. A bare
 tuple: one is made for every write."""
@@ -93,6 +96,7 @@ class Connection:
         "address",
         "client",
         "codec",
+        "crowd_reads",
         "dirty",
         "events",
         "generation",
@@ -165,6 +169,8 @@ class Connection:
         self.events: list[tuple[int, bytes]] = []
         """(revision, frame) of events that leave with the next flush, before later replies."""
         self.dirty = False
+        self.crowd_reads = CROWD_READS
+        """For this many more socket reads it is scheduled as part of a crowd."""
         self.pause_reasons = 0
         """Bit set of :class:`Pause` reasons. A plain int, because every request tests it."""
         self.paused = False

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model.errors import CompactedError
 from coord.model.limits import KIB, MIB, REPLY_BURST_BYTES
-from coord.node.gateway.connection import Pause, Phase
+from coord.node.gateway.connection import CROWD_READS, Pause, Phase
 from coord.node.gateway.publication import Publication
 from coord.watch.matching import STEP_ITEMS, Matching
 
@@ -37,7 +37,7 @@ LISTED_CHANGES_AT_ONCE: Final = 1_000
 RECIPIENT_ITEMS: Final = 2
 PARENT_ITEMS: Final = 8
 """The cost of these steps, in the units of ``STEP_ITEMS``."""
-SEND_WORK: Final = 10
+SEND_WORK: Final = 20
 SENT_BYTES_AT_ONCE: Final = 256 * KIB
 QUEUED_BYTES_MAX: Final = 64 * MIB
 """Memory of all undelivered events. Above it, apply waits and full sockets are written to anyway,
@@ -157,6 +157,8 @@ class Delivery:
             conn: Connection = owner  # type: ignore[assignment]  # owners are connections
             if conn.phase is Phase.CLOSED and conn not in self._queues:
                 continue
+            if len(matching.heard) > CROWD:
+                conn.crowd_reads = CROWD_READS
             if is_dropped and self._matching is None:
                 publication.keep_values(heard)
                 yield sum(len(feed) for _, feed in heard) >> 2

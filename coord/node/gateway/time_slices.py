@@ -37,7 +37,8 @@ class Turns:
         """Put back a request that found the budget spent. It is served in the connection's turn."""
         conn.wait_first(Waiting(xid, request, 0, 0, 0))
         conn.pause(Pause.TIME_SLICES)
-        self.slices.defer(partial(self._run, conn, _nothing), partial(describe, conn, request))
+        job = partial(self._run, conn, _nothing)
+        self.slices.defer(job, partial(describe, conn, request), conn.crowd_reads > 0)
 
     def _run(self, conn: Connection, job: Job) -> bool:
         if conn.phase is not Phase.CLOSED and not job():

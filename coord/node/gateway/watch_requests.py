@@ -89,7 +89,7 @@ class WatchRequests:
         except CoordError as error:
             self.gateway.refuse(conn, xid, error)
             return True
-        self._turns.slices.charge(6 * count)
+        self._turns.slices.charge(30 + 6 * count)
         if count == REARMED_AT_ONCE:
             self.gateway.flush()
             return False

@@ -15,7 +15,7 @@ from coord.node.gateway.reads import READ_WORK
 from coord.node.gateway.streams import DROPPED_AT_ONCE
 from coord.node.gateway.subtrees import ENTRIES_AT_ONCE
 from coord.node.gateway.watch_replay import LONG_REVISION_CHANGES
-from coord.node.time_slices import INLINE_WORK, SLOW_SLICE_MS, TURN_WORK, TimeSlices
+from coord.node.time_slices import INLINE_WORK, REST_MS, SLOW_SLICE_MS, TURN_WORK, TimeSlices
 from coord.protocol.native.client import StreamPush
 from coord.store.apply import quotas
 from coord.store.query import history
@@ -98,6 +98,25 @@ def test_a_short_job_does_not_wait_for_long_ones():
         hands.soon.popleft()()
 
     assert ran == ["a", "short", "b", "c", "a"]
+
+
+def test_long_jobs_rest_after_a_slice_that_overran():
+    """Deferred work goes on meanwhile, so a write does not meet such a slice at every step."""
+    hands, ran = Hands(), []
+    slices = TimeSlices(hands, hands)
+
+    def slow():
+        hands.now_ms += REST_MS
+        return ran.append("slow")
+
+    slices.add(slow, dict)
+    hands.soon.popleft()()
+    slices.defer(lambda: ran.append("short") is None, dict)
+    hands.soon.popleft()()
+    assert (ran, len(hands.soon)) == (["slow", "short"], 0)
+    hands.later.pop()[2]()
+    hands.soon.popleft()()
+    assert ran == ["slow", "short", "slow"]
 
 
 def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
