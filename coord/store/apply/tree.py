@@ -63,6 +63,7 @@ from coord.store.tables.znode_record import (
     acl_of,
     children_created,
     is_at,
+    offsets_of,
     pack_acl,
     pack_shape,
     packed_acl_of,
@@ -307,14 +308,14 @@ class Tree:
         raw = path.encode()
         parent = raw[: raw.rfind(b"/")]
         parent_key = self.keys.key(parent) if parent else self.keys.key(_PROTECTED_ROOT)
-        self._parent(parent_key, parent, DELETE, path)
+        parent_record = self._parent(parent_key, parent, DELETE, path)
         key, record = self.find(path)
         node = Node.of(record)
         if version not in (-1, node.version):
             raise BadVersionError(f"{path} has version {node.version}, not {version}")
         if node.children:
             raise NotEmptyError(f"{path} has {node.children} children")
-        self.remove(path, key, record)
+        self._remove(path, raw, key, record, node, parent_key, parent_record)
         return ()
 
     def set_acl(self, path: str, acl: Any, version: int) -> tuple[bytes]:
@@ -367,6 +368,18 @@ class Tree:
         parent_record = self._load(parent_key)
         if parent_record is None:
             raise missing("nodes", parent_key, f"the parent of {path}")
+        self._remove(path, raw, key, record, node, parent_key, parent_record)
+
+    def _remove(
+        self,
+        path: str,
+        raw: bytes,
+        key: bytes,
+        record: bytes,
+        node: Node,
+        parent_key: bytes,
+        parent_record: bytes,
+    ) -> None:
         cversion, aversion, owner, length, children, _ = _unpack_children(
             parent_record, CHILDREN_AT
         )
@@ -375,16 +388,19 @@ class Tree:
         )
         self._store_parent(parent_key, parent_record, counts, children, children - 1)
         self._store(key, None)
-        data = self._old_value(path, record, node)
+        _, acl_at, acl_end = offsets_of(record)
+        data: bytes | None = record[acl_end:]
         if node.flags:
+            data = self._old_value(path, record, node)
             self._unlist(key, record, node)
             self._bury_blob(record, node)
         if node.owner:
             self._release(node.owner, key)
-        self._put_new(self.gone, key, U64.pack(self.index))
-        self._put_new(self.graves, U64.pack(self.index) + GRAVE_NODE + key, b"")
+        index = U64.pack(self.index)
+        self.gone.store(key, NO_CRC + index)
+        self.graves.store(index + GRAVE_NODE + key, NO_CRC)
         self.row.append(pack_change(DELETED, node.changed, record, b""))
-        old_stat, acl = record[STAT_AT:STAT_END], record[node.acl_at : node.ttl_at]
+        old_stat, acl = record[STAT_AT:STAT_END], record[acl_at:acl_end]
         self.changes.append(
             _new(Change, (DELETED, path, self.index, None, None, old_stat, data, acl))
         )
@@ -469,7 +485,8 @@ class Tree:
         bounds = self.bounds
         if not 0 < len(name) <= bounds.name_bytes or len(raw) > bounds.path_bytes or not name[0]:
             raise BadArgumentsError(f"{path} is too long a name, or none")
-        key = self.keys.prefix(parent) + name_key(name)
+        prefix = self._prefixes.get(parent) or self.keys.prefix(parent)
+        key = prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
         record = self._load(key)
         if record is not None:
             if is_at(record, raw):

@@ -148,7 +148,9 @@ class PathKeys:
     def key(self, path: bytes) -> bytes:
         """Key of the node at an absolute path."""
         cut = path.rfind(b"/")
-        return self.prefix(path[:cut]) + name_key(path[cut + 1 :])
+        parent, name = path[:cut], path[cut + 1 :]
+        prefix = self.cache.get(parent) or self.prefix(parent)
+        return prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
 
 
 def name_key(name: bytes) -> bytes:
