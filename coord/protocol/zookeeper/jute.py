@@ -19,6 +19,8 @@ NULL: Final = -1
 HEADER_BYTES: Final = 8
 """RequestHeader: xid and type."""
 
+_MULTI_HEADER_BYTES: Final = 9
+
 INT: Final = struct.Struct(">i")
 _LONG: Final = struct.Struct(">q")
 _int_at: Final = INT.unpack_from
@@ -80,12 +82,41 @@ class Body:
     def buffer(self) -> bytes | None:
         """A buffer, or None for null."""
         size = self.integer()
-        if size == NULL:
-            return None
         if size < 0:
+            if size == NULL:
+                return None
             raise ProtocolError(f"invalid field length {size}")
-        at = self._take(size)
-        return self._data[at : at + size]
+        at = self._at
+        end = at + size
+        if end > self._end:
+            raise ProtocolError("the record is truncated")
+        self._at = end
+        return self._data[at:end]
+
+    def multi_header(self) -> int | None:
+        """The operation of a MultiHeader, or None if the header ends the multi."""
+        at = self._at
+        if at + _MULTI_HEADER_BYTES > self._end:
+            raise ProtocolError("the record is truncated")
+        self._at = at + _MULTI_HEADER_BYTES
+        operation: int = _int_at(self._data, at)[0]
+        return None if self._data[at + 4] else operation
+
+    def plain_set(self) -> tuple[str, bytes, int] | None:
+        """A whole SetDataRequest without null fields. Otherwise None, and nothing is consumed."""
+        data, path_at, end = self._data, self._at + 4, self._end - 8
+        if path_at > end:
+            return None
+        size_at: int = path_at + _int_at(data, path_at - 4)[0]
+        if not path_at <= size_at <= end:
+            return None
+        size, value_at = _int_at(data, size_at)[0], size_at + 4
+        if not 0 <= size <= end - size_at:
+            return None
+        version_at: int = value_at + size
+        self._at = version_at + 4
+        path = data[path_at:size_at].decode("utf-8", "replace")
+        return path, data[value_at:version_at], _int_at(data, version_at)[0]
 
     def value(self) -> bytes:
         """A znode's data, which is ``NULL_DATA`` for null."""

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from coord.model import requests as rq
 from coord.model.errors import ProtocolError, RequestError
+from coord.model.paths import check_path
 from coord.model.znode import CreateMode
 from coord.protocol.zookeeper.jute import Body
 from coord.protocol.zookeeper.operations import (
@@ -34,6 +35,8 @@ DECODED_AT_ONCE: Final = 500
 """Operations in one slice: a few milliseconds."""
 
 _Result = TypeVar("_Result")
+_SET: Final = rq.SET
+_new: Final = tuple.__new__
 _CREATES: Final = frozenset({rq.CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL})
 _OTHERS: Final[dict[int, Callable[[Body], rq.Operation]]] = {
     rq.DELETE: delete,
@@ -60,8 +63,8 @@ def _decode(
     found: list[_Result] = []
     kinds = bytearray()
     while True:
-        kind, is_done, _ = body.integer(), body.boolean(), body.integer()
-        if is_done:
+        kind = body.multi_header()
+        if kind is None:
             return found, bytes(kinds)
         request, result_kind = read(kind, body)
         found.append(request)
@@ -71,6 +74,12 @@ def _decode(
 
 
 def _operation(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
+    if kind == _SET and (fields := body.plain_set()) is not None:
+        try:
+            check_path(fields[0])
+        except RequestError as error:
+            return rq.Refuse(error.code, str(error)), kind
+        return _new(rq.Set, fields), kind
     if kind in _CREATES:
         return _create(kind, body)
     read = _OTHERS.get(kind)

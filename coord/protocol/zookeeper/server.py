@@ -1,7 +1,7 @@
 """Server codec of the ZooKeeper protocol: decodes requests, encodes replies and events.
 
 This is a hot path: it makes one pass over each socket read and one C call per header. The common
-forms of get, set, exists and create are decoded inline, other requests by ``requests``.
+forms of the frequent requests are decoded inline, all others by ``requests``.
 """
 
 from __future__ import annotations
@@ -27,12 +27,16 @@ from coord.model.limits import DATA_BYTES_MAX, KIB
 from coord.model.null_data import NULL_DATA
 from coord.model.paths import REMEMBERED_MAX
 from coord.model.requests import (
+    CHILDREN,
     CREATE,
+    DELETE,
     EXISTS,
     GET,
     SET,
+    Children,
     Connect,
     Create,
+    Delete,
     Exists,
     Get,
     Request,
@@ -41,7 +45,7 @@ from coord.model.requests import (
 from coord.model.types import ReadLevel
 from coord.protocol.zookeeper.jute import HEADER_BYTES as REQUEST_HEADER_BYTES
 from coord.protocol.zookeeper.jute import INT, NULL, OPEN_ON_WIRE, Body, packed_string
-from coord.protocol.zookeeper.operations import CREATE2
+from coord.protocol.zookeeper.operations import CREATE2, GET_CHILDREN
 from coord.protocol.zookeeper.replies import (
     DATA_TOKENS_END,
     HANDSHAKE,
@@ -213,8 +217,8 @@ class ZooKeeperCodec:
     def _frames(self, data: bytes, at: int, decoded: list[Decoded]) -> None:
         """Decode every whole frame from ``at``; keep the rest.
 
-        Most of all traffic is get, set, exists and create: where such a frame is nothing but its
-        fields, it is decoded right here. Whatever is unusual about one falls through to ``decode``.
+        A frequent request whose frame holds exactly its fields is decoded here. Anything unusual
+        falls through to ``decode``.
         """
         append, end, most = decoded.append, len(data), self._max
         while end - at >= _HEAD_BYTES:
@@ -243,7 +247,10 @@ class ZooKeeperCodec:
                 self._rest += data[stop:]
                 return
             append((*decode(xid, operation, data, start - _INT_BYTES, stop), 0, 0))
-        self._keep(data, at, decoded)
+        if at == end:
+            self._needed = _LENGTH_BYTES
+        else:
+            self._keep(data, at, decoded)
 
     def _keep(self, data: bytes, at: int, decoded: list[Decoded]) -> None:
         """The end of a read: a short frame, and the beginning of the next one."""
@@ -375,6 +382,21 @@ def _plain_exists(data: bytes, start: int, behind: int, stop: int) -> Exists | N
     return None if "\0" in path else _new(Exists, (path, data[behind] != 0, _SESSION))
 
 
+def _plain_children(data: bytes, start: int, behind: int, stop: int) -> Children | None:
+    if behind + 1 != stop or behind == start:
+        return None
+    path = str(data[start:behind], "utf-8", "replace")
+    return _new(Children, (path, data[behind] != 0, _SESSION, "", 0, 0))
+
+
+def _plain_delete(data: bytes, start: int, behind: int, stop: int) -> Delete | None:
+    if behind + _INT_BYTES != stop:
+        return None
+    path = str(data[start:behind], "utf-8", "replace")
+    is_plain = "/" in path and "\0" not in path
+    return _new(Delete, (path, _int_at(data, behind)[0])) if is_plain else None
+
+
 def _plain_set(data: bytes, start: int, behind: int, stop: int) -> Set | None:
     """A set of a path that is plainly valid."""
     value_at = behind + _INT_BYTES
@@ -414,6 +436,9 @@ def _plain_create(data: bytes, start: int, behind: int, stop: int) -> Create | N
 _PLAIN: Final[dict[int, tuple[int, Callable[[bytes, int, int, int], Request | None]]]] = {
     SET: (token_of(Shape.STAT), _plain_set),
     EXISTS: (token_of(Shape.STAT), _plain_exists),
+    GET_CHILDREN: (token_of(Shape.NAMES), _plain_children),
+    CHILDREN: (token_of(Shape.NAMES_STAT), _plain_children),
+    DELETE: (token_of(Shape.NOTHING), _plain_delete),
     CREATE: (token_of(Shape.PATH), _plain_create),
     CREATE2: (token_of(Shape.PATH_STAT), _plain_create),
 }
