@@ -17,7 +17,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from coord.app.application import GC_THRESHOLDS
+from coord.app.collector import THRESHOLDS
 from coord.model import commands, requests
 from coord.model.acl import OPEN
 from coord.model.limits import MIB
@@ -92,7 +92,7 @@ def main() -> None:
         batches = [bench.batch(options, number) for number in range(options.batches)]
         gc.collect()
         gc.freeze()
-        gc.set_threshold(*GC_THRESHOLDS)
+        gc.set_threshold(*THRESHOLDS)
         before = resource.getrusage(resource.RUSAGE_SELF)
         for payloads in batches:
             bench.apply(payloads)
