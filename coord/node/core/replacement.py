@@ -117,8 +117,8 @@ class MembershipKeeper:
         for peer, candidate in sorted(self._candidates.items()):
             known = self._find(peer)
             if known is not None and known.incarnation != candidate.incarnation:
-                observes = known.role is MemberRole.LEARNER or peer in self._observers
-                role = MemberRole.LEARNER if observes else MemberRole.JOINING
+                learns = known.role is MemberRole.LEARNER or peer in self._observers
+                role = MemberRole.LEARNER if learns else MemberRole.JOINING
                 return _with(membership, replace(self._at_level(candidate), role=role))
         return self._moved() or self._with_observer()
 
