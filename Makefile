@@ -24,6 +24,8 @@
 #   make zk-differential  compare random sequences with a real ZooKeeper (SEQUENCES=2000 SEED=)
 #   make stress           every kind of request up to its limit, beside small writes; needs an idle
 #                         machine (STRESS='--scale 0.1')
+#   make soak             30 minutes of faults, backups and membership changes; checks for lost
+#                         writes and leaks (SOAK='--minutes 5')
 #   make apps             Patroni and SolrCloud through a leader kill (APPS='solr --solr PATH')
 #   make fuzz             fuzz the decoders, five minutes each (FUZZ='sasl --seconds 30')
 #   make compose-test     fault tests on the docker-compose.yml cluster
@@ -82,7 +84,7 @@ INSTALL := $(BIN)/python -m pip install --quiet
 .PHONY: help docs run test test-long test-lowest test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
-	image base-image demo-image compose-test demo wheel fuzz stress apps
+	image base-image demo-image compose-test demo wheel fuzz stress soak apps
 
 help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
@@ -265,6 +267,9 @@ jepsen-campaign: $(VENV)/.has-test
 
 stress: $(VENV)/.has-test
 	@$(BIN)/python -m tests.stress $(STRESS)
+
+soak: $(VENV)/.has-test
+	@$(BIN)/python -m tests.soak $(SOAK)
 
 apps: $(VENV)/.has-test
 	@$(BIN)/python -m tests.apps $(APPS)
