@@ -25,8 +25,10 @@ log = logging.getLogger(__name__)
 
 INLINE_WORK: Final = 12_000
 """Budget for the work that is done on arrival, in one iteration."""
+RENEWAL_WORK: Final = INLINE_WORK // 2
+"""Below this, the budget is renewed in the next iteration instead of at the next tick."""
 CROWD_RESERVE_WORK: Final = 10_000
-"""The part of that budget which a crowd may not use."""
+"""The part of ``INLINE_WORK`` that a crowd may not use."""
 TURN_WORK: Final = 4_000
 """Budget for each queue, in one iteration."""
 FIRST_SLICE_WORK: Final = 200
@@ -79,7 +81,7 @@ class TimeSlices:
     def charge(self, work: int) -> None:
         """Count work that was done."""
         self.left -= work
-        if self.left < INLINE_WORK // 2 and not self._is_turn_due:
+        if self.left < RENEWAL_WORK and not self._is_turn_due:
             self._request_turn()
 
     def add(self, job: Job, describe: Describe) -> None:

@@ -18,10 +18,11 @@ from coord.model.limits import (
 )
 from coord.model.types import NO_SESSION
 from coord.node.gateway.time_slices import describe
-from coord.node.time_slices import CROWD_RESERVE_WORK, INLINE_WORK, TimeSlices
+from coord.node.time_slices import CROWD_RESERVE_WORK, INLINE_WORK, RENEWAL_WORK, TimeSlices
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.buffers import UNCOUNTED_BYTES, Buffers
 from coord.server.connection import ClientConnection, Words
+from coord.tls.stream import TlsStream
 
 if TYPE_CHECKING:
     from coord.model.errors import CoordError
@@ -92,21 +93,24 @@ class PacedConnection(ClientConnection):
             reserve = CROWD_RESERVE_WORK
             if conn is not None and size > HEARTBEAT_BYTES_MAX:
                 conn.crowd_reads -= 1
-        if self._has_input():
+        codec = self._codec
+        if self._input or (codec is not None and codec.is_busy):
             self._hold(self._input + data)
         elif size <= PIECE_BYTES_MIN and (slices.left > reserve or size <= HEARTBEAT_BYTES_MAX):
             ClientConnection.data_received(self, data)
-            slices.charge(READ_WORK + (size + self._undecoded >> 3))
+            slices.left -= READ_WORK + (size + self._undecoded >> 3)
+            if slices.left < RENEWAL_WORK:
+                slices.charge(0)
             self._undecoded = 0
-            if self._is_decoding():
+            if codec is not None and codec.is_busy and self._is_open():
                 self._hold(b"")
                 slices.add(self._feed_rest, self._describe)
-        elif size <= PIECE_BYTES_MIN and conn is not None:
-            self._input = data  # Pausing the socket would cost as much as serving the request.
-            slices.defer(self._feed_rest, self._describe, reserve > 0)
         elif size <= PIECE_BYTES_MIN:
-            self._hold(data)
-            slices.defer(self._feed_rest, self._describe, is_crowd=True)
+            if conn is None or isinstance(self._transport, TlsStream):
+                self._hold(data)  # A TLS stream that is not paused closes as soon as it ends.
+            else:
+                self._input = data  # Pausing the socket costs as much as serving the request.
+            slices.defer(self._feed_rest, self._describe, reserve > 0)
         elif size + self._undecoded > INLINE_BYTES_MAX:
             self._hold(data)
             slices.add(self._feed_rest, self._describe)
@@ -120,7 +124,7 @@ class PacedConnection(ClientConnection):
     def _is_decoding(self) -> bool:
         """Whether a long multi has arrived and is decoded only in part."""
         codec = self._codec
-        return isinstance(codec, ZooKeeperCodec) and codec.is_busy and self._is_open()
+        return codec is not None and codec.is_busy and self._is_open()
 
     def _has_input(self) -> bool:
         return bool(self._input) or self._is_decoding()
@@ -199,24 +203,28 @@ class PacedConnection(ClientConnection):
 
     def write(self, data: bytes) -> None:
         """Send now, or in this connection's turn if the budget is spent."""
-        if self._output is not None:
+        slices, output, size = self._slices, self._output, len(data)
+        if output is not None:
             # The gateway stops only for a full socket, so much output must reach the socket.
-            if len(self._output) >= HELD_WRITES_MAX or len(data) > HELD_WRITE_BYTES_MAX:
-                self._write_rest()
-                self._write(data)
-            else:
-                self._output.append(data)
-        elif self._slices.left > 0 or len(data) > REPLY_BURST_BYTES or self._slices.is_exclusive:
-            self._write(data)  # Beside an exclusive job, only heartbeats are answered.
-        else:
+            if len(output) < HELD_WRITES_MAX and size <= HELD_WRITE_BYTES_MAX:
+                output.append(data)
+                return
+            self._write_rest()
+        elif slices.left <= 0 and size <= REPLY_BURST_BYTES and not slices.is_exclusive:
+            # Beside an exclusive job only heartbeats are answered, and those must not wait.
             self._output = [data]
             is_crowd = self._conn is not None and self._conn.crowd_reads > 0
-            self._slices.defer(self._write_rest, self._describe, is_crowd)
-
-    def _write(self, data: bytes) -> None:
+            slices.defer(self._write_rest, self._describe, is_crowd)
+            return
         ClientConnection.write(self, data)
-        self._slices.charge(WRITE_WORK + (len(data) >> 11))
-        if self._unsent > UNCOUNTED_BYTES and self._is_open():
+        slices.left -= WRITE_WORK + (size >> 11)
+        if slices.left < RENEWAL_WORK:
+            slices.charge(0)
+        if self._unsent > UNCOUNTED_BYTES:
+            self._output_waits()
+
+    def _output_waits(self) -> None:
+        if self._is_open():
             self._shared.output.hold(self, self._unsent)
 
     def output_bytes(self) -> int:
@@ -226,7 +234,10 @@ class PacedConnection(ClientConnection):
     def _write_rest(self) -> bool:
         output, self._output = self._output, None
         if output and self._is_open():
-            self._write(b"".join(output))
+            data = b"".join(output)
+            ClientConnection.write(self, data)
+            self._slices.charge(WRITE_WORK + (len(data) >> 11))
+            self._output_waits()
         return True
 
     def close(self) -> None:

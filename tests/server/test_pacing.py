@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.model import requests as rq
+from coord.model.acl import ALL, Acl
 from coord.model.limits import KIB, MIB
 from coord.node.gateway.connection import CROWD_READS
 from coord.node.time_slices import INLINE_WORK, TURN_WORK
@@ -198,3 +199,14 @@ async def test_a_handshake_that_waits_for_its_turn_is_not_timed_out(single):
 
     assert not socket.closing
     assert len(socket.replies) == 2
+
+
+async def test_a_long_acl_does_not_close_the_connection(single):
+    """Above 16,384 entries the frame counted as malformed, and the client resent it forever."""
+    socket = Socket(single)
+    acl = tuple(Acl(ALL, "sasl", str(number)) for number in range(17_000))
+    socket.paced.data_received(encode_request(1, rq.SetAcl("/", acl, -1), 1, 0))
+    single.run()
+
+    assert not socket.closing
+    assert [reply.xid for reply in socket.replies] == [1]

@@ -330,7 +330,7 @@ class Gateway(Responder):
             self._forwarder.wake()
         if self._outboxes.dirty:
             self.flush()
-        if conn.backlog > CONNECTION_REQUESTS_MAX:
+        if len(conn.in_flight) + len(conn.waiting) > CONNECTION_REQUESTS_MAX:
             conn.stop_reading()
 
     def _other(

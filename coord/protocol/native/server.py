@@ -23,7 +23,7 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.events import ChangeKind, WatchEvent
-from coord.model.limits import DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB
+from coord.model.limits import ACL_ENTRIES_MAX, DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB
 from coord.model.requests import GET, SET, Get, Request, Set
 from coord.protocol.framing import (
     LENGTH,
@@ -57,7 +57,8 @@ LARGE_VALUE_BYTES: Final = 256 * KIB
 
 _SMALL_FRAME_BYTES: Final = 4 * KIB
 assert _SMALL_FRAME_BYTES <= DATA_BYTES_MAX
-_ARRAY_ITEMS_MAX: Final = 16_384
+_ARRAY_ITEMS_MAX: Final = 2 * ACL_ENTRIES_MAX
+"""An ACL that is too long gets an error reply instead of a closed connection."""
 _MAP_ITEMS_MAX: Final = 1_024
 
 Decoded = tuple[int, Request | CoordError, int, int]
@@ -89,10 +90,12 @@ class NativeCodec:
       * ``_last_xid`` is the greatest xid seen; xids only grow, so a reply names one request.
     """
 
-    __slots__ = ("_last_xid", "_needed", "_rest")
+    __slots__ = ("_last_xid", "_needed", "_rest", "is_busy")
     is_zookeeper: ClassVar[bool] = False
 
     def __init__(self) -> None:
+        self.is_busy = False
+        """A frame is always decoded in one step."""
         self._rest = bytearray()
         self._needed = LENGTH_BYTES
         self._last_xid = -1
