@@ -161,7 +161,8 @@ async def _assert_no_downgrade(server, released_source, servers):
 async def _make_leader(server):
     async with asyncio.timeout(60), server.superuser() as client:
         while (await client.admin.status())["leader"] != server.id:
-            with contextlib.suppress(errors.MembershipError):  # The transfer is already under way.
+            # An earlier transfer may be under way, or in the middle of its election.
+            with contextlib.suppress(errors.MembershipError, errors.NotLeaderError):
                 await client.admin.transfer(server.id)
             await client.sync()
 
