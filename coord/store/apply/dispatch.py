@@ -13,7 +13,7 @@ from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps, obstacle
 from coord.store.apply.long_commands import decode_in_steps
-from coord.store.apply.multi import apply_multi
+from coord.store.apply.multi import SHORT_BYTES, apply_multi
 from coord.store.apply.reaping import apply_reap
 from coord.store.apply.session_commands import (
     attach_session,
@@ -35,7 +35,7 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
     run.enter(index, wall_ms, log_ms, session, who)
     match kind:
         case requests.MULTI:
-            yield from _transaction(run, session, generation, seq, acked, arguments)
+            yield from _transaction(run, fields, is_short=len(payload) <= SHORT_BYTES)
         case requests.CREATE:
             yield from run.counts.measure(run.tree, arguments[0])
             apply_writes(run, LogSlice(Index(index), Term(0), EntryKind.NORMAL, [payload]), 0, 1)
@@ -73,27 +73,25 @@ def _joined_write(run: Run, session: int, generation: int, seq: int, count: int)
     fields = yield from join_parts(run, session, generation, seq, count)
     if fields is None:
         return
-    kind, _, _, _, acked, run.tree.who, *arguments = fields
+    kind, run.tree.who = fields[0], fields[5]
     if kind == requests.MULTI:
-        yield from _transaction(run, session, generation, seq, acked, arguments)
+        yield from _transaction(run, fields, is_short=False)
     else:
         apply_write(run, fields, operations_of(run.tree)[kind])
         yield
 
 
-def _transaction(
-    run: Run, session: int, generation: int, seq: int, acked: int, arguments: list[Any]
-) -> Steps:
-    kind = requests.MULTI
+def _transaction(run: Run, fields: list[Any], *, is_short: bool) -> Steps:
+    kind, session, generation, seq, acked, _, operations, *more = fields
     if session:
         row = run.sessions.get(session)
         refused = obstacle(row, generation, seq, acked, run.limits.writes_in_flight)
         if refused is not None:
             run.answer(kind, session, generation, seq, *refused)
             return
-    outcome = yield from apply_multi(run, *arguments[:2])
+    outcome = yield from apply_multi(run, operations, more[0] if more else 0, is_short=is_short)
     run.finish(kind, session, generation, seq, acked, outcome)
-    if len(arguments[0]) > STEP_OPERATIONS:
+    if len(operations) > STEP_OPERATIONS:
         yield
 
 

@@ -13,7 +13,7 @@ from coord.model.errors import (
     TooLargeError,
     TransactionError,
 )
-from coord.model.features import Bounds
+from coord.model.features import LEVEL_1, Bounds
 from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Outcome, Run
 from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.quotas import STATS_SUFFIX
@@ -24,70 +24,80 @@ from coord.store.tables.write_behind import BehindTable
 
 NOT_TRIED: Final = -2
 """ZooKeeper's RuntimeInconsistency: the result of operations behind the one that failed."""
+_CREATE: Final = requests.CREATE
+_SET: Final = requests.SET
+_COMPARE: Final = requests.COMPARE
 _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
     requests.CREATE: Tree.create,
     requests.DELETE: Tree.delete,
-    requests.SET: Tree.set,
     requests.SET_ACL: Tree.set_acl,
     requests.CHECK: check,
     requests.COMPARE: compare,
     requests.GUARD: guard,
     requests.REFUSE: lambda _tree, code, reason: refuse(code, reason),
 }
-_COPIED_FROM: Final = 4
+_COPIED_FROM: Final = 16
 """Operations from which an undo log can cost more than copies."""
+SHORT_BYTES: Final = LEVEL_1.txn_bytes
+"""A command of this size cannot exceed any feature level's limit on paths and data."""
 _SIZED: Final = (bytes, str)
 _LIGHT_STEP: Final = 10 * STEP_OPERATIONS
 """Operations measured in one step."""
 
 
-def apply_multi(
-    run: Run, operations: list[list[Any]], history_bytes: int = 0
+def apply_multi(  # noqa: PLR0912 (hot path: no helper calls)
+    run: Run, operations: list[list[Any]], history_bytes: int = 0, *, is_short: bool = False
 ) -> Generator[None, None, Outcome]:
     """Run a transaction against the tree of ``run``; on failure the tree is as it was.
 
     The outcome of a failure is TransactionError's code with (message, one code per operation): 0
     before the one that failed, its own, −2 behind it. ``history_bytes``: the limit of the server
-    that proposed it, if that is not the default.
+    that proposed it, if not the default. ``is_short``: the command has at most SHORT_BYTES.
     """
-    too_large = yield from _excess(operations, run.tree.bounds)
-    if too_large is not None:
-        return TooLargeError.code, too_large, (too_large,)
     tree = run.tree
+    if not is_short or len(operations) > tree.bounds.txn_operations:
+        too_large = yield from _excess(operations, tree.bounds)
+        if too_large is not None:
+            return TooLargeError.code, too_large, (too_large,)
     undo = Undo()
     changes, limited, buried = len(tree.changes), tree.limited, tree.buried
     tree.counted = []
-    copies = _copies(tree, len(operations))
+    copies = _copies(tree, len(operations)) if len(operations) >= _COPIED_FROM else []
     if not copies:
         _watch(tree, undo)
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
-    changed = kept = 0
+    row, changed, kept = tree.row, 0, 0
     kept_max = history_bytes or tree.bounds.txn_history_bytes
     for operation in operations:
-        if operation[0] == requests.CREATE and operation[1].endswith(STATS_SUFFIX):
+        kind = operation[0]
+        if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
             yield from run.counts.measure(tree, operation[1])
             yield
         try:
-            function = _FUNCTIONS.get(operation[0]) or _unknown
             if tree.who is not None:
-                tree.require_role(operation[0], operation[1:])
-            result = function(tree, *operation[1:])
-            kept += sum(map(len, tree.row[changed:]))
-            changed = len(tree.row)
+                tree.require_role(kind, operation[1:])
+            result: tuple[Any, ...]
+            if kind == _SET:
+                result = (OK, tree.set(operation[1], operation[2], operation[3])[0])
+            else:
+                result = (OK, *(_FUNCTIONS.get(kind) or _unknown)(tree, *operation[1:]))
+            while changed < len(row):
+                kept += len(row[changed])
+                changed += 1
             if kept > kept_max:
                 raise TooLargeError(
                     f"the nodes changed so far, with their ACLs, have {kept} bytes before and"
                     f" after; at most {kept_max} are allowed in a transaction"
                 )
-            results.append((OK, *result))
+            results.append(result)
         except RequestError as error:
             failure = error
         finally:
             tree.measured = None
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
-        is_heavy = tree.acl_bytes > STEP_ACL_BYTES or _orders_values(operation)
+        is_heavy = tree.acl_bytes > STEP_ACL_BYTES or (kind == _COMPARE and _orders(operation))
         if is_heavy or not len(results) % STEP_OPERATIONS:
             tree.acl_bytes = 0
             yield
@@ -109,10 +119,9 @@ def apply_multi(
     return TransactionError.code, [message, codes], (message, codes)
 
 
-def _orders_values(operation: list[Any]) -> bool:
-    """Such a comparison reads a whole value, however short its operand is."""
-    is_compare: bool = operation[0] == requests.COMPARE
-    return is_compare and operation[2] == "value" and operation[3] in ("<", ">")
+def _orders(comparison: list[Any]) -> bool:
+    """Whether it orders values, which reads a whole value however short its operand is."""
+    return bool(comparison[2] == "value" and comparison[3] in ("<", ">"))
 
 
 def _unknown(*_arguments: object) -> tuple[Any, ...]:
@@ -138,12 +147,12 @@ def _copies(tree: Tree, operations: int) -> list[tuple[BehindTable, Layer]]:
     all_ = tree.tables
     used = (all_.nodes, all_.blobs, all_.ephemerals, all_.reap, all_.gone, all_.graves)
     tables = cast("tuple[BehindTable, ...]", used)
-    if operations < _COPIED_FROM or sum([len(it.fresh) for it in tables]) > 16 * operations:
+    if sum([len(it.fresh) for it in tables]) > 16 * operations:
         return []
     return [(table, table.fresh.copy()) for table in tables]
 
 
 def _watch(tree: Tree, undo: Undo | None) -> None:
     """Have every table of the tree record what it changes (None: stop)."""
-    for records in (tree.nodes, tree.blobs, tree.ephemerals, tree.reap, tree.gone, tree.graves):
-        records.undo = undo
+    tree.nodes.undo = tree.blobs.undo = tree.ephemerals.undo = undo
+    tree.reap.undo = tree.gone.undo = tree.graves.undo = undo
