@@ -153,11 +153,11 @@ async def multi_read(world, root, size):
         await gather(*(it.call(*reads * 2) for it in sessions))
 
 
-@case(2, limits.ACL_ENTRIES_MAX)
+@case(2, limits.ACL_BYTES_MAX // 52)
 async def acl(world, root, size):
-    """A client sets and reads 200 ACLs of SIZE entries."""
+    """A client sets and reads 50 ACLs of SIZE entries."""
     client, (session,) = await world.client(), await world.sessions(1)
-    paths = await _fill(session, root, 200)
+    paths = await _fill(session, root, 50)
     entries = (*(Acl(ALL, "digest", f"user-{n}:{'x' * 28}") for n in range(size - 1)), *OPEN)
     async with world.measured():
         await gather(*(client.set_acl(path, entries, timeout_s=120) for path in paths))
