@@ -190,9 +190,9 @@ RECOVERY: Final = (
         (
             Edit(
                 _BEHIND,
-                "(table, list(table.dirty.items())) for table in self._tables.values()]",
-                "(table, list(table.dirty.items())) for table in self._tables.values()\n"
-                '            if table.name != "sessions" or self.folds % 2]',
+                "list(it.dirty.values())) for it in self._tables.values()]",
+                "list(it.dirty.values())) for it in self._tables.values()\n"
+                '            if it.name != "sessions" or self.folds % 2]',
             ),
             Edit(
                 _BEHIND,

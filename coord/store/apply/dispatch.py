@@ -11,7 +11,7 @@ from coord.model.errors import OK, NewerFormatError
 from coord.model.features import ACCOUNTS_LEVEL, bounds_at
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
-from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps, obstacle
+from coord.store.apply.batch import Run, Steps, obstacle
 from coord.store.apply.long_commands import decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
 from coord.store.apply.reaping import apply_reap
@@ -91,8 +91,6 @@ def _transaction(run: Run, fields: list[Any], *, is_short: bool) -> Steps:
             return
     outcome = yield from apply_multi(run, operations, more[0] if more else 0, is_short=is_short)
     run.finish(kind, session, generation, seq, acked, outcome)
-    if len(operations) > STEP_OPERATIONS:
-        yield
 
 
 def _raise_feature_level(run: Run, level: int) -> None:

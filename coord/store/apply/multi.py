@@ -45,7 +45,7 @@ _LIGHT_STEP: Final = 10 * STEP_OPERATIONS
 """Operations measured in one step."""
 
 
-def apply_multi(  # noqa: PLR0912 (hot path: no helper calls)
+def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     run: Run, operations: list[list[Any]], history_bytes: int = 0, *, is_short: bool = False
 ) -> Generator[None, None, Outcome]:
     """Run a transaction against the tree of ``run``; on failure the tree is as it was.

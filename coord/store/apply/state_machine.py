@@ -97,7 +97,7 @@ class StateMachine:
         self.flushed_index = 0
         """The applied index of the last flush since this object was made."""
         self.on_flushed: Callable[[], None] = lambda: None
-        """Called in the last step of each flush. It must not use the tree."""
+        """Called when ``fold_step`` has completed a flush."""
         self.sessions = SessionTable()
         self.digests: deque[tuple[int, int]] = deque(maxlen=DIGEST_SAMPLES_KEPT)
         self.cluster_id = b""
@@ -307,6 +307,8 @@ class StateMachine:
         if not self._env.is_folding:
             self._env.begin_fold()
         self._env.fold_step()
+        if not self._env.is_folding:
+            self.on_flushed()
 
     def begin_fold(self) -> None:
         """Begin one, if anything is to be folded and none is under way."""
@@ -342,7 +344,6 @@ class StateMachine:
 
             def adopt() -> None:
                 self.flushed_index = frozen.applied
-                self.on_flushed()
                 self._env.head = self._state = _with(self._state, digest, size)
                 self.digests = deque(samples, maxlen=DIGEST_SAMPLES_KEPT)
 
@@ -390,6 +391,8 @@ class StateMachine:
                 run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)
                 at += 1
                 is_full = 0 < changes_max <= len(run.tree.changes)
+                if len(run.tree.changes) - changed > STEP_OPERATIONS:
+                    yield  # Writing its journal row has taken a step.
             if run.tree.acl_bytes > STEP_ACL_BYTES:
                 run.tree.acl_bytes, run.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
             if not run.index % JOURNAL_BLOCK_ENTRIES:

@@ -5,17 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from coord.model import requests
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, CompactedError
 from coord.model.events import Change, ChangeKind
 from coord.store.engine.kv import ReadTxn
 from coord.store.tables.journal_rows import (
+    CHANGE,
     ChangeRow,
     Row,
     block_key,
     block_of,
     changes_of,
     rows_of,
+    spill_key,
 )
 from coord.store.tables.schema import CRC_BYTES, U64, Tables, missing, unseal, verify
 from coord.store.tables.znode_record import (
@@ -29,6 +32,8 @@ from coord.store.tables.znode_record import (
 )
 
 _ACL: Final = int(ChangeKind.ACL)
+DECODED_BYTES: Final = 64 * 1_024
+"""Of a row's changes at a time. The end of one session can have made 50,000."""
 SKIPPED_MAX: Final = 500
 """Changes of a path passed over to find where its history is to begin: some 50 ms."""
 
@@ -84,6 +89,12 @@ class JournalReader:
         """The row's changes, wherever they lie."""
         return changes_of(row, self._spilled)
 
+    def each_change(self, row: Row) -> Iterator[ChangeRow]:
+        """The same, decoded as they are asked for. The iterator survives later commits."""
+        if not row.spilled:
+            return iter(self.changes(row))
+        return _in_pieces(row, self._spilled(spill_key(row.revision)))
+
     def data_of(self, record: bytes | None) -> bytes | None:
         """The data of a node as a row holds it, or None."""
         if record is None:
@@ -104,6 +115,17 @@ class JournalReader:
         return unseal("journal", key, record)
 
 
+def _in_pieces(row: Row, packed: bytes) -> Iterator[ChangeRow]:
+    start = 0
+    while start < len(packed):
+        end = start
+        while end < min(len(packed), start + DECODED_BYTES):
+            _, _, before, after = CHANGE.unpack_from(packed, end)
+            end += CHANGE.size + before + after
+        yield from changes_of(row._replace(spilled=0, tail=packed[start:end]), bytes)
+        start = end
+
+
 def changes_after(
     journal: JournalReader, revision: int, limit: int, unread: Unread | None = None
 ) -> Iterator[Change]:
@@ -117,7 +139,7 @@ def changes_after(
     for row in journal.rows_after(revision):
         if limit and given >= limit:
             return
-        for change in journal.changes(row):
+        for change in journal.each_change(row):
             given += 1
             yield _change(journal, row.revision, change, unread)
 
@@ -127,7 +149,7 @@ def changes_at(journal: JournalReader, revision: int, unread: Unread) -> Iterato
     commits. Raises CompactedError."""
     _require_kept(journal, revision - 1)
     row = journal.row_at(revision)
-    changes = [] if row is None else journal.changes(row)
+    changes = () if row is None else journal.each_change(row)
     return (_change(journal, revision, change, unread) for change in changes)
 
 
@@ -235,6 +257,31 @@ def acls_left(journal: JournalReader, revision: int) -> dict[str, bytes]:
     row = journal.row_at(revision)
     changes = journal.changes(row) if row is not None else []
     return dict(map(_path_and_acl, changes))
+
+
+class LastAcls:
+    """The packed ACLs of the znodes that one entry deleted, decoded as far as they are needed."""
+
+    def __init__(self, journal: JournalReader, revision: int) -> None:
+        self.revision = revision
+        row = journal.row_at(revision)
+        self._rest: Iterator[ChangeRow] = iter(()) if row is None else journal.each_change(row)
+        self._found: dict[str, bytes] = {}
+        self._may_repeat = (
+            row is not None and row.kind == requests.MULTI and requests.CREATE in row.detail
+        )
+        """A transaction that also creates znodes may delete a path twice."""
+
+    def get(self, path: str) -> bytes | None:
+        """None if the entry did not delete the znode, or history does not go back as far."""
+        if path not in self._found:
+            for change in self._rest:
+                if change.new is None:
+                    deleted, acl = _path_and_acl(change)
+                    self._found[deleted] = acl
+                    if deleted == path and not self._may_repeat:
+                        break
+        return self._found.get(path)
 
 
 def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> int:

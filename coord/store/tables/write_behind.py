@@ -54,6 +54,8 @@ CLEAN_RECORDS_MAX: Final = 16_384
 CLEAN_BYTES_MAX: Final = 16 * MIB
 STEP_RECORDS: Final = 128
 """Records written in one step of a fold, in half a millisecond."""
+SETTLED_RECORDS: Final = 8_192
+"""Written records that one step removes from ``dirty``."""
 STEP_BYTES: Final = 1 * MIB
 """A step also ends once it has written or replaced this many bytes."""
 
@@ -62,8 +64,8 @@ Steps = Generator[None, None, None]
 Finish = Callable[[WriteTxn, int, int], Callable[[], None]]
 """Called at the end of a fold with what it adds to digest and size of the replicated records;
 returns what to do once the fold is committed."""
-Frozen = list[tuple["BehindTable", Changed]]
-"""What a fold writes."""
+Frozen = list[tuple["BehindTable", list[bytes], list[bytes | None]]]
+"""What a fold writes: keys and their records. Pairing them all at once would take too long."""
 
 _CRC: Final = Struct(">I")
 _crc_of: Final = _CRC.unpack_from
@@ -97,7 +99,7 @@ class BehindTable:
         self.committed, self.written = SortedLayer(self.dirty), SortedLayer(self.fresh)
         """The same two, for scans."""
         self.clean: dict[bytes, bytes] = {}
-        """Invariant: what it holds is what the engine holds, but for the checksum."""
+        """Invariant: unless ``dirty`` hides it, a record is the engine's, but for the checksum."""
         self.clean_bytes = 0
         """Of the records in ``clean``."""
         self.late: Callable[[], tuple[bytes, bytes] | None] | None = None
@@ -261,7 +263,7 @@ class WriteBehind:
         assert self._steps is None, "one fold at a time"
         for table in self._tables.values():
             table.complete()
-        frozen = [(table, list(table.dirty.items())) for table in self._tables.values()]
+        frozen = [(it, list(it.dirty), list(it.dirty.values())) for it in self._tables.values()]
         self._frozen_changes, self._changes = self._changes, 0
         self._frozen_bytes, self._bytes = self._bytes, 0
         self._steps = self._fold(frozen, self.freeze())
@@ -305,20 +307,28 @@ class WriteBehind:
 
     def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
         adopt = yield from self._write(frozen, finish)
-        for table, changed in frozen:
-            table.settle(changed)
-        self.folds += 1
         self._renew()
         adopt()
+        # Until a record is settled, ``dirty`` repeats the engine and hides what ``clean`` has.
+        settled = 0
+        for table, keys, records in frozen:
+            for at in range(0, len(keys), SETTLED_RECORDS):
+                if settled >= SETTLED_RECORDS:
+                    settled = 0
+                    yield
+                changed = _pairs(keys, records, at, SETTLED_RECORDS)
+                table.settle(changed)
+                settled += len(changed)
+        self.folds += 1
 
     def _write(self, frozen: Frozen, finish: Finish) -> Generator[None, None, Callable[[], None]]:
         digest = size = 0
         with self._engine.write() as txn:
-            for table, changed in frozen:
+            for table, keys, records in frozen:
                 write = _fold_sealing if table.is_lazy else _fold_as_is
                 at = 0
-                while at < len(changed):
-                    terms = write(txn, table.base, changed[at : at + STEP_RECORDS])
+                while at < len(keys):
+                    terms = write(txn, table.base, _pairs(keys, records, at, STEP_RECORDS))
                     at += terms[0]
                     digest += terms[1]
                     size += terms[2]
@@ -377,6 +387,10 @@ class WriteBehind:
             if table.fresh:
                 table.fresh.clear()
                 table.written.forget()
+
+
+def _pairs(keys: list[bytes], records: list[bytes | None], at: int, count: int) -> Changed:
+    return list(zip(keys[at : at + count], records[at : at + count], strict=True))
 
 
 def _nothing(_txn: WriteTxn, _digest: int, _size: int) -> Callable[[], None]:

@@ -1,0 +1,74 @@
+"""Commands with many changes: their rollback, their flush and reading them from history."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.requests import Create, Delete, Multi, Set
+from coord.store.query import history
+from coord.store.tables import write_behind
+from tests.store.tree_fixtures import Log, check_structure, contents, make_memory
+
+PATHS = [f"/{number}" for number in range(900)]
+CREATES = [Create(path, b"", OPEN, 0, 0) for path in PATHS]
+
+
+def test_a_failed_long_transaction_keeps_the_earlier_writes_of_its_batch(tmp_path):
+    """It is rolled back from copies, without an undo log."""
+    log = Log(make_memory(tmp_path))
+    kept = log.command(0, Create("/kept", b"1", OPEN, 0, 0))
+    failing = (Set("/kept", bytes(5_000), -1), *CREATES, Delete("/kept", -1), Delete("/no", -1))
+
+    batch = log.apply_all(kept, log.command(0, Multi(failing)))
+
+    assert [bool(it.code) for it in batch.results] == [False, True]
+    assert log.reader.get("/kept")[0] == b"1"
+    assert log.reader.get("/0") is None
+    check_structure(log.env)
+
+
+def test_a_flush_may_be_dropped_while_it_settles(tmp_path, monkeypatch):
+    """Its records are in the file by then. Writing them again changes neither them nor digest."""
+    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 100)
+    logs = [Log(make_memory(tmp_path)) for _ in range(2)]
+    for log in logs:
+        log.multi(*CREATES)
+    machine = logs[0].machine
+    while machine.flushed_index < machine.applied_index:
+        machine.fold_step()
+    machine.fold_step()
+    assert machine.is_folding
+
+    for log in logs:
+        log.set("/899", b"new")
+        log.machine.drop_fold()
+
+    assert logs[0].machine.digest == logs[1].machine.digest
+    assert contents(logs[0].env) == contents(logs[1].env)
+
+
+def test_a_long_revision_is_decoded_as_far_as_it_is_read(tmp_path, monkeypatch):
+    """Decoding the end of a session with 50,000 ephemeral znodes took 200 ms."""
+    monkeypatch.setattr(history, "DECODED_BYTES", 1_000)
+    log = Log(make_memory(tmp_path))
+    log.multi(*CREATES)
+    revision = log.multi(*(Delete(path, -1) for path in PATHS)).index
+    decoded, decode = [], history.changes_of
+    monkeypatch.setattr(history, "changes_of", lambda *it: decoded.extend(x := decode(*it)) or x)
+    changes = log.reader.changes_at(revision, {})
+
+    assert [it.path for it in islice(changes, 3)] == PATHS[:3]
+    assert history.LastAcls(log.reader.journal(), revision).get("/2") == b""
+    assert len(decoded) < 30
+    assert [it.path for it in changes] == PATHS[3:]
+
+
+def test_the_last_acl_of_a_path_that_a_transaction_deletes_twice(tmp_path):
+    """It decides who may hear of the deletion."""
+    log = Log(make_memory(tmp_path))
+    log.multi(*CREATES[:2])
+    acl = (Acl(ALL & ~READ, "world", "anyone"),)
+    log.multi(Delete("/0", -1), Delete("/1", -1), Create("/0", b"", acl, 0, 0), Delete("/0", -1))
+
+    assert (log.reader.last_acl("/0"), log.reader.last_acl("/1")) == (acl, OPEN)
