@@ -82,10 +82,10 @@ def download(target: Target, sink: Sink, reporter: Reporter, *, allow_stale: boo
             failures[view.address] = error
             if not sink.rewind():
                 break
-    reasons = "; ".join(f"{at}: {_reason(at, error)}" for at, error in failures.items())
-    for error in failures.values():
-        if isinstance(error, _DENIALS):
-            raise type(error)(f"no backup was taken: {reasons}")
+    reasons = "; ".join(f"{at}: {_reason(at, why)}" for at, why in failures.items())
+    for failure in failures.values():
+        if isinstance(failure, _DENIALS):
+            raise type(failure)(f"no backup was taken: {reasons}")
     if not allow_stale and any(view.members for view in views) and not any(v.leader for v in views):
         reasons += ". Use --allow-stale to back up a server that may lack recent writes"
     raise errors.NotReadyError(f"no backup was taken: {reasons}")
