@@ -48,6 +48,10 @@ class Server(ServedNode):
         command[command.index("coord")] = "tests.soak.server"
         return command
 
+    def start(self, initial, *more):
+        """Make glibc return large buffers to the system, so that their peaks are not measured."""
+        super().start(initial, *more, environment={"MALLOC_MMAP_THRESHOLD_": "65536"})
+
 
 async def coord(*arguments):
     """Run a command with ``--json`` and return its result."""

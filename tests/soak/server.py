@@ -6,6 +6,7 @@ which looks like a leak.
 
 from __future__ import annotations
 
+import gc
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -30,7 +31,13 @@ def store_options(*arguments, snapshots, **options):
     )
 
 
+def set_threshold(young, *older, real=gc.set_threshold):
+    """Collect young garbage within seconds instead of minutes."""
+    real(young // 10, *older)
+
+
 LOWERED = {
+    "gc.set_threshold": set_threshold,
     "coord.app.wiring.StoreOptions": store_options,
     "coord.app.wiring.RaftConfig": partial(RaftConfig, cache_bytes=64 * KIB),
     "coord.model.paths._CACHE_MAX": 512,
