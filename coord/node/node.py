@@ -64,7 +64,7 @@ UPKEEP_MS: Final = 100
 HANDSHAKE_CHECK_MS: Final = 200
 HOUSEKEEPING_MS: Final = 1_000
 STUCK_LOOK_MS: Final = 200
-REAP_AGAIN_MS: Final = 200
+REAP_AGAIN_MS: Final = 40
 """Between two batches of nodes to reap when one look has found many."""
 BARRIER_MS_MAX: Final = 2_000
 """How long a failed login or an account request waits for this server to catch up."""

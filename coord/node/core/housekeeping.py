@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
     from coord.store.store import MemberStore
 
-REAP_BATCH: Final = 500
+REAP_BATCH: Final = 125
 """Nodes reaped at a time."""
 
 
