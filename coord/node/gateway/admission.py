@@ -110,7 +110,9 @@ class Admission:
             return self._close_refusal(conn, seq)
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
             return OverloadedError("this server has 20,000 writes in flight; retry later")
-        if self.bytes_in_flight >= NODE_BYTES_IN_FLIGHT_MAX:
+        # A write in parts can reach the limit alone, but only two parts of it are ever queued.
+        excess = self.bytes_in_flight - NODE_BYTES_IN_FLIGHT_MAX
+        if excess >= 0 and excess >= self._parts.bytes_in_flight():
             return OverloadedError("this server has 16 MiB of writes in flight; retry later")
         if seq - conn.acked > WRITES_IN_FLIGHT_MAX:
             return OverloadedError(

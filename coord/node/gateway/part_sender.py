@@ -38,14 +38,22 @@ class PartSender:
     def __init__(self, forwarder: Forwarder) -> None:
         self._forwarder = forwarder
         self._writes: dict[Connection, _Write] = {}
+        self._latest: Connection | None = None
+        """The connection of the newest such write. Admission accepts one at a time."""
 
     def send(self, conn: Connection, seq: int, command: bytes) -> None:
         """Queue an encoded write, or its first parts. The caller wakes the forwarder."""
         if len(command) <= COMMAND_BYTES_MAX:
             self._forwarder.commands.append(command)
         else:
+            self._latest = conn
             self._writes[conn] = _Write(seq, command)
             self._send(conn, PARTS_AHEAD)
+
+    def bytes_in_flight(self) -> int:
+        """The size of the write in parts that is in flight, or 0."""
+        sizes = [len(it[2]) for it in self._latest.in_flight] if self._latest else []
+        return sum(size for size in sizes if size > COMMAND_BYTES_MAX)
 
     def is_sending(self, conn: Connection) -> bool:
         """Whether the connection's next write must wait, because it would overtake parts."""

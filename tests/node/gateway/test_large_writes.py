@@ -7,7 +7,7 @@ import pytest
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.errors import CorruptionError
-from coord.model.limits import MIB, WRITE_PART_BYTES
+from coord.model.limits import MIB, VALUE_BYTES_MAX, WRITE_PART_BYTES
 from coord.node.gateway import quota_counts
 from coord.node.gateway.part_sender import PARTS_AHEAD
 from coord.store.apply import long_commands, quotas
@@ -43,6 +43,15 @@ def test_a_small_write_passes_the_parts_of_a_large_one():
     assert (large.reply(first).err, large.reply(second).err) == (0, 0)
     assert small.call(get("/a")).body[0] == b"last"
     assert single.node.forwarder.resends == 0
+
+
+def test_the_largest_value_does_not_get_small_writes_refused():
+    """It reached the limit on bytes in flight alone, so other clients backed off for seconds."""
+    single = Single(feature_level=2)
+    large, small = roomy_client(single), single.client()
+    large.send(zk.put("/missing", bytes(VALUE_BYTES_MAX)))
+
+    assert small.call(create("/a")).code == 0
 
 
 def test_lost_parts_are_sent_again():
