@@ -21,9 +21,9 @@ from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.layers import Layer
 from coord.store.query.history import (
     JournalReader,
+    LastAcls,
     Touched,
     Unread,
-    acls_left,
     changes_after,
     changes_at,
     head_of,
@@ -109,7 +109,7 @@ class TreeReader:
         self.is_restricted = False
         self._keys = PathKeys()
         self._prefixes = self._keys.cache
-        self._left: tuple[int, dict[str, bytes]] = (0, {})
+        self._left: LastAcls | None = None
         self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:
@@ -267,9 +267,9 @@ class TreeReader:
             return found[0]
         # Whoever asks for one that a large transaction has deleted asks for the others too.
         revision = head_of(self._txn, self._tables, self._keys.key(path.encode()), None)
-        if self._left[0] != revision:
-            self._left = revision, acls_left(self.journal(), revision)
-        packed = self._left[1].get(path)
+        if self._left is None or self._left.revision != revision:
+            self._left = LastAcls(self.journal(), revision)
+        packed = self._left.get(path)
         return None if packed is None else acls.unpack(packed)
 
     def changes_after(
