@@ -24,7 +24,7 @@ from coord.model.events import Change
 from coord.model.limits import REVISION_MAX
 from coord.protocol.native.client import StreamPush
 from coord.server.http.backend.local_client import SHARED_BYTES_MAX, SHARED_MAX
-from coord.server.http.backend.watch_feed import Feed
+from coord.server.http.backend.watch_feed import Feed, wait_turn
 from coord.server.http.common.errors import word_of
 from coord.server.http.common.forms import KINDS, stat_or_none, value_fields
 from coord.server.http.common.schemas import FLAG, TEXT
@@ -72,12 +72,13 @@ async def watch(call: Call) -> web.StreamResponse:
     services.feeds.add(feed)
     try:
         async with services.callers.of_its_own(call.asked, "http watch") as caller:
-            caller.on_end = feed.end
+            caller.on_end, feed.on_congested = feed.end, caller.set_congested
             history = call.node.event_history
             first = await _establish(caller, feed, wanted, history)
             return await _tell(call, caller, feed, _Teller(wanted, history), first)
     finally:
         services.feeds.discard(feed)
+        feed.close()
 
 
 def _wanted(call: Call) -> Wanted:
@@ -129,7 +130,10 @@ async def _tell(
                 told = {"code": word_of(type(error)), "detail": str(error)}
                 await send(call.request, response, _message("end", told))
                 return response
-            messages = [await teller.message(caller, feed, push) for push in pushes]
+            messages = []
+            for push in pushes:
+                await wait_turn(call.node.gateway.slices, push)
+                messages.append(await teller.message(caller, feed, push))
             await send(call.request, response, b"".join(messages) or b":\n\n")
             await asyncio.sleep(PACE_S)
     except ConnectionResetError:

@@ -141,7 +141,7 @@ class Caller:
     @property
     def is_open(self) -> bool:
         """Requests can be sent."""
-        return self._ended is None
+        return self._ended is None and self.conn.phase is not Phase.CLOSED
 
     @property
     def secret(self) -> bytes:
@@ -204,6 +204,13 @@ class Caller:
             self._gateway.receive(self.conn, [(self._xid, rq.Close(), seq, seq - 1)])
         else:
             self.hang_up()
+
+    def set_congested(self, is_congested: bool) -> None:
+        """Ask the gateway to hold events back, or to go on. A listener may do the former."""
+        if is_congested:
+            self._gateway.congested(self.conn)
+        else:
+            self._gateway.drained(self.conn)
 
     def hang_up(self) -> None:
         """End the connection; the session goes on without it until it expires."""

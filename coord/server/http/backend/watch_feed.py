@@ -13,10 +13,16 @@ from coord.model.limits import MIB
 from coord.protocol.native.client import StreamPush
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.time_slices import TimeSlices
     from coord.server.http.backend.local_client import Push
 
 PENDING_BYTES_MAX: Final = 8 * MIB
 """Told to a client that does not read; past it the stream ends, and the client may resume."""
+CONGESTED_BYTES: Final = 2 * MIB
+"""Above this the gateway is asked to wait, as for a full socket."""
+CHANGE_WORK: Final = 15
 QUIET_S: Final = 10.0
 """A stream says something at least this often."""
 _CHANGE_BYTES: Final = 500
@@ -27,6 +33,7 @@ class Feed:
     """What one stream has still to tell. ``end`` may come at any time and is told last."""
 
     def __init__(self) -> None:
+        self.on_congested: Callable[[bool], None] = lambda _is_congested: None
         self._pending: list[Push] = []
         self._bytes = 0
         self._news = asyncio.Event()
@@ -34,7 +41,11 @@ class Feed:
 
     def push(self, push: Push) -> None:
         """Something happened."""
-        self._bytes += _bytes_of(push)
+        size = _bytes_of(push)
+        # The push that fills the buffer is accepted whatever its size: it cannot be divided.
+        self._bytes += size if self._bytes > CONGESTED_BYTES else min(size, CONGESTED_BYTES + 1)
+        if self._bytes > CONGESTED_BYTES:
+            self.on_congested(True)
         if self._bytes > PENDING_BYTES_MAX:
             self._pending.clear()
             self.end(OverloadedError("the client is reading too slowly; resume the watch"))
@@ -47,6 +58,11 @@ class Feed:
         self._ended = self._ended or error
         self._news.set()
 
+    def close(self) -> None:
+        """Nobody reads any more. The connection must not stay paused: its session has to end."""
+        on_congested, self.on_congested = self.on_congested, lambda _is_congested: None
+        on_congested(False)
+
     async def next(self) -> list[Push]:
         """What has happened since the last call; [] after a while without anything.
 
@@ -58,12 +74,33 @@ class Feed:
         except TimeoutError:
             return []
         self._news.clear()
+        was_congested = self._bytes > CONGESTED_BYTES
         pending, self._pending, self._bytes = self._pending, [], 0
+        if was_congested:
+            self.on_congested(False)
         if self._ended is not None and not pending:
             raise self._ended
         if self._ended is not None:
             self._news.set()
         return pending
+
+
+async def wait_turn(slices: TimeSlices, push: Push) -> None:
+    """Wait until the event loop's budget has room to render a push."""
+    changes = push.changes if isinstance(push, StreamPush) else ()
+    work = sum(CHANGE_WORK + (len(change.data or b"") >> 7) for change in changes)
+    if slices.left > 0:
+        slices.charge(work)
+        return
+    granted = asyncio.Event()
+
+    def grant() -> bool:
+        slices.charge(work)
+        granted.set()
+        return True
+
+    slices.add(grant, lambda: {"request": "HTTP watch"})
+    await granted.wait()
 
 
 def _bytes_of(push: Push) -> int:

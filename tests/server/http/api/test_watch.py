@@ -12,11 +12,16 @@ import aiohttp
 import pytest
 
 from coord.model.errors import OverloadedError
+from coord.model.events import Change
+from coord.node.gateway import delivery
+from coord.node.time_slices import TimeSlices
 from coord.protocol.native.client import StreamPush
 from coord.server.http.api import watch
 from coord.server.http.api.watch import Feed
 from coord.server.http.backend import watch_feed
 from coord.server.http.common import waiting
+from coord.watch import notify
+from tests.node.single import Hands
 from tests.server.http.api.conftest import ANN, Api
 
 
@@ -209,6 +214,39 @@ async def test_watches_are_bounded(api: Api, monkeypatch: pytest.MonkeyPatch) ->
         await stream.next()
         refused = await api.refused("GET", "/v1/watch/")
         assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
+
+
+@pytest.mark.uncompiled
+async def test_a_revision_larger_than_the_buffer_arrives_whole(api, monkeypatch):
+    """The stream used to end as too slow, and again each time that it was resumed."""
+    monkeypatch.setattr(watch_feed, "PENDING_BYTES_MAX", 20_000)
+    monkeypatch.setattr(watch_feed, "CONGESTED_BYTES", 5_000)
+    monkeypatch.setattr(notify, "PART_EVENTS_MAX", 10)
+    monkeypatch.setattr(delivery, "SENT_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(watch, "PACE_S", 0)
+    paths, heard = [f"/big-{number:03}" for number in range(100)], []
+    creates = [{"op": "create", "path": it} for it in paths]
+    async with watching(api, "?recursive=true") as stream:
+        await stream.next()
+        await api.post("/v1/transactions", {"operations": creates})
+        while len(heard) < len(paths):
+            message = await stream.change()
+            heard += [change["path"] for change in message.data["changes"]]
+            assert (message.id is not None) == (len(heard) == len(paths))
+    assert heard == paths
+
+
+async def test_pushes_are_rendered_within_the_budget():
+    """Feeds with long pushes take turns, instead of all rendering in one iteration."""
+    hands = Hands()
+    slices = TimeSlices(hands, hands)
+    push = StreamPush(1, 5, 0, True, (Change(1, "/a", 5, None, None, None, None),) * 1_000)
+    tasks = [asyncio.create_task(watch_feed.wait_turn(slices, push)) for _ in range(3)]
+    for count in (1, 2, 3):
+        await asyncio.sleep(0)
+        assert sum(task.done() for task in tasks) == count
+        if hands.soon:
+            hands.soon.popleft()()
 
 
 async def test_a_feed_that_nobody_reads_ends(monkeypatch: pytest.MonkeyPatch) -> None:
