@@ -292,3 +292,15 @@ def test_a_client_that_leaves_is_not_waited_for(
     single.pass_ms(12_000)
 
     assert len(peer.replies()) == 1
+
+
+def test_a_wildcard_address_needs_feature_level_2():
+    """Below it, the server's line cannot be published, and /zookeeper/config was emptied."""
+    addresses = {4: Addresses("0.0.0.0:2888", "0.0.0.0:2181", 3888)}
+    raft, keeping = keeper(feature_level=1)
+    with pytest.raises(BadArgumentsError, match="feature level 2"):
+        keeping.reconfigure({4: False}, [], True, addresses)
+    assert raft.proposed == []
+
+    assert keeping.reconfigure({4: False}, [], True, {4: Addresses("h:1", "h:3", 2)})[-1] == 4
+    assert keeper(feature_level=2)[1].reconfigure({4: False}, [], True, addresses)[-1] == 4

@@ -234,7 +234,7 @@ class MembershipKeeper:
     ) -> Member:
         """The member as it then is; one that is to vote does so once it has caught up."""
         if known is None:
-            candidate = self._introduced(NodeId(node)) or self._at_level(_awaited(node, addresses))
+            candidate = self._introduced(NodeId(node)) or self._placeholder(node, addresses)
             return replace(candidate, role=MemberRole.JOINING) if votes else candidate
         if not votes:
             return replace(known, role=MemberRole.LEARNER)
@@ -243,6 +243,16 @@ class MembershipKeeper:
         progress = self._driver.raft.statistics().progress
         is_ready = any(it.id == node and it.caught_up for it in progress)
         return replace(known, role=MemberRole.VOTER if is_ready else MemberRole.JOINING)
+
+    def _placeholder(self, node: int, addresses: Addresses | None) -> Member:
+        """Without its election port, one wildcard address would empty /zookeeper/config."""
+        member = self._at_level(_awaited(node, addresses))
+        if not member.election_port and not (can_dial(member.peer) and can_dial(member.client)):
+            raise BadArgumentsError(
+                f"a wildcard address requires feature level {PUBLISHING_LEVEL}: upgrade all"
+                f" servers, or give the host name of server {node}"
+            )
+        return member
 
     def apply_change(self, action: str, node: int) -> None:
         """Propose it. Raises MembershipError."""
