@@ -133,6 +133,7 @@ class ZooKeeperCodec:
         "_multi",
         "_needed",
         "_rest",
+        "is_busy",
         "is_read_only",
         "read_only_allowed",
     )
@@ -141,17 +142,14 @@ class ZooKeeperCodec:
     def __init__(self, request_bytes_max: int = DATA_BYTES_MAX, *, in_slices: bool = False) -> None:
         self._in_slices = in_slices
         self._multi: Iterator[Item | None] | None = None
+        self.is_busy = False
+        """Whether ``feed`` has work left without further input."""
         self.read_only_allowed: bool | None = None
         self.is_read_only = False
         self._max = request_bytes_max
         self._rest = bytearray()
         self._needed = _LENGTH_BYTES
         self._is_greeted = False
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether ``feed`` has work left without further input."""
-        return self._multi is not None
 
     @property
     def buffered(self) -> int:
@@ -172,7 +170,7 @@ class ZooKeeperCodec:
                 self._rest += data
                 return decoded
             decoded.append((*item, 0, 0))
-            self._multi, self._needed = None, _LENGTH_BYTES
+            self._multi, self._needed, self.is_busy = None, _LENGTH_BYTES, False
         if self._rest:
             self._rest += data
             if len(self._rest) < self._needed:
@@ -244,6 +242,7 @@ class ZooKeeperCodec:
                 raise ProtocolError(f"a request of {length} bytes has no header")
             if length > _SLICED_BYTES and self._in_slices and operation in MULTIS:
                 self._multi = decode_in_slices(xid, operation, Body(data, start - _INT_BYTES, stop))
+                self.is_busy = True
                 self._rest += data[stop:]
                 return
             append((*decode(xid, operation, data, start - _INT_BYTES, stop), 0, 0))
