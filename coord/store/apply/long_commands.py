@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from io import BytesIO
 from itertools import islice
 from typing import Any, Final
 
@@ -12,7 +11,7 @@ import msgpack
 from coord.model import commands, requests
 from coord.model.commands import STAMP, decode
 from coord.model.errors import CorruptionError
-from coord.model.limits import KIB
+from coord.model.limits import KIB, MIB
 from coord.store.apply.batch import STEP_OPERATIONS, Run
 
 LONG_COMMAND_BYTES: Final = 64 * KIB
@@ -41,7 +40,11 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
             fields: list[Any] = msgpack.unpackb(command)
             yield
             return fields
-        unpacker = msgpack.Unpacker(BytesIO(command), max_buffer_size=len(command))
+        unpacker = msgpack.Unpacker(read_size=len(command), max_buffer_size=len(command))
+        for at in range(0, len(command), MIB):
+            if at:
+                yield
+            unpacker.feed(command[at : at + MIB])
         unpacker.read_array_header()
         fields = list(islice(unpacker, _OPERATIONS_AT))
         count = unpacker.read_array_header()

@@ -251,14 +251,6 @@ def _newest_before(journal: JournalReader, path: str, head: int, before: int) ->
     )
 
 
-def acls_left(journal: JournalReader, revision: int) -> dict[str, bytes]:
-    """By path, the packed ACL of each node that the entry changed, or of those that it deleted the
-    last they had. Empty if history does not go back as far."""
-    row = journal.row_at(revision)
-    changes = journal.changes(row) if row is not None else []
-    return dict(map(_path_and_acl, changes))
-
-
 class LastAcls:
     """The packed ACLs of the znodes that one entry deleted, decoded as far as they are needed."""
 

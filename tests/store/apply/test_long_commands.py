@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from itertools import islice
 
+import pytest
+
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.requests import Create, Delete, Multi, Set
 from coord.store.query import history
 from coord.store.tables import write_behind
 from tests.store.tree_fixtures import Log, check_structure, contents, make_memory
 
+pytestmark = pytest.mark.uncompiled
 PATHS = [f"/{number}" for number in range(900)]
 CREATES = [Create(path, b"", OPEN, 0, 0) for path in PATHS]
 
