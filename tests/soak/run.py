@@ -33,6 +33,8 @@ def measure(cluster):
     """One value for each of RESOURCES."""
     process = Path(f"/proc/{cluster.servers[STEADY].process.pid}")
     status = dict(line.split(":", 1) for line in (process / "status").read_text().splitlines())
+    if "RssAnon" not in status:
+        raise SoakError(f"server {STEADY} has exited")
     # Mapped files are left out: the kernel drops their pages at will, and they count as disk.
     memory = sum(int(status[name].split()[0]) for name in ("RssAnon", "VmSwap")) * 1_024
     disks = [disk_bytes(cluster.servers[node].directory) for node in (STEADY, RESTARTED)]
