@@ -18,9 +18,8 @@ from coord.model.errors import (
     TooLargeError,
 )
 from coord.model.limits import TXN_HISTORY_BYTES_MAX
-from coord.model.znode import Stat
 from coord.node.gateway.identity import user_names
-from coord.node.gateway.listings import LISTED_BETWEEN, Listing
+from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import READ_WORK, page_size
 from coord.node.gateway.write_limits import check_operation_count
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
@@ -100,8 +99,9 @@ class Questions:
     def _takes_long(self, reads: tuple[rq.Get | rq.Children, ...]) -> bool:
         if len(reads) > READ_AT_ONCE:
             return True
-        stats = [self._reads.reader.stat(it.path) for it in reads if type(it) is rq.Children]
-        return sum(Stat.unpack(stat).num_children for stat in stats if stat) > LISTED_BETWEEN
+        return not self._reads.can_list_at_once(
+            [it.path for it in reads if type(it) is rq.Children]
+        )
 
     def _multi_reading(self) -> _Answer:
         """Reads child lists in slices. They stay current, so the last slice has one revision."""

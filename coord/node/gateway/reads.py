@@ -20,7 +20,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import PAGE_CHILDREN_MAX, PINNED_LISTING_MS_MAX, PINNED_LISTINGS_MAX
 from coord.model.znode import Stat
-from coord.node.gateway.listings import LISTED_BETWEEN, NAME_WORK
+from coord.node.gateway.listings import LISTED_BETWEEN, LISTED_BYTES_AT_ONCE, NAME_WORK
 from coord.node.gateway.short_listings import ShortListings
 
 if TYPE_CHECKING:
@@ -165,10 +165,20 @@ class ReadServer:
         """Whether it asks for more names than are read between two other requests."""
         if 0 < request.limit <= LISTED_BETWEEN:
             return False
-        if request.limit and request.revision:
-            return True
-        stat = self.reader.stat(request.path)
-        return stat is not None and Stat.unpack(stat).num_children > LISTED_BETWEEN
+        return bool(request.revision) or not self.can_list_at_once([request.path])
+
+    def can_list_at_once(self, paths: list[str]) -> bool:
+        """Whether these znodes have few children in all, and their names are not huge."""
+        stats = [self.reader.stat(path) for path in paths]
+        if sum(Stat.unpack(stat).num_children for stat in stats if stat) > LISTED_BETWEEN:
+            return False
+        room = LISTED_BYTES_AT_ONCE
+        for path in paths:
+            names, _, more = self.reader.children(path, bytes_max=room) or ([], b"", False)
+            room -= sum(map(len, names))
+            if more or room <= 0:
+                return False
+        return True
 
     def may_read(self, conn: Connection, path: str) -> bool:
         """READ on a node that exists; True for one that does not."""
@@ -212,6 +222,9 @@ class ReadServer:
             return self._children(conn, request) if 0 < limit <= LISTED_BETWEEN else ()
         if listing is None:
             listing = self._short.read(reader, path)
+            if listing is None:
+                self.slices.left -= LISTED_BYTES_AT_ONCE >> 9
+                return ()
             self.slices.left -= NAME_WORK * (count + 10)
         if watch:
             self._watches.add_once(conn, path, "child")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import KIB, MIB
+from coord.node.gateway.listings import LISTED_BYTES_AT_ONCE
 from coord.protocol.zookeeper.jute import packed_strings
 
 if TYPE_CHECKING:
@@ -45,10 +46,13 @@ class ShortListings:
         listing = self._by_path.get(path)
         return listing if listing is not None and listing.stat == stat else None
 
-    def read(self, reader: TreeReader, path: str) -> ShortListing:
-        """Read and cache the list of an existing znode. Raises CorruptionError."""
-        found = reader.children(path)
+    def read(self, reader: TreeReader, path: str) -> ShortListing | None:
+        """Read and cache the list of an existing znode; None if its children's records are too
+        large to read at once. Raises CorruptionError."""
+        found = reader.children(path, bytes_max=LISTED_BYTES_AT_ONCE)
         assert found is not None, "the znode was found at this revision"
+        if found[2]:
+            return None
         listing = ShortListing(path, found[1], found[0])
         replaced = self._by_path.pop(path, None)
         if replaced is not None:

@@ -12,7 +12,7 @@ from coord.model import acl as acls
 from coord.model.acl import Acl
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
-from coord.model.limits import SHORT_NAME_BYTES_MAX
+from coord.model.limits import MIB, SHORT_NAME_BYTES_MAX
 from coord.model.null_data import NULL_DATA
 from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
@@ -62,6 +62,7 @@ from coord.store.tables.znode_record import (
     raw_path_of,
 )
 
+_USUAL_RECORD_BYTES: Final = 4_096
 _shape_of: Final = struct.Struct(">BHH").unpack_from
 _head_of: Final = struct.Struct(">I76xBHH").unpack_from
 
@@ -174,8 +175,11 @@ class TreeReader:
     ) -> Listing | None:
         """(names behind ``after`` in byte order, packed Stat, whether there are more), or None.
 
-        Stops after ``limit`` names, or after reading ``bytes_max`` of records. 0 is no bound.
+        Stops after ``limit`` names, or after reading ``bytes_max`` of records. 0 is no bound,
+        except that a page of unusually large records always ends early.
         """
+        if limit and not bytes_max:
+            bytes_max = MIB + limit * _USUAL_RECORD_BYTES
         record = self._find(path)
         if record is None:
             return None

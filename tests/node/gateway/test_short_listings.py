@@ -7,6 +7,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import NoAuthError
+from coord.model.features import FEATURE_LEVEL
 from coord.node.gateway import short_listings
 from coord.store.query.reader import TreeReader
 from tests.node import zookeeper as zk
@@ -35,7 +36,9 @@ def zookeeper_names(peer):
 def test_an_unchanged_directory_is_read_once(single, monkeypatch):
     """Both protocols share one list."""
     scans, children = [], TreeReader.children
-    monkeypatch.setattr(TreeReader, "children", lambda *it: scans.append(it) or children(*it))
+    monkeypatch.setattr(
+        TreeReader, "children", lambda *it, **more: scans.append(it) or children(*it, **more)
+    )
     native, other = single.client(), zk.zoo(single)
     for _ in range(3):
         assert native.call(LIST).body[0] == zookeeper_names(other) == ["a", "b"]
@@ -83,3 +86,28 @@ def test_the_cache_is_bounded(single, monkeypatch):
         listing = cache.read(reader, path)
         assert cache.cached(path, listing.stat) is listing
         assert 0 < cache.size <= 1_000
+
+
+@pytest.mark.uncompiled
+def test_a_few_huge_names_are_read_in_slices(monkeypatch):
+    """A directory is small only if its records are, whichever request lists it."""
+    single = Single(feature_level=FEATURE_LEVEL)
+    single.pass_ms(3_000)
+    peer, native = zk.zoo(single), single.client()
+    names = [f"{number:02}" + "n" * 300_000 for number in range(12)]
+    for path in ["/d", *[f"/d/{name}" for name in names]]:
+        peer.ok(zk.create(path))
+    sizes, children = [], TreeReader.children
+
+    def counted(*arguments, **options):
+        found = children(*arguments, **options)
+        sizes.append(len(found[0]))
+        return found
+
+    monkeypatch.setattr(TreeReader, "children", counted)
+    assert zookeeper_names(peer) == names
+    assert names[-1].encode() in peer.ok(zk.multi_read(zk.children("/d"))).body
+    assert native.call(LIST._replace(after=names[0])).body[0] == names[1:]
+    page = native.call(LIST._replace(limit=10)).body
+    assert (page[0], page[2]) == (names[:4], True)
+    assert max(sizes) == 4
