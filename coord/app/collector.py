@@ -1,8 +1,9 @@
 """Keeps the pauses of Python's cycle collector short.
 
 A collection cannot be divided, and takes time for every object that it visits. The young
-generations are therefore kept small. Client connections leave no cycles, so the oldest generation
-is collected only if a leak is likely: the heap has grown, and young collections find many cycles.
+generations are therefore kept small. The oldest is collected regularly while that is cheap. Client
+connections leave no cycles, so a large one is collected only if a leak is likely: the heap has
+grown, and young collections find many cycles.
 """
 
 from __future__ import annotations
@@ -15,8 +16,12 @@ from typing import Final
 THRESHOLDS: Final = (10_000, 2, 2**31 - 1)
 """A young collection visits about 40,000 objects at most. A full one never starts by itself."""
 CHECK_S: Final = 60.0
+CHEAP_OBJECTS_MAX: Final = 100_000
+"""Objects in the oldest generation that a collection visits in about 20 ms."""
+CHEAP_BLOCKS_MAX: Final = 1_000_000
+"""Above this many allocated blocks, even counting those objects may take too long."""
 LEAK_BLOCKS_MIN: Final = 4_000_000
-"""Allocated blocks, about 250 MB, below which the oldest generation is left alone."""
+"""Allocated blocks, about 250 MB, below which a costly collection is not worth it."""
 YOUNG_GARBAGE_MIN: Final = 1_000_000
 """Objects that young collections must have freed. A heap that grows without cycles is in use."""
 
@@ -37,9 +42,11 @@ class Collector:
         self._call_later(CHECK_S, self.check)
 
     def check(self) -> None:
-        """Collect everything if a leak has become likely since that was last done."""
+        """Collect everything if that is cheap, or if a leak has become likely."""
+        blocks = sys.getallocatedblocks()
         garbage = sum(generation["collected"] for generation in gc.get_stats()[:-1])
-        if garbage >= self._garbage_max and sys.getallocatedblocks() >= self._blocks_max:
+        is_cheap = blocks <= CHEAP_BLOCKS_MAX and len(gc.get_objects(2)) <= CHEAP_OBJECTS_MAX
+        if is_cheap or (garbage >= self._garbage_max and blocks >= self._blocks_max):
             gc.collect()
             self._garbage_max = garbage + YOUNG_GARBAGE_MIN
             self._blocks_max = max(LEAK_BLOCKS_MIN, 2 * sys.getallocatedblocks())

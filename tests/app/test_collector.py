@@ -5,9 +5,9 @@ from __future__ import annotations
 from coord.app import collector
 
 
-def test_a_full_collection_needs_cycles_and_a_large_heap_that_has_doubled(monkeypatch):
+def test_a_costly_collection_needs_cycles_and_a_large_heap_that_has_doubled(monkeypatch):
     """It ran after every 20,000 connections, and took 145 ms with 10,000 sessions."""
-    heap, collected, checks = [(0, 0)], [], []
+    heap, collected, checks = [(collector.CHEAP_BLOCKS_MAX + 1, 0)], [], []
     monkeypatch.setattr(collector.sys, "getallocatedblocks", lambda: heap[-1][0])
     monkeypatch.setattr(collector.gc, "get_stats", lambda: [{"collected": heap[-1][1]}, {}])
     monkeypatch.setattr(collector.gc, "collect", lambda: collected.append(heap[-1]))
@@ -20,3 +20,18 @@ def test_a_full_collection_needs_cycles_and_a_large_heap_that_has_doubled(monkey
         checks.pop()()
 
     assert collected == leaks
+
+
+def test_a_small_oldest_generation_is_collected_at_every_check(monkeypatch):
+    """Cycles of long-lived HTTP and TLS connections must not pile up."""
+    old, collected = [None] * collector.CHEAP_OBJECTS_MAX, []
+    monkeypatch.setattr(collector.sys, "getallocatedblocks", lambda: 0)
+    monkeypatch.setattr(collector.gc, "get_objects", lambda _generation: old)
+    monkeypatch.setattr(collector.gc, "collect", lambda: collected.append(len(old)))
+    policy = collector.Collector(lambda _delay_s, _check: None)
+
+    policy.check()
+    old.append(None)
+    policy.check()
+
+    assert collected == [collector.CHEAP_OBJECTS_MAX]
