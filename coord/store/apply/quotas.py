@@ -16,7 +16,6 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Generator, Iterator
-from itertools import islice
 from typing import Final, Protocol
 from zlib import crc32
 
@@ -36,6 +35,8 @@ from coord.store.tables.write_behind import BehindWriter
 from coord.store.tables.znode_record import Node, is_at, raw_path_of
 
 COUNTED_AT_ONCE: Final = 2_000
+_COUNTED_BYTES: Final = 1_024
+"""Each this many bytes of a record count as one more znode in a step."""
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _HOME: Final = QUOTA.encode()
 _SYSTEM: Final = b"/zookeeper"
@@ -49,8 +50,8 @@ _NUMBER: Final = re.compile(
 _counted: Final = struct.Struct(">I52xii").unpack_from
 """Of a node's record: checksum, data length, child count."""
 
-_Child = tuple[bytes, int, int]
-"""Path, data length, child count."""
+_Child = tuple[bytes, int, int, int]
+"""Path, data length, child count, size of the record."""
 Numbers = dict[str, int]
 """What a limits or stats node says; a missing number counts as −1."""
 
@@ -151,7 +152,7 @@ def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[byt
     waiting = [_HOME]
     while waiting:
         parent = waiting.pop()
-        for path, _, children in _stored_children(txn, tables, keys, parent):
+        for path, _, children, _ in _stored_children(txn, tables, keys, parent):
             if children:
                 waiting.append(path)
             root, name = _split(path)
@@ -225,16 +226,19 @@ def count_subtree(
     while waiting:
         parent, after = waiting.pop()
         found = _stored_children(txn, tables, keys, parent, after)
-        page = list(islice(found, COUNTED_AT_ONCE))
-        del found  # Its cursor must not outlive a pause.
-        if len(page) == COUNTED_AT_ONCE:
-            waiting.append((parent, page[-1][0][len(parent) + 1 :]))
-        for path, length, children in page:
+        below = len(waiting)
+        for path, length, children, record_bytes in found:
+            count += 1
             size += length
+            work += 1 + record_bytes // _COUNTED_BYTES
             if children:
                 waiting.append((path, b""))
-        count += len(page)
-        work += len(page) + 10
+            if work >= COUNTED_AT_ONCE:
+                # The rest comes after these children's subtrees, which keeps ``waiting`` short.
+                waiting.insert(below, (parent, path[len(parent) + 1 :]))
+                break
+        del found  # Its cursor must not outlive a pause.
+        work += 10
         if work >= COUNTED_AT_ONCE:
             work = 0
             yield
@@ -252,4 +256,4 @@ def _stored_children(
             verify("nodes", key, record)
         path = raw_path_of(record)
         if path.startswith(stem) and path.rfind(b"/") == len(parent):
-            yield path, size, children
+            yield path, size, children, len(record)

@@ -235,6 +235,10 @@ class WriteBehind:
                 view.close()
             self._txn.close()
             self._engine.close()
+            # These refer to the state machine. The cycles would keep it until a full collection.
+            self.freeze = lambda: _nothing
+            for table in self._tables.values():
+                table.late = None
 
     # --- folding --------------------------------------------------------------------------------
 

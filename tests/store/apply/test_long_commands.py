@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from itertools import islice
 
 import pytest
 
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.requests import Create, Delete, Multi, Set
+from coord.store.apply import quotas
+from coord.store.apply.state_machine import StateMachine
 from coord.store.query import history
 from coord.store.tables import write_behind
+from coord.store.tables.schema import PathKeys, open_tables
 from tests.store.tree_fixtures import Log, check_structure, contents, make_memory
 
 pytestmark = pytest.mark.uncompiled
@@ -75,3 +80,35 @@ def test_the_last_acl_of_a_path_that_a_transaction_deletes_twice(tmp_path):
     log.multi(Delete("/0", -1), Delete("/1", -1), Create("/0", b"", acl, 0, 0), Delete("/0", -1))
 
     assert (log.reader.last_acl("/0"), log.reader.last_acl("/1")) == (acl, OPEN)
+
+
+def test_counting_a_subtree_pauses_after_large_records(tmp_path, monkeypatch):
+    """A step was bounded by znodes alone, and a path can have 1 MiB."""
+    monkeypatch.setattr(quotas, "COUNTED_AT_ONCE", 100)
+    log = Log(make_memory(tmp_path))
+    parent = "/" + "/".join(["x" * 400] * 30)
+    names = parent.split("/")
+    for depth in range(2, len(names) + 1):
+        log.create("/".join(names[:depth]))
+    for number in range(60):
+        log.create(f"{parent}/{number}", b"ab")
+    steps = quotas.count_subtree(log.env.read(), open_tables(log.env), PathKeys(), parent.encode())
+
+    for _ in range(6):
+        next(steps)
+    with pytest.raises(StopIteration) as end:
+        [next(steps) for _ in range(3)]
+
+    assert end.value.value == (61, 120)
+
+
+def test_a_closed_tree_frees_its_state_machine_without_a_collection(tmp_path):
+    """Each installed snapshot left the old one in a cycle, with all its sessions."""
+    env = write_behind.WriteBehind(make_memory(tmp_path))
+    gc.disable()
+    try:
+        machine = weakref.ref(StateMachine(env))
+        env.close()
+        assert machine() is None
+    finally:
+        gc.enable()
