@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
+from heapq import nlargest
 from typing import TYPE_CHECKING, Final
 
-from coord.model.errors import CompactedError
+from coord.model.errors import CompactedError, LimitError
 from coord.model.limits import KIB, MIB, REPLY_BURST_BYTES
 from coord.node.gateway.connection import CROWD_READS, Pause, Phase
 from coord.node.gateway.publication import Publication
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
+    from coord.node.gateway.limit_hits import LimitHits
     from coord.node.gateway.outboxes import Outboxes
     from coord.node.gateway.streams import Streams
     from coord.node.time_slices import TimeSlices
@@ -41,7 +43,13 @@ SEND_WORK: Final = 20
 SENT_BYTES_AT_ONCE: Final = 256 * KIB
 QUEUED_BYTES_MAX: Final = 64 * MIB
 """Memory of all undelivered events. Above it, apply waits and full sockets are written to anyway,
-so a client that does not read is disconnected instead of delaying the server."""
+so that a client that does not read is disconnected."""
+HOLD_MS: Final = 50
+"""If apply has waited this long, the connections that are furthest behind are closed, ..."""
+SPARED_BYTES: Final = 1 * MIB
+SPARED_MS: Final = 500
+"""... at first only those with more than ``SPARED_BYTES``: a crowd is usually served in time."""
+CLOSED_AT_ONCE: Final = 200
 BEHIND_BYTES: Final = 8 * MIB
 """The streams of a connection that is this far behind switch to replaying history."""
 _SHARE_BYTES: Final = 300
@@ -56,7 +64,7 @@ class _Queue:
     def __init__(self, revision: int) -> None:
         self.shares: list[tuple[Publication, Heard]] = []
         self.size = 0
-        """Of the publications in ``shares``."""
+        """The memory that ``shares`` keeps alive."""
         self.frames: Iterator[tuple[int, Frame]] | None = None
         """The rest of the first share, after ``event``."""
         self.event: tuple[int, Frame] = (0, b"")
@@ -79,7 +87,12 @@ class Delivery:
     """
 
     def __init__(
-        self, gateway: Responder, outboxes: Outboxes, slices: TimeSlices, streams: Streams
+        self,
+        gateway: Responder,
+        outboxes: Outboxes,
+        slices: TimeSlices,
+        streams: Streams,
+        limits: LimitHits,
     ) -> None:
         self._gateway = gateway
         self._outboxes = outboxes
@@ -91,7 +104,10 @@ class Delivery:
         self._size = 0
         self._matching: AppliedBatch | None = None
         """The batch that is being matched in slices."""
+        self._limits = limits
         self._is_holding = False
+        self._full_count = 0
+        """Odd while the queues are full. Lets a timer tell whether they have been ever since."""
         self._has_job = False
 
     def _reader(self) -> TreeReader:
@@ -149,7 +165,7 @@ class Delivery:
             publication.weigh(at, at + STEP_ITEMS)
             yield min(len(matching.events) - at, STEP_ITEMS)
         # One very large batch must not stop apply by itself.
-        publication.size = min(publication.size, QUEUED_BYTES_MAX // 2)
+        publication.size = min(publication.size, QUEUED_BYTES_MAX // 4)
         for path, deletion in matching.parents.items():
             yield PARENT_ITEMS + publication.note_parent(self._reader(), path, deletion)
         is_dropped = bool(batch.unread) and batch.first <= self._reader().floor
@@ -175,14 +191,14 @@ class Delivery:
                     self._outboxes.tell(conn, publication.events[feed[0]].revision, frame)
                 return 0
             queue = self._open(conn, publication.first - 1)
-        elif queue.size > BEHIND_BYTES and len(heard) <= STEP_ITEMS:
+        elif queue.size > BEHIND_BYTES and len(heard) <= STEP_ITEMS and not queue.replies:
             work = 2 * len(heard)
             heard = self._streams.fall_behind(conn, heard, publication.first - 1)
         if queue.is_empty:
             queue.revision = publication.first - 1
         if heard:
             queue.shares.append((publication, heard))
-            queue.size += publication.size
+            queue.size += publication.size + _bytes_of(heard)
             self._size += _bytes_of(heard) + (0 if publication.readers else publication.size)
             publication.readers += 1
             if self._slices.left > 0:
@@ -201,12 +217,42 @@ class Delivery:
         if (is_matching or is_full) != self._is_holding:
             self._is_holding = not self._is_holding
             self._streams.hold_apply(self._is_holding)
+        if is_full != bool(self._full_count % 2):
+            self._full_count += 1
+            if is_full:
+                self._slices.scheduler.call_later(HOLD_MS, partial(self._shed, self._full_count, 0))
         if is_full:
             self._ready.extend(self._congested)
             self._congested.clear()
         if self._ready and not self._has_job:
             self._has_job = True
             self._slices.add(self._send_some, lambda: {"request": "send watch events"})
+
+    def _shed(self, full_count: int, waited_ms: int) -> None:
+        """Close connections whose events are produced faster than they can be sent."""
+        if full_count != self._full_count:
+            return
+        waited_ms += HOLD_MS
+        spared = SPARED_BYTES if waited_ms < SPARED_MS else 0
+        error = LimitError(
+            "closing connection: its watch events arrive faster than they can be sent"
+        ).at_limit("unsent_events")
+        behind = [pair for pair in self._queues.items() if pair[1].size > spared]
+        for conn, queue in nlargest(CLOSED_AT_ONCE, behind, key=lambda pair: pair[1].size):
+            if self._size > QUEUED_BYTES_MAX - QUEUED_BYTES_MAX // 4:
+                self._limits.refused(conn, error)
+                self._abandon(conn, queue)
+        self._slices.scheduler.call_later(HOLD_MS, partial(self._shed, full_count, waited_ms))
+        self._update()
+
+    def _abandon(self, conn: Connection, queue: _Queue) -> None:
+        """Close a connection that misses events. It catches up when it reconnects."""
+        self._discard(queue)
+        if queue.is_closing or conn.phase is not Phase.CLOSED:
+            conn.link.close()
+        queue.is_closing = False
+        conn.mark_closed()  # At once, because no later reply may reach it.
+        self._slices.scheduler.call_soon(partial(self._gateway.lost, conn))
 
     # --- connections ----------------------------------------------------------------------------
 
@@ -306,11 +352,8 @@ class Delivery:
                     size += len(frame)
                     slices.left -= 1 + (len(frame) >> 9)
         except CompactedError:
-            # The client learns of the gap when it resumes. Nothing may reach it before that.
-            self._discard(queue)
-            queue.is_closing = True
-            conn.mark_closed()
-            self._slices.scheduler.call_soon(partial(self._gateway.lost, conn))
+            self._abandon(conn, queue)
+            return False
         if frames:
             self._outboxes.write(conn, frames)
         slices.charge(SEND_WORK)
@@ -342,7 +385,7 @@ class Delivery:
     def _end_share(self, queue: _Queue) -> None:
         publication, heard = queue.shares.pop(0)
         queue.frames, queue.event = None, (0, b"")
-        queue.size -= publication.size
+        queue.size -= publication.size + _bytes_of(heard)
         publication.readers -= 1
         self._size -= _bytes_of(heard) + (0 if publication.readers else publication.size)
 

@@ -131,7 +131,7 @@ class Gateway(Responder):
         self._outboxes = Outboxes(reads, traffic)
         self.flush = self._outboxes.flush
         """One socket write for each connection with output."""
-        self._delivery = Delivery(self, self._outboxes, turns.slices, streams)
+        self._delivery = Delivery(self, self._outboxes, turns.slices, streams, traffic.limits)
         self._waiting_reads: dict[Connection, None] = {}
         self._special: dict[type, Callable[[Connection, int, Any], None]] = {
             rq.HangUp: self._refuse_and_close,

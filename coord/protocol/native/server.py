@@ -51,6 +51,7 @@ NO_CHANGES: Final = b"\x90"
 """An empty array, packed."""
 _SIX: Final = b"\x96"
 """Head of an array of six, packed."""
+_FIVE: Final = b"\x95"
 _ONE: Final = b"\x91"
 _BIN32: Final = b"\xc6"
 LARGE_VALUE_BYTES: Final = 256 * KIB
@@ -213,6 +214,8 @@ class NativeCodec:
 
         A reply that no client would accept for its length becomes the refusal TooLarge.
         """
+        if len(body) == 2 and type(body[0]) is bytes and len(body[0]) > LARGE_VALUE_BYTES:
+            return b"".join(_in_pieces(_FIVE, (xid, 0, revision, *body)))  # One copy, not three.
         payload: bytes = _pack((xid, 0, revision, *body))
         size = len(payload)
         if size < len(_LENGTHS):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 import pytest
 
@@ -12,9 +13,11 @@ from coord.model.errors import LimitError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import MIB
 from coord.node.gateway import delivery, publication
+from coord.node.gateway.connection import Pause
 from coord.node.gateway.gateway import ADMIN_WORK
 from coord.node.time_slices import INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import StreamPush
+from coord.store.query.reader import TreeReader
 from coord.watch import matching, tables
 from coord.watch.tables import WATCH_BYTES, Usage, WatchTable
 from tests.node import zookeeper as zk
@@ -262,3 +265,69 @@ def test_pipelined_admin_calls_are_answered_in_slices(request_):
 
     assert max(steps) <= ITERATION_WORK // ADMIN_WORK
     assert [(it.xid, it.code) for it in peer.link.received] == [(xid, 0) for xid in xids]
+
+
+def test_a_reply_that_is_already_queued_keeps_a_stream_from_switching_to_replay(monkeypatch):
+    """If matching took several slices, the write's reply arrived before its replayed events."""
+    monkeypatch.setattr(delivery, "BEHIND_BYTES", 0)
+    monkeypatch.setattr(matching, "STEP_ITEMS", 4)
+    single = Single()
+    peer, other = single.client(), single.client()
+    peer.call(rq.Watch("/", 2, False, None))
+    single.node.gateway.congested(peer.conn)
+    other.call(create("/a"))
+    peer.conn.unpause(Pause.CONGESTED)
+    (xid,) = peer.send(rq.Multi(tuple(create(f"/{n}") for n in range(10))))
+    single.node.gateway.congested(peer.conn)
+    single.run()
+    single.node.gateway.drained(peer.conn)
+    single.pass_ms(50)
+
+    assert len(changes(peer)) == 11
+    assert peer.link.received[-1] is peer.reply(xid)
+
+
+def test_a_client_with_too_many_events_is_closed_instead_of_holding_apply(monkeypatch):
+    """One that read promptly could stop all writes for as long as its events took to encode."""
+    monkeypatch.setattr(delivery, "QUEUED_BYTES_MAX", 4 * MIB)
+    monkeypatch.setattr(delivery, "BEHIND_BYTES", 64 * MIB)
+    monkeypatch.setattr(publication, "EVENT_WORK", 4_000)
+    single = Single()
+    writer, greedy, modest = (single.client() for _ in range(3))
+    for _ in range(300):
+        greedy.call(rq.Watch("/", 2, False, None))
+    modest.call(rq.Watch("/", 2, False, None))
+    sent = writer.send(*(create(f"/{n}", bytes(900_000)) for n in range(8)))
+    until(single, lambda: single.node.driver.applier.is_held)
+    single.hands.now_ms += delivery.HOLD_MS
+    single.hands.later[-1][2]()
+
+    assert not single.node.driver.applier.is_held
+    single.run()
+    assert [greedy.link.is_closed, modest.link.is_closed] == [True, False]
+    assert len(changes(greedy)) < 300
+    assert len(changes(modest)) == 8
+    assert writer.reply(sent[-1]).code == 0
+    assert single.node.gateway.traffic.limits.counts == {"unsent_events": 1}
+    assert single.node.registry.total() == 1
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_an_old_value_that_history_has_dropped_is_never_left_out(is_late, monkeypatch):
+    """It is read while the tree still has it. If that is too late, the connection is closed."""
+    single = Single()
+    writer, watcher = single.client(), single.client()
+    writer.call(create("/a", bytes(100_000)))
+    watcher.call(rq.Watch("/a", 1, True, None))
+    single.node.gateway.congested(watcher.conn)
+    compact = partial(monkeypatch.setattr, TreeReader, "floor", 1 << 40)
+    if not is_late:
+        compact()
+    writer.call(rq.Delete("/a", -1))
+    compact()
+    single.node.gateway.drained(watcher.conn)
+    single.run()
+
+    assert [len(it.prev_data) for it in changes(watcher)] == ([] if is_late else [100_000])
+    assert watcher.link.is_closed == is_late
+    assert single.node.registry.total() == (not is_late)
