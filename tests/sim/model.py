@@ -4,21 +4,70 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import msgpack
+
 from jepsen_lite.replay import log
-from jepsen_lite.replay.codes import MAY_READ, NO_AUTH, NO_NODE, OK
+from jepsen_lite.replay.codes import (
+    CREATE,
+    MAY_READ,
+    MULTI,
+    NO_AUTH,
+    NO_NODE,
+    NORMAL_ENTRY,
+    OK,
+    SET,
+)
 from jepsen_lite.replay.tree import Tree
 from jepsen_lite.replay.znode import permits
 from tests.sim.history import Op
 
 EVERYBODY: Final = ((31, "world", "anyone"),)
+WRITE_PART: Final = 308
+JOIN_PARTS: Final = 309
+COUNT_SUBTREE: Final = 320
 Answer = tuple[int, tuple[Any, ...]]
 """(code, body)."""
 
 
 class Model(log.Model):
-    """Also accepts the command of the simulated next release (``upgrade.MARK``)."""
+    """Also accepts null data, writes in parts, and the command of the simulated next release
+    (``upgrade.MARK``)."""
 
-    no_ops = (*log.Model.no_ops, 399)
+    no_ops = (*log.Model.no_ops, WRITE_PART, COUNT_SUBTREE, 399)
+
+    def __init__(self, *, check_acls: bool = True) -> None:
+        super().__init__(check_acls=check_acls)
+        self._parts: dict[tuple[int, int, int], list[bytes]] = {}
+        """By session, generation and seq."""
+
+    def apply(self, index: int, entry_kind: int, payload: bytes) -> log.Answer | None:
+        """A joined write is applied as if it had come in one entry."""
+        if entry_kind != NORMAL_ENTRY:
+            return super().apply(index, entry_kind, payload)
+        stamp, command = payload[:16], payload[16:]
+        kind, session, generation, seq, _, _, *args = msgpack.unpackb(command, strict_map_key=False)
+        if kind in (WRITE_PART, JOIN_PARTS):
+            row = self.sessions.get(session)
+            parts = self._parts.setdefault((session, generation, seq), [])
+            is_next = row is not None and (row.generation, row.last_seq + 1) == (generation, seq)
+            if kind == WRITE_PART and is_next and args[0] == len(parts):
+                parts.append(args[1])
+            elif kind == JOIN_PARTS and args[0] == len(parts):
+                payload = stamp + b"".join(parts)
+            elif kind == JOIN_PARTS:
+                payload = stamp + msgpack.packb((WRITE_PART, session, generation, seq, 0, None))
+        return super().apply(index, entry_kind, payload)
+
+    def _sequenced(
+        self, kind: int, session: int, generation: int, seq: int, acked: int, args: tuple[Any, ...]
+    ) -> log.Answer:
+        if kind == MULTI:
+            args = (tuple((part[0], *_without_null(part[0], part[1:])) for part in args[0]),)
+        return super()._sequenced(kind, session, generation, seq, acked, _without_null(kind, args))
+
+
+def _without_null(kind: int, args: tuple[Any, ...]) -> tuple[Any, ...]:
+    return (args[0], args[1] or b"", *args[2:]) if kind in (CREATE, SET) else args
 
 
 def answer_to(tree: Tree, op: Op) -> Answer:

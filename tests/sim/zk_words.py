@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.model.null_data import NULL_DATA
 from jepsen_lite.replay.codes import CHECK, CREATE, DELETE, SET, TRANSACTION
 
 if TYPE_CHECKING:
@@ -60,8 +61,8 @@ def _write(number: int, *args: Any) -> tuple[str, Args]:
     return "delete" if number == DELETE else "check", {"path": path, "version": version}
 
 
-def _text(data: bytes) -> str:
-    return data.decode("latin-1")
+def _text(data: bytes) -> str | None:
+    return None if data is NULL_DATA else data.decode("latin-1")
 
 
 def multi_args(intent: Intent) -> tuple[Any, ...]:
@@ -78,7 +79,7 @@ def body_of(kind: str, body: Any) -> tuple[Any, ...]:
     if kind in ("set", "exists"):
         return (_packed(body),)
     if kind in ("create", "get", "children"):
-        return body[0], _packed(body[1])
+        return b"" if body[0] is None else body[0], _packed(body[1])
     if kind in ("sync", "descendants"):
         return (body,)
     if kind == "ephemerals":
