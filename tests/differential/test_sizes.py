@@ -27,6 +27,13 @@ PATIENT = (
 """A server closes its connections after a stall of 1.5 election timeouts, as on a busy machine."""
 
 
+@pytest.fixture(scope="module")
+def addresses(sides, tmp_path_factory):
+    """Those of ZooKeeper and of a coord server with the default limits."""
+    with Coord(tmp_path_factory.mktemp("sizes") / "coord", flags=PATIENT) as coord:
+        yield sides[0].player.address, coord.address
+
+
 def _create(path, data="", acl=OPEN_ACL, flags=0):
     return ["create", {"path": path, "data": data, "acl": acl, "flags": flags}]
 
@@ -172,9 +179,9 @@ def _check(addresses, load, size, zookeeper_error, coord_error):
         (_ephemerals, 10_001, 0, 0),
     ],
 )
-def test_default_settings(sides, load, size, zookeeper_error, coord_error):
+def test_default_settings(addresses, load, size, zookeeper_error, coord_error):
     """Equal replies, except beyond the limits that the manual lists."""
-    _check([side.player.address for side in sides], load, size, zookeeper_error, coord_error)
+    _check(addresses, load, size, zookeeper_error, coord_error)
 
 
 def test_raised_request_limit(tmp_path):
