@@ -21,7 +21,7 @@ from coord.store.query.reader import TreeReader
 from coord.watch import matching, tables
 from coord.watch.tables import WATCH_BYTES, Usage, WatchTable
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_time_slices import changes, fill, growth, iterate
+from tests.node.gateway.test_time_slices import changes, fill, growth, iterate, large_values
 from tests.node.single import Peer, Single, create, get, put
 
 pytestmark = pytest.mark.uncompiled
@@ -316,18 +316,18 @@ def test_a_client_with_too_many_events_is_closed_instead_of_holding_apply(monkey
 def test_an_old_value_that_history_has_dropped_is_never_left_out(is_late, monkeypatch):
     """It is read while the tree still has it. If that is too late, the connection is closed."""
     single = Single()
-    writer, watcher = single.client(), single.client()
-    writer.call(create("/a", bytes(100_000)))
-    watcher.call(rq.Watch("/a", 1, True, None))
+    (writer, deletes), watcher = large_values(single, 2), single.client()
+    watcher.call(rq.Watch("/d", 2, True, None))
     single.node.gateway.congested(watcher.conn)
-    compact = partial(monkeypatch.setattr, TreeReader, "floor", 1 << 40)
+    floor = property(lambda _reader: 1 << 40, lambda _reader, _floor: None)
+    compact = partial(monkeypatch.setattr, TreeReader, "floor", floor)
     if not is_late:
         compact()
-    writer.call(rq.Delete("/a", -1))
+    writer.call(rq.Multi(tuple(deletes)))
     compact()
     single.node.gateway.drained(watcher.conn)
     single.run()
 
-    assert [len(it.prev_data) for it in changes(watcher)] == ([] if is_late else [100_000])
+    assert [len(it.prev_data) for it in changes(watcher)] == ([] if is_late else [1_000_000] * 2)
     assert watcher.link.is_closed == is_late
     assert single.node.registry.total() == (not is_late)
