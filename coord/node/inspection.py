@@ -125,7 +125,8 @@ class Inspector:
 
     def _totals(self) -> _Totals:
         gateway = self._node.gateway
-        hits = Counter(gateway.traffic.limits.counts, connections=self.refused_connections())
+        hits = Counter(gateway.traffic.limits.counts)
+        hits.update(connections=self.refused_connections())
         return _Totals(
             self._node.clock.monotonic_ms(),
             list(self._log_writes.counts),
