@@ -235,6 +235,14 @@ class TreeReader:
             for key, record in self._txn.scan(table, prefix, successor(prefix))
         )
 
+    def owned_page(self, session: int, cursor: bytes, limit: int) -> tuple[list[str], bytes]:
+        """Some of ``owners``, unsorted, and the cursor of the next page. b"" starts and ends."""
+        prefix = U64.pack(session)
+        scan = self._txn.scan(self._tables.ephemerals, cursor or prefix, successor(prefix))
+        rows = list(islice(scan, limit + 1))
+        paths = [unseal("ephemerals", key, record).decode() for key, record in rows[:limit]]
+        return paths, rows[limit][0] if len(rows) > limit else b""
+
     def ttl_ms(self, path: str) -> int:
         """The TTL of a znode; 0 if it has none or does not exist."""
         record = self._find(path)
