@@ -1,13 +1,15 @@
 """Lists the znodes of a subtree that changed after a revision, each as it was and as it is.
 
-The server keeps nothing between pages, so a znode can appear on several. Its first appearance has
-its state at the revision that was asked for.
+The server does not remember what it has listed, so a znode can appear on several pages. Its first
+appearance has its state at the revision that was asked for. A page is empty while a large entry is
+being decoded.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,23 +17,28 @@ from coord.model import authorization
 from coord.model.acl import ADMIN, CREATE, DELETE, READ, WRITE
 from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
 from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
-from coord.model.paths import ROOT
+from coord.model.paths import ROOT, parent_of
 from coord.model.znode import CreateMode
+from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError
 from coord.store.tables import znode_record
 from coord.store.tables.znode_record import Node, acl_of, children_created
 
 if TYPE_CHECKING:
     from coord.store.query.history import JournalReader
     from coord.store.query.reader import TreeReader
-    from coord.store.tables.journal_rows import ChangeRow
+    from coord.store.tables.journal_rows import ChangeRow, Row
 
 SCANNED_MAX: Final = 2_000
 """Entries and changes examined for one page."""
+DECODED_MAX: Final = 2_000
+"""Changes of large entries decoded for one page."""
 LISTED_MAX: Final = 100
 """Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
 """The znode that goes beyond this is the page's last."""
+ANCESTORS_MAX: Final = 100
+"""Nested containers and TTL znodes reported above the root."""
 
 
 def changed_since(
@@ -53,18 +60,16 @@ def changed_since(
         )
     if since > until:
         raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
-    page = _Page(reader, journal, root, bool(arguments.get("recursive")), who)
-    following = None
-    for scanned, (revision, position, change) in enumerate(_changes(journal, since, skip, until)):
-        if scanned >= SCANNED_MAX or page.is_full:
-            following = [revision - 1, position]
-            break
-        if change is not None:
-            page.add(change)
+    history = BudgetedHistory(reader, DECODED_MAX)
+    page = _Page(reader, history, root, bool(arguments.get("recursive")), who)
+    following = _fill(page, history, journal.rows_after(since), [since, skip], until)
+    if following is None and arguments.get("until"):
+        reader.decoded_rows.clear()  # This was the last of several pages.
     return {
         "since": since,
         "until": until,
         "znodes": list(page.znodes.values()),
+        "parents": page.parents,
         "descendants_changed": page.descendants_changed,
         "next": following,
     }
@@ -96,21 +101,32 @@ def _revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
     return journal.floor + passed
 
 
-def _changes(
-    journal: JournalReader, since: int, skip: int, until: int
-) -> Iterator[tuple[int, int, ChangeRow | None]]:
-    """(revision, position in it, change), without the first ``skip`` of revision ``since`` + 1.
-
-    An entry without changes yields None, so that it counts as work.
-    """
-    for row in journal.rows_after(since):
-        if row.revision > until:
-            return
-        changes = journal.changes(row)
-        if not changes:
-            yield row.revision, 0, None
-        for position in range(skip if row.revision == since + 1 else 0, len(changes)):
-            yield row.revision, position, changes[position]
+def _fill(
+    page: _Page, history: BudgetedHistory, rows: Iterator[Row], start: list[int], until: int
+) -> list[int] | None:
+    """Add changes until the page is full. ``start`` and the result are [since, skip]: the position
+    after ``skip`` changes of revision ``since`` + 1. None means that no changes are left."""
+    since, skip = start
+    scanned = 0
+    with suppress(BudgetSpentError):
+        page.check_root()
+        for row in rows:
+            if row.revision > until:
+                return None
+            if row.revision != since + 1:
+                since, skip = row.revision - 1, 0
+            if scanned >= SCANNED_MAX or page.is_full:
+                break
+            scanned += 1
+            changes = history.changes(row)
+            while skip < len(changes):
+                if scanned > SCANNED_MAX or page.is_full:
+                    return [since, skip]
+                page.add(changes[skip])
+                scanned, skip = scanned + 1, skip + 1
+        else:
+            return None
+    return [since, skip]
 
 
 class _Page:
@@ -119,24 +135,30 @@ class _Page:
     def __init__(
         self,
         reader: TreeReader,
-        journal: JournalReader,
+        history: BudgetedHistory,
         root: str,
         recursive: bool,
         who: authorization.Who,
     ) -> None:
         self.znodes: dict[str, dict[str, Any]] = {}
+        self.parents: dict[str, dict[str, Any]] = {}
+        """The containers and TTL znodes that deleting a new znode could leave empty."""
         self.descendants_changed = False
         self._reader = reader
-        self._journal = journal
+        self._history = history
+        self._journal = reader.journal()
         self._root = root
         self._prefix = root if root == ROOT else f"{root}/"
         self._recursive = recursive
         self._who = who
-        self._access = authorization.HistoryAccess(reader)
+        self._access = authorization.HistoryAccess(history)
         self._examined = 0
         self._bytes = 0
-        if not self._access.may_read(root, who):
-            raise NoAuthError(f"the ACL of {root} does not allow reading its history")
+
+    def check_root(self) -> None:
+        """Raises NoAuthError if the caller may not read the root's history."""
+        if not self._access.may_read(self._root, self._who):
+            raise NoAuthError(f"the ACL of {self._root} does not allow reading its history")
 
     @property
     def is_full(self) -> bool:
@@ -166,8 +188,9 @@ class _Page:
             if not is_required:
                 return
             # The name of a znode is part of its parent's contents.
-            is_visible = authorization.visible_paths(self._reader, [path], self._who)
-            is_named = is_visible or len(path) <= len(self._root)
+            is_named = len(path) <= len(self._root)
+            with suppress(BudgetSpentError):
+                is_named |= bool(authorization.visible_paths(self._history, [path], self._who))
             named = path if is_named else f"a znode below {self._root}"
             raise NoAuthError(f"{named} has changed, and an ACL does not allow reading its history")
         now = self._reader.record(path)
@@ -177,8 +200,36 @@ class _Page:
             "now": now and self._state(path, now),
             "acl_changed": bool(old and now and acl_of(old) != acl_of(now)),
             "counter": 0,
+            "parent_perms": self._parent_perms(path),
         }
         self._bytes += len(path)
+        if now and not old:
+            self._list_parents(path)
+
+    def _parent_perms(self, path: str) -> int:
+        """Of CREATE and DELETE, those that the parent's ACL does not deny today."""
+        parent = parent_of(path)
+        found = self._reader.acl(parent)
+        self._bytes += sum(len(it.id) for it in found[0]) if found else 0
+        return sum(
+            it
+            for it in (CREATE, DELETE)
+            if not found or authorization.acl_allows(parent, found[0], it, self._who)
+        )
+
+    def _list_parents(self, path: str) -> None:
+        """The journal has no change for a znode that only gained a child."""
+        is_outside = path == self._root
+        for _ in range(ANCESTORS_MAX if is_outside else 1):
+            path = parent_of(path)
+            record = None if path in self.parents else self._reader.record(path)
+            if not (
+                record
+                and Node.of(record).flags & (znode_record.CONTAINER | znode_record.TTL)
+                and self._access.may_read(path, self._who)
+            ):
+                return
+            self.parents[path] = self._state(path, record, with_data=not is_outside)
 
     def _is_readable(self, change: ChangeRow) -> bool:
         path, old = change.path, change.old
@@ -189,9 +240,10 @@ class _Page:
             old is None or authorization.allows(path, acl_of(old), READ, self._who)
         )
 
-    def _state(self, path: str, record: bytes) -> dict[str, Any]:
+    def _state(self, path: str, record: bytes, *, with_data: bool = True) -> dict[str, Any]:
         node, acl = Node.of(record), acl_of(record)
-        data = self._journal.data_of(record) if node.data_length <= DATA_BYTES_MAX else None
+        is_sent = with_data and node.data_length <= DATA_BYTES_MAX
+        data = self._journal.data_of(record) if is_sent else None
         self._bytes += len(data or b"") + node.acl_length
         mode, ttl_ms = CreateMode.EPHEMERAL if node.owner else CreateMode.PERSISTENT, 0
         if node.flags & znode_record.CONTAINER:
@@ -203,7 +255,7 @@ class _Page:
         return {
             "data": data,
             "stat": record[znode_record.STAT_AT : znode_record.STAT_END],
-            "acl": authorization.visible_acl(self._reader, path, acl, self._who),
+            "acl": authorization.visible_acl(self._history, path, acl, self._who),
             "mode": int(mode),
             "ttl_ms": ttl_ms,
             "perms": sum(

@@ -1,4 +1,4 @@
-"""Finding the revision that was current at a time."""
+"""The work done for one page, and finding the revision that was current at a time."""
 
 from __future__ import annotations
 
@@ -6,8 +6,77 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.model.errors import CompactedError
-from coord.node.subtree_history import _revision_at
+from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.errors import CompactedError, NoAuthError
+from coord.model.requests import Create, Delete
+from coord.node import subtree_history
+from coord.node.subtree_history import _revision_at, changed_since
+from coord.store.query import history
+from tests.store.tree_fixtures import Log, make_memory
+
+PATHS = [f"/n{number}" for number in range(900)]
+
+
+@pytest.fixture
+def log(tmp_path, monkeypatch):
+    """A tree in which 900 changes are many pages of work."""
+    monkeypatch.setattr(history, "DECODED_BYTES", 1_000)
+    monkeypatch.setattr(subtree_history, "DECODED_MAX", 100)
+    log = Log(make_memory(tmp_path))
+    log.create("/first")
+    return log
+
+
+def read_pages(log, monkeypatch, **cursor):
+    """The listed paths, and the number of changes decoded for each page."""
+    paths, work, decode = {}, [], history.changes_of
+
+    def counted(*arguments):
+        changes = decode(*arguments)
+        work[-1] += len(changes)
+        return changes
+
+    monkeypatch.setattr(history, "changes_of", counted)
+    while cursor:
+        assert len(work) < 1_000
+        work.append(0)
+        page = changed_since(log.reader, "/", {"recursive": True, **cursor}, ())
+        paths |= dict.fromkeys(it["path"] for it in page["znodes"])
+        cursor = page["next"] and dict(zip(("since", "skip"), page["next"], strict=True))
+    return list(paths), work
+
+
+@pytest.mark.parametrize("skip", [0, 850])
+def test_a_large_transaction_is_decoded_once_over_many_pages(log, monkeypatch, skip):
+    """Also by a server that did not send the earlier pages."""
+    since = log.multi(*(Create(path, b"", OPEN, 0, 0) for path in PATHS)).index - 1
+    paths, work = read_pages(log, monkeypatch, since=since, skip=skip)
+    assert paths == PATHS[skip:]
+    assert max(work) < 150
+    assert sum(work) == len(PATHS)
+
+
+def test_acls_of_znodes_deleted_in_alternating_groups_are_decoded_once(log, monkeypatch):
+    """Each lookup needs another large entry than the one before."""
+    since = log.reader.revision
+    log.multi(*(Create(path, b"", OPEN, 0, 0) for path in PATHS))
+    for group in (PATHS[::2], PATHS[1::2]):
+        log.multi(*(Delete(path, -1) for path in reversed(group)))
+    paths, work = read_pages(log, monkeypatch, since=since)
+    assert paths == PATHS
+    assert max(work) < 150
+    assert sum(work) == 2 * len(PATHS)
+
+
+def test_the_last_acl_in_a_large_entry_protects_the_history(log, monkeypatch):
+    """The entry deletes the path twice, and the second ACL counts."""
+    since = log.create("/secret").index - 1
+    closed = (Acl(ALL & ~READ, "world", "anyone"),)
+    creates = [Create(path, b"", OPEN, 0, 0) for path in PATHS]
+    delete = Delete("/secret", -1)
+    log.multi(delete, *creates, Create("/secret", b"", closed, 0, 0), delete)
+    with pytest.raises(NoAuthError):
+        read_pages(log, monkeypatch, since=since, until=since + 1)
 
 
 def test_entries_without_a_time_do_not_mislead_the_search():

@@ -97,6 +97,7 @@ class TreeReader:
         "_source",
         "_tables",
         "_txn",
+        "decoded_rows",
         "floor",
         "is_restricted",
         "revision",
@@ -111,6 +112,8 @@ class TreeReader:
         self._keys = PathKeys()
         self._prefixes = self._keys.cache
         self._left: LastAcls | None = None
+        self.decoded_rows: dict[int, Any] = {}
+        """The large journal rows that ``BudgetedHistory`` keeps between requests."""
         self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:
@@ -272,13 +275,17 @@ class TreeReader:
         head = head_of(self._txn, self._tables, key, self._find(path))
         return history_of(self.journal(), path, head, before_revision)
 
+    def last_revision(self, path: str) -> int:
+        """The newest revision that changed or deleted the znode; 0 if history has none."""
+        return head_of(self._txn, self._tables, self._keys.key(path.encode()), self._find(path))
+
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """Today's; of a node that is gone, what it had at last; None if nothing of it is kept."""
         found = self.acl(path)
         if found is not None:
             return found[0]
         # Whoever asks for one that a large transaction has deleted asks for the others too.
-        revision = head_of(self._txn, self._tables, self._keys.key(path.encode()), None)
+        revision = self.last_revision(path)
         if self._left is None or self._left.revision != revision:
             self._left = LastAcls(self.journal(), revision)
         packed = self._left.get(path)

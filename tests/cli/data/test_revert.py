@@ -13,7 +13,7 @@ from coord.cli.common import exits
 from coord.cli.data.revert import command, writes
 from coord.cli.data.revert.moment import Moment, parse_moment
 from coord.cli.root import root
-from coord.model.acl import ADMIN, ALL, OPEN, READ, Acl
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, WRITE, Acl
 from coord.model.limits import DATA_BYTES_MAX, HISTORY_ENTRIES_MAX
 from coord.model.znode import CreateMode
 from coord.node import subtree_history
@@ -218,6 +218,42 @@ def test_container_and_ttl_types_are_restored(world):
     assert (types["/app/ttl"]["type"], types["/app/ttl"]["ttl_ms"]) == ("persistent_ttl", 3_600_000)
 
 
+@pytest.mark.parametrize("is_large", [False, True])
+@pytest.mark.parametrize("was", [CreateMode.CONTAINER, CreateMode.PERSISTENT])
+def test_a_container_that_loses_its_children_is_kept(world, request, was, is_large):
+    """The server deletes an empty container unless it has never had a child."""
+    if is_large:
+        request.getfixturevalue("small_batches")
+    client = world.client
+    client.create("/app", b"kept", mode=was)
+    good = client.sync()
+    if was is CreateMode.PERSISTENT:
+        client.delete("/app")
+        client.create("/app", b"kept", mode=CreateMode.CONTAINER)
+    world.make(app_x_deep=b"", app_y=b"")
+    assert "replace  /app  (" in world.revert("/app", good, "-r").stdout
+    assert world.tree() == {"/app": (b"kept", OPEN)}
+    assert (client.exists("/app").cversion == 0) == (was is CreateMode.CONTAINER)
+    assert "nothing to revert" in world.revert("/app", good, "-r").stdout
+
+
+def test_parents_that_the_server_will_delete_are_shown(world):
+    """Containers above PATH and TTL znodes, but only if no other child stays."""
+    client = world.client
+    client.create("/app", mode=CreateMode.PERSISTENT_TTL, ttl_s=3_600)
+    client.create("/app/a", mode=CreateMode.CONTAINER)
+    client.create("/app/a/b", mode=CreateMode.CONTAINER)
+    good = client.sync()
+    world.make(app_a_b_x=b"", app_t=b"")
+    actions = {path: it[0] for path, it in world.plan("/app/a/b/x", good, "-r").items()}
+    assert actions == {"/app/a/b/x": "delete", "/app/a/b": "expire", "/app/a": "expire"}
+    client.delete("/app/t")
+    shown = world.revert("/app/a/b/x", good, "-r", "--dry-run").stdout
+    assert "expire   /app  (" in shown
+    assert "1 to delete, 3 to expire" in shown
+    assert list(world.plan("/app/a/b/x", good)) == ["/app/a/b/x"]
+
+
 @pytest.mark.parametrize("is_recreated", [False, True])
 def test_sequential_names_are_not_reused(world, is_recreated):
     """Not even those that were handed out after the target revision."""
@@ -279,6 +315,55 @@ def test_a_change_during_the_prompt_is_not_overwritten(world, monkeypatch, reque
     assert "nothing was changed" in failed.stderr
     assert "/app/z" in failed.stderr
     assert world.tree() == seen
+
+
+@pytest.mark.parametrize("action", ["delete", "replace", "replace a large value"])
+def test_the_transaction_fails_after_a_concurrent_acl_change(world, monkeypatch, action):
+    """Even if it comes after the last read."""
+    good = world.make(app=b"")
+    if action != "delete":
+        data = bytes(DATA_BYTES_MAX if "large" in action else 1)
+        world.client.create("/app/z", data, mode=CreateMode.CONTAINER)
+        good = world.client.sync()
+        world.client.delete("/app/z")
+    world.make(app_z=b"new")
+    count = command.operation_count
+    monkeypatch.setattr(
+        command, "operation_count", lambda it: world.client.set_acl("/app/z", LOCAL) and count(it)
+    )
+    assert "nothing was changed" in world.revert("/app", good, "-r", code=exits.REFUSED).stderr
+    assert world.tree()["/app/z"] == (b"new", LOCAL)
+
+
+def test_a_delete_needs_no_admin_permission(world, monkeypatch):
+    """An ACL change during the prompt still stops it."""
+    good = world.make(app=b"")
+    world.client.create("/app/z", acl=(*OWN, Acl(READ, "world", "anyone")))
+    acl = (*OWN, Acl(READ | WRITE, "world", "anyone"))
+    monkeypatch.setattr(command, "_confirm", lambda _: world.client.set_acl("/app/z", acl))
+    world.run("revert", "/app", "--to", good, "-r", code=exits.REFUSED)
+    world.revert("/app", good, "-r")
+    assert list(world.tree()) == ["/app"]
+
+
+@pytest.mark.usefixtures("small_batches")
+@pytest.mark.parametrize("lacking", [WRITE, ADMIN, CREATE, DELETE])
+def test_a_missing_permission_is_found_before_the_first_write(world, lacking):
+    """A large revert would stop halfway."""
+    acl = (*OWN, Acl(ALL & ~lacking, "world", "anyone"))
+    world.make(app_a=b"1", app_b=b"1", app_c=b"1", app_z_old=b"")
+    if lacking != ADMIN:
+        world.client.set_acl("/app/z", acl)
+    good = world.client.sync()
+    world.make(app_a=b"2", app_b=b"2", app_c=b"2", app_z_new=b"")
+    world.client.delete("/app/z/old")
+    if lacking == WRITE:
+        world.make(app_z=b"2")
+    if lacking == ADMIN:
+        world.client.set_acl("/app/z", acl)
+    before = world.tree()
+    assert "permission" in world.revert("/app", good, "-r", code=exits.REFUSED).stderr
+    assert world.tree() == before
 
 
 @pytest.mark.usefixtures("small_batches")

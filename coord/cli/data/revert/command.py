@@ -105,7 +105,7 @@ def revert_command(
     if not (plan.is_empty or dry_run):
         if not yes:
             _confirm(f"Revert {path} to revision {past.since}?")
-        job.apply(past, plan, is_atomic=is_atomic)
+        job.apply(past, plan)
     if target.as_json:
         output.json_line({
             "result": "unchanged" if plan.is_empty else "dry_run" if dry_run else "reverted",
@@ -198,11 +198,11 @@ class _Revert:
                 " the history needed to rerun or undo this revert; --skip-counters leaves them out"
             )
 
-    def apply(self, past: Past, plan: Plan, *, is_atomic: bool) -> None:
+    def apply(self, past: Past, plan: Plan) -> None:
         """Write the plan. Raises ResultUnknownError if it fails after the first write."""
         again = self._command(self.path, past.since, recursive=self.recursive)
         try:
-            context.call(self.target, lambda client: self._write(client, past, plan, is_atomic))
+            context.call(self.target, lambda client: self._write(client, past, plan))
         except errors.CoordError as error:
             codes = error.results if isinstance(error, errors.TransactionError) else (error.code,)
             is_conflict = not _CONFLICTS.isdisjoint(codes)
@@ -224,9 +224,8 @@ class _Revert:
         finally:
             self.progress.clear()
 
-    async def _write(self, client: Client, past: Past, plan: Plan, is_atomic: bool) -> None:
-        if not is_atomic:
-            await self._check_unchanged(client, past, plan)
+    async def _write(self, client: Client, past: Past, plan: Plan) -> None:
+        await self._check_unchanged(client, past, plan)
         done, total = 0, operation_count(plan)
         for request in writes_of(plan):
             reply = await context.limited(self.target, client.submit(request, Kind.WRITE))
@@ -235,7 +234,10 @@ class _Revert:
             self.progress.progress(f"of {total:,} operations applied", done)
 
     async def _check_unchanged(self, client: Client, past: Past, plan: Plan) -> None:
-        """Find a change made during the prompt now, rather than halfway through the writes."""
+        """Find a change made during the prompt now, rather than halfway through the writes.
+
+        Without ADMIN on a znode that is to be deleted, nothing else notices a change of its ACL.
+        """
         later = await self.read(client, Moment(past.until))
         for item in plan.items:
             found = later.znodes.get(item.path)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from coord.cli.data.revert.moment import Moment
 from coord.model import requests as rq
-from coord.model.acl import Acl
+from coord.model.acl import CREATE, DELETE, Acl
 from coord.model.errors import NoNodeError, UnimplementedError
 from coord.model.znode import CreateMode, Stat
 
@@ -35,6 +35,8 @@ class Changed(NamedTuple):
     acl_changed: bool
     counter: int
     """The highest sequence counter that was lost when this path was deleted."""
+    parent_perms: int = CREATE | DELETE
+    """Which of the two the parent's current ACL allows the caller."""
 
 
 @dataclass(slots=True)
@@ -44,6 +46,8 @@ class Past:
     since: int = 0
     until: int = 0
     znodes: dict[str, Changed] = field(default_factory=dict)
+    parents: dict[str, State] = field(default_factory=dict)
+    """Containers and TTL znodes above new znodes. Those outside the subtree have no ``data``."""
     descendants_changed: bool = False
     """Whether a read that was not recursive left something out."""
 
@@ -72,9 +76,12 @@ async def read_past(
         past.descendants_changed |= page["descendants_changed"]
         for row in page["znodes"]:
             known = past.znodes.get(row["path"]) or Changed(
-                _state(row["then"]), _state(row["now"]), row["acl_changed"], 0
+                _state(row["then"]), _state(row["now"]), row["acl_changed"], 0, row["parent_perms"]
             )
             past.znodes[row["path"]] = known._replace(counter=max(known.counter, row["counter"]))
+        for parent, row in page["parents"].items():
+            if state := _state(row):
+                past.parents.setdefault(parent, state)
         on_page(len(past.znodes))
         position = page["next"]
         cursor = position and {"since": position[0], "skip": position[1], "until": past.until}

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from coord.cli.data.revert.past import Changed, Past, State
-from coord.model.acl import ALL
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, WRITE, Acl
 from coord.model.errors import InvalidAclError, NoAuthError, TooLargeError
 from coord.model.limits import ACL_ID_BYTES_MAX, DATA_BYTES_MAX
 from coord.model.paths import parent_of
@@ -35,6 +35,8 @@ class Plan:
     items: list[Item] = field(default_factory=list)
     counters: dict[str, int] = field(default_factory=dict)
     """By how much to advance sequence counters, beyond what the restored children add."""
+    expiring: dict[str, State] = field(default_factory=dict)
+    """Containers and TTL znodes that lose their last child, so that the server deletes them."""
 
     @property
     def is_empty(self) -> bool:
@@ -61,9 +63,11 @@ def plan_revert(past: Past, root: str, *, recursive: bool, counters: bool) -> Pl
         if items[path].action == "create" and parent and not _can_be_parent(path, parent, items):
             items[path] = items[path]._replace(action="skip", note="its parent is not restored")
     _keep_undeletable([items[path] for path in reversed(paths)], items, recursive)
-    plan = Plan([items[path] for path in paths])
+    expiring = _handle_emptied(past, root, items)
+    plan = Plan([items[path] for path in sorted(items)], expiring=expiring)
     for item in plan.items:
         _check_writable(item)
+        _check_permitted(item, items.get(parent_of(item.path)))
     if counters:
         plan.counters = _counters(past, items)
     return plan
@@ -74,6 +78,16 @@ def value_changed(then: State, now: State) -> bool:
     if then.data is None and now.data is None:
         return then.stat.mzxid != now.stat.mzxid
     return then.data != now.data
+
+
+def can_send(entry: Acl) -> bool:
+    """Whether the native protocol can write this ACL entry."""
+    is_valid = entry.scheme in SCHEMES and len(entry.id.encode()) <= ACL_ID_BYTES_MAX
+    return is_valid and 0 < entry.perms <= ALL and not _is_redacted(entry)
+
+
+def _is_redacted(entry: Acl) -> bool:
+    return entry.scheme == "digest" and entry.id.endswith(":x")
 
 
 def _item(path: str, znode: Changed) -> Item | None:
@@ -131,6 +145,51 @@ def _keep_undeletable(children_first: list[Item], items: dict[str, Item], recurs
         items[item.path] = item._replace(action="skip", note=note)
 
 
+def _handle_emptied(past: Past, root: str, items: dict[str, Item]) -> dict[str, State]:
+    """Replace the containers of the subtree that lose their last child: the server keeps an empty
+    container only if it has never had one. Return the other parents that it will delete."""
+    lost = Counter(parent_of(it.path) for it in items.values() if it.action == "delete")
+    lost.subtract(parent_of(it.path) for it in items.values() if it.action == "create")
+    expiring = {}
+    for path in sorted({*lost, *past.parents}, reverse=True):
+        state = past.parents.get(path)
+        znode = past.znodes.get(path) or Changed(state, state, acl_changed=False, counter=0)
+        then, now = znode.then, znode.now
+        if now is None or (path in items and items[path].action == "delete"):
+            continue
+        if not 0 < now.stat.num_children <= lost[path]:
+            continue
+        is_container = now.mode is CreateMode.CONTAINER
+        is_ours = len(path) >= len(root) and not (_protection(path, then) or _protection(path, now))
+        if (
+            then
+            and is_ours
+            and (is_container or (then.mode, then.ttl_ms) != (now.mode, now.ttl_ms))
+        ):
+            note = "the server would delete the emptied container" if is_container else ""
+            items[path] = Item("replace", path, znode, note)
+        elif is_container or now.ttl_ms:
+            expiring[path] = now
+            lost[parent_of(path)] += 1
+    return expiring
+
+
+def _check_permitted(item: Item, parent: Item | None) -> None:
+    """Refuse what an ACL is certain to deny, so that a large revert does not stop halfway."""
+    then, now = item.znode.then, item.znode.now
+    if item.action == "change" and then and now:
+        needed = ADMIN * item.znode.acl_changed | WRITE * value_changed(then, now)
+        held = now.perms | (then.perms & WRITE)
+    elif parent and parent.action != "skip" and parent.znode.acl_changed:
+        return
+    else:
+        needed = CREATE * (item.action in _CREATING) | DELETE * (item.action in _DELETING)
+        held = item.znode.parent_perms
+    for permission, name in _PERMISSIONS.items():
+        if permission & needed & ~held:
+            raise NoAuthError(f"cannot {item.action} {item.path}: no {name}")
+
+
 def _check_writable(item: Item) -> None:
     then, now = item.znode.then, item.znode.now
     if item.action == "skip" or then is None:
@@ -142,13 +201,12 @@ def _check_writable(item: Item) -> None:
             f" native protocol writes at most {DATA_BYTES_MAX:,}"
         )
     for entry in then.acl if kept is None or item.znode.acl_changed else ():
-        if entry.scheme == "digest" and entry.id.endswith(":x"):
+        if _is_redacted(entry):
             raise NoAuthError(
                 f"cannot restore the ACL of {item.path}: reading its password hashes needs the"
                 " ADMIN permission"
             )
-        is_valid = entry.scheme in SCHEMES and len(entry.id.encode()) <= ACL_ID_BYTES_MAX
-        if not (is_valid and 0 < entry.perms <= ALL):
+        if not can_send(entry):
             raise InvalidAclError(
                 f"cannot restore the ACL of {item.path}: only ZooKeeper clients can write {entry}"
             )
@@ -175,3 +233,10 @@ def _counters(past: Past, items: dict[str, Item]) -> dict[str, int]:
 
 
 _CREATING: Final = ("create", "replace")
+_DELETING: Final = ("delete", "replace")
+_PERMISSIONS: Final = {
+    ADMIN: "ADMIN permission",
+    WRITE: "WRITE permission",
+    CREATE: "CREATE permission on its parent",
+    DELETE: "DELETE permission on its parent",
+}

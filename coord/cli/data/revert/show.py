@@ -23,7 +23,7 @@ _DIFF_WORK_MAX: Final = 10_000_000
 _COLOURS: Final = {
     **dict.fromkeys(("create", "+"), output.GOOD),
     **dict.fromkeys(("delete", "-"), output.BAD),
-    **dict.fromkeys(("change", "replace"), output.DOUBTFUL),
+    **dict.fromkeys(("change", "replace", "expire"), output.DOUBTFUL),
     **dict.fromkeys(("skip", "@"), output.QUIET),
 }
 _INDENT: Final = " " * 9
@@ -40,6 +40,9 @@ def show_text(plan: Plan, name: Callable[[str], str], *, in_full: bool) -> None:
             click.echo(_INDENT + output.styled(line.replace("\t", "    "), _COLOURS.get(line[:1])))
     for path, count in plan.counters.items():
         output.echo(f"advance  {name(path)}  (sequence counter, by {count:,})")
+    for path, state in plan.expiring.items():
+        line = f"expire   {name(path)}  ({_expiry(state)})"
+        click.echo(output.styled(line, _COLOURS["expire"]))
 
 
 def show_json(plan: Plan, name: Callable[[str], str]) -> None:
@@ -54,13 +57,21 @@ def show_json(plan: Plan, name: Callable[[str], str]) -> None:
         })  # fmt: skip
     for path, count in plan.counters.items():
         output.json_line({"action": "advance", "path": name(path), "by": count})
+    for path, state in plan.expiring.items():
+        output.json_line({"action": "expire", "path": name(path), "note": _expiry(state)})
 
 
 def totals(plan: Plan) -> dict[str, int]:
     """The number of znodes for each action that occurs."""
-    counts = Counter[str](item.action for item in plan.items) + Counter(advance=len(plan.counters))
-    order = ("create", "change", "replace", "delete", "advance", "skip")
+    counts = Counter[str](item.action for item in plan.items)
+    counts.update(advance=len(plan.counters), expire=len(plan.expiring))
+    order = ("create", "change", "replace", "delete", "advance", "expire", "skip")
     return {action: counts[action] for action in order if counts[action]}
+
+
+def _expiry(state: State) -> str:
+    when = " once its TTL has passed" if state.ttl_ms else ""
+    return f"{_type(state)} loses its last child, so the server deletes it{when}"
 
 
 def _fields(state: State | None) -> dict[str, Any] | None:
@@ -80,7 +91,7 @@ def _details(item: Item) -> Iterator[str]:
     if item.action == "skip":
         return
     if then and now:
-        if item.action == "replace":
+        if _type(now) != _type(then) and item.action == "replace":
             yield f"{_type(now)} -> {_type(then)}"
         if value_changed(then, now):
             yield f"value: {now.stat.data_length:,} -> {_size(then)}"

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import repeat
+from itertools import groupby, repeat
 from typing import Final
 
-from coord.cli.data.revert.plan import Item, Plan, value_changed
+from coord.cli.data.revert.plan import Item, Plan, can_send, value_changed
 from coord.model import requests as rq
-from coord.model.acl import OPEN
+from coord.model.acl import ADMIN, OPEN, WRITE
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
-from coord.model.paths import join
+from coord.model.paths import join, parent_of
 from coord.model.znode import CreateMode
 from coord.protocol.native.requests import operation_bytes
 
@@ -35,9 +35,9 @@ def writes_of(plan: Plan) -> Iterator[rq.Write]:
             size += added
             continue
         # The largest values do not fit into a transaction. Each write still checks the version.
-        for operation in step:
-            is_write = isinstance(operation, rq.Create | rq.Set)
-            yield operation if is_write else rq.Multi((operation,))  # type: ignore[misc]
+        for is_write, group in groupby(step, lambda it: isinstance(it, rq.Create | rq.Set)):
+            operations = tuple(group)
+            yield from operations if is_write else [rq.Multi(operations)]  # type: ignore[misc]
     if batch:
         yield rq.Multi(tuple(batch))
 
@@ -51,17 +51,28 @@ def _steps(plan: Plan) -> Iterator[Step]:
     """Creates precede deletes, because the server removes a container as soon as it is empty."""
     counters = dict(plan.counters)
     last: list[Item] = []
+    emptied: dict[str, Item] = {}
     for item in plan.items:
         if item.action == "delete" or _loses_permissions(item):
             last.append(item)
+        elif item.action == "replace" and item.znode.now and item.znode.now.stat.num_children:
+            emptied[item.path] = item
         elif item.action != "skip":
             yield _step(item)
             # As early as possible, since clients can use the znode from now on.
             if item.znode.then and item.znode.then.mode is not CreateMode.CONTAINER:
                 yield from _advance(item.path, counters.pop(item.path, 0))
     for path, count in counters.items():
-        yield from _advance(path, count)
-    yield from map(_step, reversed(last))
+        yield from _advance(path, 0 if path in emptied else count)
+    # A parent is replaced in the transaction that deletes its last child, before it can expire.
+    last_child = {parent_of(it.path): it.path for it in reversed(last)}
+    for item in reversed(last):
+        parent = parent_of(item.path)
+        if parent in emptied and last_child[parent] == item.path:
+            yield _step(item) + _step(emptied[parent])
+            yield from _advance(parent, counters.get(parent, 0))
+        else:
+            yield _step(item)
 
 
 def _loses_permissions(item: Item) -> bool:
@@ -82,10 +93,13 @@ def _step(item: Item) -> Step:
             changes.append(rq.SetAcl(path, then.acl, now.stat.aversion))
         if value_changed(then, now):
             changes.append(rq.Set(path, then.data or b"", now.stat.version))
-        if _loses_permissions(item):
+        if _loses_permissions(item) and now.perms & WRITE:
             changes.reverse()
     else:
         if now is not None:
+            # Only SetAcl tests the ACL version. This one writes the ACL that is already there.
+            if now.perms & ADMIN and all(map(can_send, now.acl)):
+                changes.append(rq.SetAcl(path, now.acl, now.stat.aversion))
             changes.append(rq.Delete(path, now.stat.version))
         if then is not None:
             changes.append(rq.Create(path, then.data or b"", then.acl, int(then.mode), then.ttl_ms))

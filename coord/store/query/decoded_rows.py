@@ -1,0 +1,112 @@
+"""Decodes large journal rows over several requests, each of which has a budget."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from coord.model import acl as acls
+from coord.model.limits import KIB, MIB
+from coord.store.tables.znode_record import packed_acl_of
+
+if TYPE_CHECKING:
+    from coord.model.acl import Acl
+    from coord.store.query.reader import TreeReader
+    from coord.store.tables.journal_rows import ChangeRow, Row
+
+KEPT_BYTES_MAX: Final = 64 * MIB
+KEPT_ROWS_MAX: Final = 128
+KEPT_ROWS_MIN: Final = 4
+"""One step needs up to three rows at once, and would never finish if they evicted each other."""
+_CHANGE_BYTES: Final = 200
+"""The memory of a decoded change, besides its records."""
+
+
+class BudgetSpentError(Exception):
+    """The request must end. Repeating the step continues the decoding."""
+
+
+class DecodedRow:
+    """The changes of one row, as far as they have been decoded."""
+
+    def __init__(self, changes: Iterator[ChangeRow]) -> None:
+        self.changes: list[ChangeRow] = []
+        self.last_acls: dict[str, bytes] = {}
+        """The packed ACL of each deleted znode. A row can delete a path twice."""
+        self.size = 0
+        self.is_complete = False
+        self._rest = changes
+
+    def advance(self, budget: int) -> int:
+        """Decode more and return the cost: 1 for each change and for each KiB."""
+        spent = 0
+        for change in self._rest:
+            self.changes.append(change)
+            if change.new is None and change.old is not None:
+                self.last_acls[change.path] = packed_acl_of(change.old)
+            size = len(change.old or b"") + len(change.new or b"")
+            self.size += size + _CHANGE_BYTES
+            spent += 1 + size // KIB
+            if spent >= budget:
+                return spent
+        self.is_complete = True
+        return spent
+
+
+class BudgetedHistory:
+    """One request's ``TreeView`` and journal. Its methods raise BudgetSpentError.
+
+    The reader keeps the large rows between requests, by revision, least recently used first.
+    """
+
+    def __init__(self, reader: TreeReader, budget: int) -> None:
+        self._reader = reader
+        self._journal = reader.journal()
+        self._kept: dict[int, DecodedRow] = reader.decoded_rows
+        self._left = budget
+
+    def changes(self, row: Row) -> list[ChangeRow]:
+        """All changes of a row."""
+        return self._decoded(row).changes
+
+    def acl(self, path: str) -> tuple[tuple[Acl, ...], bytes] | None:
+        """As ``TreeReader.acl``."""
+        return self._reader.acl(path)
+
+    def look(self, path: str, after: str, limit: int) -> tuple[list[tuple[str, bytes]], bool]:
+        """As ``TreeReader.look``."""
+        return self._reader.look(path, after, limit)
+
+    def last_acl(self, path: str) -> tuple[Acl, ...] | None:
+        """As ``TreeReader.last_acl``."""
+        if found := self._reader.acl(path):
+            return found[0]
+        row = self._journal.row_at(self._reader.last_revision(path))
+        packed = None if row is None else self._decoded(row).last_acls.get(path)
+        return None if packed is None else acls.unpack(packed)
+
+    def _decoded(self, row: Row) -> DecodedRow:
+        if not row.spilled:
+            # At most eight changes, which the caller's own limits cover.
+            small = DecodedRow(self._journal.each_change(row))
+            small.advance(sys.maxsize)
+            return small
+        decoded = self._kept.get(row.revision)
+        if decoded is None or not decoded.is_complete:
+            if self._left <= 0:
+                raise BudgetSpentError
+            decoded = decoded or DecodedRow(self._journal.each_change(row))
+            self._left -= decoded.advance(self._left)
+        self._keep(row.revision, decoded)
+        if not decoded.is_complete:
+            raise BudgetSpentError
+        return decoded
+
+    def _keep(self, revision: int, decoded: DecodedRow) -> None:
+        kept = self._kept
+        was_whole = kept.pop(revision, None) is not None and decoded.is_complete
+        kept[revision] = decoded
+        size = 0 if was_whole else sum(it.size for it in kept.values())
+        while len(kept) > KEPT_ROWS_MAX or (size > KEPT_BYTES_MAX and len(kept) > KEPT_ROWS_MIN):
+            size -= kept.pop(next(iter(kept))).size
