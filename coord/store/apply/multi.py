@@ -113,9 +113,12 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     del tree.changes[changes:]
     tree.limited, tree.buried = limited, buried
     tree.row = []
-    done = len(results)
-    codes = (*([OK] * done), failure.code, *([NOT_TRIED] * (len(operations) - done - 1)))
-    message = f"operation {done + 1} of {len(operations)} failed: {failure}"
+    return _failed(failure, len(results), len(operations))
+
+
+def _failed(failure: RequestError, done: int, count: int) -> Outcome:
+    codes = (*([OK] * done), failure.code, *([NOT_TRIED] * (count - done - 1)))
+    message = f"operation {done + 1} of {count} failed: {failure}"
     return TransactionError.code, [message, codes], (message, codes)
 
 
