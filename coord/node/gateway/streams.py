@@ -123,6 +123,8 @@ class Streams:
         """Must be called with all applied changes, before any request sees them."""
         self._turns.listings.update(self.reader, changes)
         self._subtrees.update(changes)
+        for found in self._turns.found.values():
+            found.update(changes)
 
     def fall_behind(self, conn: Connection, heard: Heard, revision: int) -> Heard:
         """Let a connection's lasting streams replay from history what follows ``revision``, as fast

@@ -5,15 +5,30 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.model.events import ChangeKind
 from coord.node.gateway.connection import Pause, Phase, Waiting
 from coord.node.gateway.listings import Listings
 
 if TYPE_CHECKING:
+    from coord.model.events import Change
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
     from coord.node.time_slices import Job, TimeSlices
 
 LOGGED_PATH_CHARS_MAX: Final = 256
+
+
+class Found:
+    """The znodes that a job has found so far, less those that were deleted between its slices."""
+
+    def __init__(self) -> None:
+        self.paths: dict[str, None] = {}
+
+    def update(self, changes: list[Change]) -> None:
+        """Take note of applied changes."""
+        for change in changes:
+            if change.kind == ChangeKind.DELETED:
+                self.paths.pop(change.path, None)
 
 
 class Turns:
@@ -27,6 +42,8 @@ class Turns:
         self.slices = slices
         self.listings = Listings()
         """The child lists that jobs share."""
+        self.found: dict[Connection, Found] = {}
+        """Kept current until the connection's job ends."""
 
     def add(self, conn: Connection, job: Job, request: Any = None) -> None:
         """Run a long job. ``request`` is named in the log if a slice is slow."""
@@ -43,6 +60,7 @@ class Turns:
     def _run(self, conn: Connection, job: Job) -> bool:
         if conn.phase is not Phase.CLOSED and not job():
             return False
+        self.found.pop(conn, None)
         self.gateway.release(conn, Pause.TIME_SLICES)
         return True
 
