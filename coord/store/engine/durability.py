@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import os
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY})
+_SYNC_FILE_RANGE_WRITE: Final = 2
 _CHUNK_BYTES: Final = 1 << 20
 
 
@@ -32,6 +36,16 @@ def sync_all(fd: int) -> None:
 def sync_data(fd: int) -> None:
     """Like ``sync_all``, but may skip metadata that reading does not need. Raises OSError."""
     getattr(os, "fdatasync", sync_all)(fd)
+
+
+def start_writeback(file: Path, offset: int, size: int) -> None:
+    """Have Linux start writing a part of a file. This makes nothing durable, so it ignores errors.
+    It may block while the disk's queue is full."""
+    call = getattr(ctypes.CDLL(None), "sync_file_range", None)
+    if call is not None:
+        with suppress(OSError), file.open("rb", buffering=0) as opened:
+            span = ctypes.c_int64(offset), ctypes.c_int64(size)
+            call(opened.fileno(), *span, _SYNC_FILE_RANGE_WRITE)
 
 
 def allocate(fd: int, size: int) -> None:

@@ -24,8 +24,8 @@ import lmdb
 import lmdb.verify
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.model.limits import MAP_BYTES
-from coord.store.engine.durability import sync_all
+from coord.model.limits import MAP_BYTES, MIB
+from coord.store.engine.durability import start_writeback, sync_all
 from coord.store.engine.kv import ReadTxn, Table, WriteTxn
 from coord.store.engine.worker import outcome_of
 
@@ -36,6 +36,7 @@ _TABLES_MAX: Final = 32
 _READERS_MAX: Final = 256
 _META_PAGES: Final = 2
 _SPARE_TXNS: Final = 4
+WRITEBACK_BYTES: Final = 2 * MIB
 DAMAGE: Final[tuple[type[Exception], ...]] = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
@@ -185,6 +186,7 @@ class LmdbWriteTxn(LmdbReadTxn):
             raise CorruptionError(f"{self._env.name}: commit failed: {error}") from error
         except lmdb.Error as error:
             raise StorageError(f"{self._env.name}: commit failed: {error}") from error
+        self._env.write_back_growth()
 
     def abort(self) -> None:
         """Drop the changes; harmless after ``commit``."""
@@ -203,6 +205,25 @@ class LmdbEnvironment:
         self._env = env
         self._readonly = env.flags()["readonly"]
         self._tables: dict[str, Any] = {}
+        self._is_synced = env.flags()["sync"]
+        self._written_back: int | None = None
+        self._writer: Thread | None = None
+
+    def write_back_growth(self) -> None:
+        """Send the pages by which an unsynced file has grown to the disk, in the background.
+
+        Linux would collect them for 30 s and then write them all, and log commits on the same
+        disk would wait for hundreds of milliseconds.
+        """
+        if self._is_synced or (self._writer is not None and self._writer.is_alive()):
+            return
+        end = (self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"]
+        start = self._written_back = self._written_back or end
+        if end - start >= WRITEBACK_BYTES:
+            self._written_back = end
+            span = (Path(self.name), start, end - start)
+            self._writer = Thread(target=start_writeback, args=span, name="writeback", daemon=True)
+            self._writer.start()
 
     def table(self, name: str) -> Table:
         """Handle of a table, made if missing. Raises StorageError."""
