@@ -197,6 +197,8 @@ class WatchRegistry:
 
     def paths_of(self, owner: Owner) -> list[str]:
         """The paths of up to ``PATHS_LISTED_MAX`` watches of one owner, sorted."""
-        streams = (it.path for it in self._streams.get(owner, {}).values())
+        streams = [
+            it.path for it in islice(self._streams.get(owner, {}).values(), PATHS_LISTED_MAX)
+        ]
         paths = chain(streams, *[table.paths_of(owner) for table in self._tables])
         return sorted(set(islice(paths, PATHS_LISTED_MAX)))
