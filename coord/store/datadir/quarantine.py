@@ -196,7 +196,7 @@ class DirectoryDoctor:
 
     def _new_place(self) -> Path:
         root = self._directory / QUARANTINE
-        root.mkdir(exist_ok=True)
+        root.mkdir(mode=0o750, exist_ok=True)
         taken = [int(p.name) for p in root.iterdir() if p.name.isdecimal()]
         place = root / str(1 + max(taken, default=0))
         place.mkdir()
