@@ -21,6 +21,7 @@ from coord.model.limits import TXN_HISTORY_BYTES_MAX
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import READ_WORK, page_size
+from coord.node.gateway.time_slices import Found
 from coord.node.gateway.write_limits import check_operation_count
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
 READ_AT_ONCE: Final = 100
 """More reads than these have a turn of their own."""
+OWNED_AT_ONCE: Final = 2_000
 COUNTED_AT_ONCE: Final = 1_000
 """Nodes of a subtree counted before others have a turn: about 2 ms."""
 
@@ -69,7 +71,7 @@ class Questions:
         if kind is rq.CountDescendants:
             self._turns.add(conn, self._counting(conn, xid, request.path), request)
         elif kind is rq.Ephemerals:
-            self._in_turns(conn, xid, request, self._ephemerals)
+            self._in_turns(conn, xid, request, self._ephemerals())
         elif kind is not rq.MultiRead:
             self._answer(conn, xid, request, _who_am_i)
         elif self._takes_long(request.reads):
@@ -170,10 +172,26 @@ class Questions:
         stat = self._reads.check_readable(conn, read.path)
         return self._listed(conn, read, listing, stat) if listing.is_of(stat) else None
 
-    def _ephemerals(self, conn: Connection, request: rq.Ephemerals) -> tuple[Any, ...]:
-        owned = self._reads.reader.owners(conn.session)
-        self._turns.slices.charge(2 * len(owned))
-        return ([path for path in owned if path.startswith(request.prefix)],)
+    def _ephemerals(self) -> _Answer:
+        """Reads one page each time it is called. The paused session creates none meanwhile."""
+        found, cursor, is_read = Found(), b"", False
+
+        def read_on(conn: Connection, request: rq.Ephemerals) -> tuple[Any, ...] | None:
+            nonlocal cursor, is_read
+            if not is_read:
+                self._turns.found[conn] = found
+                page, cursor = self._reads.reader.owned_page(conn.session, cursor, OWNED_AT_ONCE)
+                found.paths.update(
+                    {it: None for it in sorted(page) if it.startswith(request.prefix)}
+                )
+                self._turns.slices.charge(2 * len(page))
+                is_read = not cursor
+                if cursor or len(found.paths) > OWNED_AT_ONCE:
+                    return None
+            self._turns.slices.charge(len(found.paths))
+            return (sorted(found.paths),)
+
+        return read_on
 
     def _list(self, conn: Connection, xid: int, request: rq.Children) -> None:
         self._in_turns(conn, xid, request, self._listing())
