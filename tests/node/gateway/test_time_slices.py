@@ -9,6 +9,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.limits import MIB
+from coord.node.gateway import queries
 from coord.node.gateway.admission import WINDOW_BYTES
 from coord.node.gateway.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
 from coord.node.gateway.reads import READ_WORK
@@ -431,6 +432,25 @@ def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
 
     assert max(steps) <= DROPPED_AT_ONCE + 1
     assert single.node.registry.counts() == (0, 0, 0)
+
+
+def test_ephemerals_are_listed_in_slices(monkeypatch):
+    """The reply leaves out those that another session deletes meanwhile."""
+    monkeypatch.setattr(queries, "OWNED_AT_ONCE", 5)
+    single = Single()
+    owner, other = zk.zoo(single), zk.zoo(single)
+    paths = [f"/{n:03}" for n in range(100)]
+    owner.ok(zk.multi(*(zk.create(it, flags=1) for it in paths)))
+    (xid,) = owner.send(zk.ephemerals("/"))
+    for _ in range(8):
+        iterate(single)
+    other.send(zk.multi(*map(zk.delete, paths[::2])))
+    while iterate(single):
+        pass
+
+    reader = owner.reply(xid).reader()
+    assert [reader.text() for _ in range(reader.i32())] == paths[1::2]
+    assert not single.node.turns.found
 
 
 def test_heartbeats_do_not_wait_for_apply():
