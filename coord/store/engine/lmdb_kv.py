@@ -369,7 +369,7 @@ def create_environment(
     if fresh.exists():
         shutil.rmtree(fresh)
     try:
-        fresh.mkdir(parents=True)
+        fresh.mkdir(mode=0o750, parents=True)
         env = _open(fresh, sync=True, readonly=False, map_bytes=map_bytes)
         table = env.open_db(b"meta")
         with env.begin(write=True) as txn:
