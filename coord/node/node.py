@@ -27,6 +27,7 @@ from coord.node.gateway.gateway import Gateway
 from coord.node.gateway.hashing import HashQueue
 from coord.node.gateway.liveness import Liveness
 from coord.node.gateway.logins import Logins
+from coord.node.gateway.multi_reads import MultiReads
 from coord.node.gateway.queries import Questions
 from coord.node.gateway.reads import ReadRounds, ReadServer
 from coord.node.gateway.sampler import ADJUST_MS
@@ -188,7 +189,8 @@ class Node:
             self.rounds,
             self.streams,
             (
-                Questions(self.reads, turns, self.settings.multi_bytes_max),
+                Questions(self.reads, turns),
+                MultiReads(self.reads, turns, self.settings.multi_bytes_max),
                 WatchRequests(self.registry, self.reads, turns),
                 SaslLogins(self.logins, random_bytes),
                 Reconfigurer(

@@ -1,28 +1,24 @@
-"""Serves multiRead, ephemeral lists, descendant counts, long child lists and whoAmI.
+"""Serves ephemeral lists, descendant counts, long child lists and whoAmI.
 
 Long requests run in time slices.
 """
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
 from coord.model.errors import (
-    OK,
     CoordError,
     NoAuthError,
     NoNodeError,
     StorageError,
     TooLargeError,
 )
-from coord.model.limits import TXN_HISTORY_BYTES_MAX
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
-from coord.node.gateway.reads import READ_WORK, page_size
+from coord.node.gateway.reads import page_size
 from coord.node.gateway.time_slices import Found
-from coord.node.gateway.write_limits import check_operation_count
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -37,8 +33,6 @@ if TYPE_CHECKING:
     _Answer = Callable[[Connection, Any], tuple[Any, ...] | None]
     """The body of a reply; None: ask again in the next turn."""
 
-READ_AT_ONCE: Final = 100
-"""More reads than these have a turn of their own."""
 OWNED_AT_ONCE: Final = 2_000
 COUNTED_AT_ONCE: Final = 1_000
 """Nodes of a subtree counted before others have a turn: about 2 ms."""
@@ -48,16 +42,12 @@ class Questions:
     """Answers them for the connections of one node."""
 
     KINDS: ClassVar[tuple[type, ...]] = (
-        rq.MultiRead,
         rq.Ephemerals,
         rq.CountDescendants,
         rq.WhoAmI,
     )
 
-    def __init__(
-        self, reads: ReadServer, turns: Turns, multi_bytes_max: int = TXN_HISTORY_BYTES_MAX
-    ) -> None:
-        self._multi_bytes_max = multi_bytes_max
+    def __init__(self, reads: ReadServer, turns: Turns) -> None:
         self.gateway: Responder
         self._reads = reads
         self._turns = turns
@@ -72,14 +62,8 @@ class Questions:
             self._turns.add(conn, self._counting(conn, xid, request.path), request)
         elif kind is rq.Ephemerals:
             self._in_turns(conn, xid, request, self._ephemerals())
-        elif kind is not rq.MultiRead:
-            self._answer(conn, xid, request, _who_am_i)
-        elif self._takes_long(request.reads):
-            self._in_turns(conn, xid, request, self._multi_reading())
-        elif self._turns.slices.left <= 0:
-            self._turns.postpone(conn, xid, request)
         else:
-            self._answer(conn, xid, request, partial(self._multi_read, listings={}))
+            self._answer(conn, xid, request, _who_am_i)
 
     def _in_turns(self, conn: Connection, xid: int, request: Any, answer: _Answer) -> None:
         self._turns.add(conn, lambda: self._answer(conn, xid, request, answer), request)
@@ -97,80 +81,6 @@ class Questions:
                 return False
             self.gateway.send(conn, conn.codec.reply(xid, self._reads.reader.revision, body))
         return True
-
-    def _takes_long(self, reads: tuple[rq.Get | rq.Children, ...]) -> bool:
-        if len(reads) > READ_AT_ONCE:
-            return True
-        return not self._reads.can_list_at_once(
-            [it.path for it in reads if type(it) is rq.Children]
-        )
-
-    def _multi_reading(self) -> _Answer:
-        """Reads child lists in slices. They stay current, so the last slice has one revision."""
-        listings: dict[rq.Children, Listing] = {}
-        done = size = 0
-
-        def read_on(conn: Connection, request: rq.MultiRead) -> tuple[Any, ...] | None:
-            nonlocal done, size
-            check_operation_count(len(request.reads), self._multi_bytes_max)
-            while done < len(request.reads):
-                read = request.reads[done]
-                listing = self._prepare(conn, read, listings) if type(read) is rq.Children else None
-                self._check_size(size + (listing.wire_bytes if listing else 0))
-                if listing is None or listing.is_complete:
-                    done, size = done + 1, size + (listing.wire_bytes if listing else 0)
-                if listing is not None and self._turns.slices.left <= 0:
-                    return None
-            return self._multi_read(conn, request, listings)
-
-        return read_on
-
-    def _prepare(
-        self, conn: Connection, read: rq.Children, listings: dict[rq.Children, Listing]
-    ) -> Listing | None:
-        """Read a slice of a multiRead's child list. None if the read will fail."""
-        try:
-            stat = self._reads.check_readable(conn, read.path)
-        except (NoNodeError, NoAuthError):
-            return None
-        listing = listings[read] = self._listings.current(self._reads.reader, read, stat)
-        work = 0 if listing.is_complete else listing.read_on(self._reads.reader)
-        self._turns.slices.charge(work + 4 * READ_WORK)
-        return listing
-
-    def _multi_read(
-        self, conn: Connection, request: rq.MultiRead, listings: dict[rq.Children, Listing]
-    ) -> tuple[Any, ...]:
-        results: list[tuple[Any, ...]] = []
-        size = 0
-        self._turns.slices.charge(READ_WORK * len(request.reads))
-        for read in request.reads:
-            try:
-                body = self._prepared(conn, read, listings) or self._reads.read(conn, read)
-            except StorageError:
-                raise
-            except CoordError as error:
-                results.append((error.code,))
-                continue
-            size += _bytes_of(body[0])
-            self._check_size(size)
-            results.append((OK, *body))
-        return tuple(results)
-
-    def _check_size(self, size: int) -> None:
-        if size > self._multi_bytes_max:
-            text = f"the results exceed {self._multi_bytes_max} bytes (limits.multi_bytes_max)"
-            raise TooLargeError(text).at_limit("multi_bytes")
-
-    def _prepared(
-        self, conn: Connection, read: Any, listings: dict[rq.Children, Listing]
-    ) -> tuple[Any, ...] | None:
-        """None if no list was prepared, or if its znode has been replaced since."""
-        listing = listings.get(read) if type(read) is rq.Children else None
-        if listing is None or not listing.is_complete:
-            return None
-        stat = self._reads.check_readable(conn, read.path)
-        return self._listed(conn, read, listing, stat) if listing.is_of(stat) else None
 
     def _ephemerals(self) -> _Answer:
         """Reads one page each time it is called. The paused session creates none meanwhile."""
@@ -261,10 +171,3 @@ class Questions:
 
 def _who_am_i(conn: Connection, _request: rq.WhoAmI) -> tuple[Any, ...]:
     return (user_names(conn.identities_here),)
-
-
-def _bytes_of(found: bytes | list[str]) -> int:
-    """About what a value or a list of names takes in a reply."""
-    if isinstance(found, bytes):
-        return len(found) + 100
-    return sum(map(len, found)) + 4 * len(found) + 100

@@ -141,16 +141,10 @@ class ReadServer:
         self._watches = watches
         self._short = ShortListings()
         self._table: dict[type, Callable[[Connection, Any], tuple[Any, ...]]] = {
-            rq.Get: self._get,
             rq.Exists: self._exists,
-            rq.Children: self._children,
             rq.GetAcl: self._get_acl,
             rq.Sync: self._sync,
         }
-
-    def read(self, conn: Connection, request: Any) -> tuple[Any, ...]:
-        """The body of a reply. Raises CoordError."""
-        return self._table[type(request)](conn, request)
 
     def check_readable(self, conn: Connection, path: str) -> bytes:
         """The packed Stat. Raises NoNodeError, NoAuthError."""
@@ -158,27 +152,8 @@ class ReadServer:
         stat = self.reader.stat(path)
         if stat is None:
             raise NoNodeError(f"znode {path} does not exist")
-        self._check(conn, self.reader, path, READ)
+        self.check(conn, self.reader, path, READ)
         return stat
-
-    def _is_large(self, request: rq.Children) -> bool:
-        """Whether it asks for more names than are read between two other requests."""
-        if 0 < request.limit <= LISTED_BETWEEN:
-            return False
-        return bool(request.revision) or not self.can_list_at_once([request.path])
-
-    def can_list_at_once(self, paths: list[str]) -> bool:
-        """Whether these znodes have few children in all, and their names are not huge."""
-        stats = [self.reader.stat(path) for path in paths]
-        if sum(Stat.unpack(stat).num_children for stat in stats if stat) > LISTED_BETWEEN:
-            return False
-        room = LISTED_BYTES_AT_ONCE
-        for path in paths:
-            names, _, more = self.reader.children(path, bytes_max=room) or ([], b"", False)
-            room -= sum(map(len, names))
-            if more or room <= 0:
-                return False
-        return True
 
     def may_read(self, conn: Connection, path: str) -> bool:
         """READ on a node that exists; True for one that does not."""
@@ -214,7 +189,7 @@ class ReadServer:
         """The body of a listing's reply; empty if the directory must be read in slices."""
         path, watch, _, after, limit, revision = request
         if after or revision:
-            return () if self._is_large(request) else self._children(conn, request)
+            return self._children(conn, request) if 0 < limit <= LISTED_BETWEEN else ()
         reader, stat = self.directory(conn, request)
         listing = self._short.cached(path, stat)
         count = Stat.unpack(stat).num_children if listing is None else len(listing.names)
@@ -239,7 +214,7 @@ class ReadServer:
         if found is None:
             raise NoNodeError(f"znode {path} does not exist")
         if reader.is_restricted:
-            self._check(conn, reader, path, READ)
+            self.check(conn, reader, path, READ)
         if watch:
             self._watches.add_once(conn, path, "data")
         self.slices.left -= len(found[0]) >> 10
@@ -248,7 +223,7 @@ class ReadServer:
     def _exists(self, conn: Connection, request: rq.Exists) -> tuple[Any, ...]:
         stat = self.reader.stat(request.path)
         if stat is not None:
-            self._check(conn, self.reader, request.path, READ)
+            self.check(conn, self.reader, request.path, READ)
         if request.watch:
             self._watches.add_once(conn, request.path, "exist" if stat is None else "data")
         if stat is None:
@@ -268,12 +243,12 @@ class ReadServer:
         path, reader = request.path, self.reader
         if request.limit and request.revision:
             if reader.stat(path) is not None:
-                self._check(conn, reader, path, READ)  # The pinned ACL may be out of date.
+                self.check(conn, reader, path, READ)  # The pinned ACL may be out of date.
             reader = self.pages.next(conn.session, path, request.revision)
         stat = reader.stat(path)
         if stat is None:
             raise NoNodeError(f"znode {path} does not exist")
-        self._check(conn, reader, path, READ)
+        self.check(conn, reader, path, READ)
         return reader, stat
 
     def listed(
@@ -300,7 +275,7 @@ class ReadServer:
         if found is None:
             raise NoNodeError(f"znode {request.path} does not exist")
         if self.reader.is_restricted:
-            self._check(conn, self.reader, request.path, READ | ADMIN)
+            self.check(conn, self.reader, request.path, READ | ADMIN)
             who = conn.identities_here
             return authorization.visible_acl(self.reader, request.path, found[0], who), found[1]
         return found
@@ -309,8 +284,8 @@ class ReadServer:
         del conn
         return (request.path,)
 
-    def _check(self, conn: Connection, reader: TreeReader, path: str, wanted: int) -> None:
-        """Called right after ``reader`` found ``path``."""
+    def check(self, conn: Connection, reader: TreeReader, path: str, wanted: int) -> None:
+        """Check the ACL of ``path``, right after ``reader`` found it. Raises NoAuthError."""
         if reader.is_restricted:
             found = reader.acl(path)
             assert found is not None, "the znode was found in the same transaction"

@@ -172,11 +172,6 @@ def packed_buffer(raw: bytes) -> bytes:
     return (_LENGTHS[size] if size < len(_LENGTHS) else INT.pack(size)) + raw
 
 
-def packed_value(data: bytes) -> bytes:
-    """A znode's data."""
-    return INT.pack(NULL) if data is NULL_DATA else packed_buffer(data)
-
-
 def packed_string(text: str) -> bytes:
     """A ustring."""
     return packed_buffer(text.encode())

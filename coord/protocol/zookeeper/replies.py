@@ -14,6 +14,7 @@ from typing import Any, Final
 from coord.model import requests as rq
 from coord.model.errors import BY_CODE, OK, CoordError
 from coord.model.limits import SECRET_BYTES
+from coord.model.null_data import NULL_DATA
 from coord.protocol.zookeeper.jute import (
     INT,
     NULL,
@@ -22,7 +23,6 @@ from coord.protocol.zookeeper.jute import (
     packed_pairs,
     packed_string,
     packed_strings,
-    packed_value,
 )
 from coord.protocol.zookeeper.operations import CREATE2, GET_CHILDREN
 
@@ -65,6 +65,7 @@ HEADER: Final = struct.Struct(">IIqi")
 HEADER_BYTES: Final = 16
 PING_XID: Final = 0xFFFF_FFFE
 _NO_ZXID: Final = 0
+_GET: Final = rq.GET
 _SET: Final = rq.SET
 _NAMES: Final = int(Shape.NAMES)
 _MULTI: Final = int(Shape.MULTI)
@@ -117,11 +118,6 @@ def _acl_stat(body: Body) -> bytes:
     return packed_acl(body[0]) + stat
 
 
-def _data_stat(body: Body) -> bytes:
-    stat: bytes = body[1]
-    return packed_value(body[0]) + stat
-
-
 _RECORDS: Final[dict[int, Callable[[Body], bytes]]] = {
     Shape.NOTHING: lambda _body: b"",
     Shape.PATH: lambda body: packed_string(body[0]),
@@ -140,12 +136,13 @@ _RECORDS: Final[dict[int, Callable[[Body], bytes]]] = {
 def success(token: int, revision: int, body: Body) -> bytes:
     """Frame of a success of any shape but DATA, STAT and HANDSHAKE."""
     shape, xid = token >> _SHAPE_SHIFT & 0xFF, token & XID_MASK
-    if shape == _NAMES:
-        record = packed_strings(body[0])
-    elif shape == _MULTI:
-        record = _results(_kinds_of(token), body)
-    else:
-        record = _RECORDS[shape](body)
+    if shape == _MULTI:
+        # Joined once, because the results of a multiRead can take many megabytes.
+        parts = _results(_kinds_of(token), body)
+        size = sum(map(len, parts))
+        parts.insert(0, HEADER.pack(HEADER_BYTES + size, xid, revision, OK))
+        return b"".join(parts)
+    record = packed_strings(body[0]) if shape == _NAMES else _RECORDS[shape](body)
     if shape == _PING:
         xid = PING_XID
     elif shape in (_AUTH, _SASL):
@@ -202,15 +199,14 @@ def failed_multi(token: int, revision: int, codes: Sequence[int]) -> bytes:
 _RESULTS: Final[dict[int, Callable[[Body], bytes]]] = {
     rq.CREATE: lambda body: packed_string(body[0]),
     rq.DELETE: lambda _body: b"",
-    rq.GET: _data_stat,
     GET_CHILDREN: lambda body: packed_strings(body[0]),
     rq.CHECK: lambda _body: b"",
     CREATE2: _path_stat,
 }
-assert _RESULTS.keys() | {_SET} == _PLAIN_HEADS.keys()
+assert _RESULTS.keys() | {_GET, _SET} == _PLAIN_HEADS.keys()
 
 
-def _results(kinds: bytes, body: Body) -> bytes:
+def _results(kinds: bytes, body: Body) -> list[bytes]:
     parts: list[bytes] = []
     assert len(kinds) == len(body), "every operation has a result"
     for at, result in enumerate(body):
@@ -218,8 +214,12 @@ def _results(kinds: bytes, body: Body) -> bytes:
         if code != OK:
             refused = zookeeper_code(code)
             parts.append(_FAILED.pack(_ERROR_KIND, False, refused, refused))
+        elif kind == _GET:
+            data: bytes = result[1]
+            size = INT.pack(NULL if data is NULL_DATA else len(data))
+            parts += (_PLAIN_HEADS[kind], size, data, result[2])
         else:
             parts.append(_PLAIN_HEADS[kind])
             parts.append(result[1] if kind == _SET else _RESULTS[kind](result[1:]))
     parts.append(_END_OF_RESULTS)
-    return b"".join(parts)
+    return parts

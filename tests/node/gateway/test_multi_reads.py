@@ -1,0 +1,78 @@
+"""A long multiRead is read in slices and shows one revision."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.acl import ALL, Acl
+from coord.node.gateway.multi_reads import SLICE_WORK
+from coord.node.gateway.reads import READ_WORK
+from coord.store.query.reader import TreeReader
+from tests.node import zookeeper as zk
+from tests.node.gateway.test_time_slices import growth, iterate
+from tests.node.single import Single, create, put
+
+pytestmark = pytest.mark.uncompiled
+
+
+@pytest.fixture
+def gets(monkeypatch):
+    """The paths whose values were read."""
+    paths, get = [], TreeReader.get
+    monkeypatch.setattr(TreeReader, "get", lambda self, path: paths.append(path) or get(self, path))
+    return paths
+
+
+def results(reply):
+    """Each result of a multiRead of gets: the value, or the error code."""
+    reader, found = reply.reader(), []
+    while True:
+        kind, is_done, code = reader.i32(), reader.flag(), reader.i32()
+        if is_done:
+            return found
+        found.append(reader.i32() if kind == -1 else reader.buffer())
+        if code == 0:
+            reader.stat()
+
+
+@pytest.mark.parametrize(
+    ("value", "count", "most"),
+    [(b"old", 5_000, SLICE_WORK // READ_WORK), (bytes(1_000_000), 20, 2)],
+    ids=["many", "large"],
+)
+def test_slices_are_bounded_and_show_one_revision(gets, value, count, most):
+    """A write that is applied between two slices is not seen."""
+    single = Single()
+    writer, peer = single.client(), zk.zoo(single)
+    writer.call(create("/a", value))
+    writer.call(rq.Create("/private", b"", (Acl(ALL, "ip", "192.0.2.9"),), 0, 0))
+    (xid,) = peer.send(zk.multi_read(*[zk.get("/a")] * count, zk.get("/no"), zk.get("/private")))
+    assert len(gets) <= most
+    iterate(single)
+    (write,) = writer.send(put("/a", b"new"), acked=writer.seq)
+
+    assert max(growth(single, lambda: len(gets))) <= most
+    assert writer.reply(write).revision <= peer.reply(xid).zxid
+    assert results(peer.reply(xid)) == [*[value] * count, -101, -102]
+    assert not single.store.tree.pins
+
+
+def test_long_ones_share_one_pin_and_keep_session_order():
+    """A connection that closes in the middle releases the pin for the next."""
+    single = Single()
+    single.client().call(create("/a", b"x"))
+    long = zk.multi_read(*[zk.get("/a")] * 1_000)
+    quitter, *peers = [zk.zoo(single) for _ in range(4)]
+    quitter.send(long)
+    xids = [peer.send(long, long, zk.get("/a")) for peer in peers]
+    iterate(single)
+    assert len(single.store.tree.pins) == 1
+    single.node.gateway.lost(quitter.conn)
+    while iterate(single):
+        assert len(single.store.tree.pins) <= 1
+
+    for peer, sent in zip(peers, xids, strict=True):
+        assert [it.xid for it in peer.replies()] == sent
+        assert results(peer.reply(sent[1])) == [b"x"] * 1_000
+    assert not single.store.tree.pins
