@@ -11,6 +11,7 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import authorization
@@ -39,6 +40,10 @@ PAGE_BYTES: Final = 1 * MIB
 """The znode that goes beyond this is the page's last."""
 ANCESTORS_MAX: Final = 100
 """Nested containers and TTL znodes reported above the root."""
+DELETE_PAUSE_MS_MAX: Final = 30_000
+"""Deletes that are further apart do not belong to one recursive delete."""
+_SAMPLED: Final = 20
+"""Changes of an entry that decide whether it is part of a recursive delete."""
 
 
 def changed_since(
@@ -62,6 +67,11 @@ def changed_since(
         raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
     history = BudgetedHistory(reader, DECODED_MAX)
     page = _Page(reader, history, root, bool(arguments.get("recursive")), who)
+    if first_delete := _number(arguments, "first_delete"):
+        with suppress(BudgetSpentError):
+            page.check_root()
+            return _earlier_deletes(journal, root, first_delete, since)
+        return {"first_delete": first_delete, "next": since}
     following = _fill(page, history, journal.rows_after(since), [since, skip], until)
     if following is None and arguments.get("until"):
         reader.decoded_rows.clear()  # This was the last of several pages.
@@ -71,8 +81,47 @@ def changed_since(
         "znodes": list(page.znodes.values()),
         "parents": page.parents,
         "descendants_changed": page.descendants_changed,
+        "first_change": page.first_change,
         "next": following,
     }
+
+
+def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) -> dict[str, Any]:
+    """Follow consecutive deletes by one session in a subtree backwards from revision ``since``.
+
+    ``first_delete`` is the earliest one known; ``next`` is the ``since`` of the next page, or 0.
+    """
+    known = journal.row_at(first)
+    if known is None or not _only_deletes(journal, known, root):
+        return {"first_delete": first, "next": 0}
+    scanned = 0
+    for revision in range(since, journal.floor, -1):
+        if scanned >= SCANNED_MAX:
+            return {"first_delete": known.revision, "next": revision}
+        row = journal.row_at(revision)
+        scanned += SCANNED_MAX // 4 if row and row.spilled else 2
+        if row is None or not row.wall_ms:
+            continue
+        if known.wall_ms - row.wall_ms > DELETE_PAUSE_MS_MAX:
+            break
+        deletes = _only_deletes(journal, row, root)
+        if deletes and row.session == known.session:
+            known = row
+        elif deletes is not None:
+            break
+    return {"first_delete": known.revision, "next": 0}
+
+
+def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
+    """Whether the entry's changes in the subtree are deletes; None if it has none."""
+    inside = [it for it in islice(journal.each_change(row), _SAMPLED) if _is_inside(it, root)]
+    return all(change.new is None for change in inside) if inside else None
+
+
+def _is_inside(change: ChangeRow, root: str) -> bool:
+    """Ephemeral znodes are left out: they are not restored, and come and go during a delete."""
+    is_below = root in (ROOT, change.path) or change.path.startswith(f"{root}/")
+    return is_below and not Node.of(change.new or change.old or b"").owner
 
 
 def _number(arguments: dict[str, Any], name: str) -> int:
@@ -122,7 +171,7 @@ def _fill(
             while skip < len(changes):
                 if scanned > SCANNED_MAX or page.is_full:
                     return [since, skip]
-                page.add(changes[skip])
+                page.add(changes[skip], row.revision)
                 scanned, skip = scanned + 1, skip + 1
         else:
             return None
@@ -144,6 +193,8 @@ class _Page:
         self.parents: dict[str, dict[str, Any]] = {}
         """The containers and TTL znodes that deleting a new znode could leave empty."""
         self.descendants_changed = False
+        self.first_change = 0
+        """The revision of this page's first change in the subtree."""
         self._reader = reader
         self._history = history
         self._journal = reader.journal()
@@ -165,9 +216,11 @@ class _Page:
         """Whether the page must end before the next change."""
         return self._examined >= LISTED_MAX or self._bytes >= PAGE_BYTES
 
-    def add(self, change: ChangeRow) -> None:
+    def add(self, change: ChangeRow, revision: int) -> None:
         """Raises NoAuthError if the caller may not read a persistent znode that belongs here."""
         path = change.path
+        if self._recursive and not self.first_change and _is_inside(change, self._root):
+            self.first_change = revision
         if path not in self.znodes:
             if path == self._root or (self._recursive and path.startswith(self._prefix)):
                 self._list(change, is_required=not Node.of(change.new or change.old or b"").owner)

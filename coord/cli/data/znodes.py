@@ -19,7 +19,8 @@ from coord.cli.common.arguments import (
 )
 from coord.cli.common.context import Target
 from coord.cli.data import reading
-from coord.model.errors import NoNodeError
+from coord.cli.data.revert.undo import revert_line
+from coord.model.errors import CoordError, NoNodeError
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 
@@ -166,11 +167,19 @@ def create_command(
 @click.option("-f", "--force", is_flag=True, help="Succeed if there is no such znode.")
 @context.data_options
 def delete_command(target: Target, path: str, version: int, recursive: bool, force: bool) -> None:
-    """Delete the znode at PATH."""
+    """Delete the znode at PATH.
+
+    With --recursive, prints the `coord revert` command that undoes the delete.
+    """
     if recursive and version >= 0:
         raise click.UsageError("--version cannot be combined with --recursive")
 
+    undo = None
+
     async def delete(client: Client) -> bool:
+        nonlocal undo
+        if recursive:
+            undo = revert_line(target.hosts, path, await client.sync(path), recursive=True)
         try:
             await client.delete(path, version=version, recursive=recursive)
         except NoNodeError:
@@ -179,9 +188,17 @@ def delete_command(target: Target, path: str, version: int, recursive: bool, for
             return False
         return True
 
-    deleted = context.call(target, delete)
+    try:
+        deleted = context.call(target, delete)
+    except (CoordError, KeyboardInterrupt) as error:
+        if undo and not target.as_json and not isinstance(error, NoNodeError):
+            output.note(f"some znodes may have been deleted; to restore them, run: {undo}")
+        raise
+    extra = {"undo": undo} if undo and deleted else {}
     if target.as_json:
-        output.json_line({"path": path, "deleted": deleted})
+        output.json_line({"path": path, "deleted": deleted, **extra})
+    elif extra:
+        output.note(f"deleted {path}; to undo this, run: {undo}")
 
 
 def _stat_rows(path: str, stat: Stat) -> list[tuple[str, str]]:

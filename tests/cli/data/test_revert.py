@@ -439,3 +439,33 @@ def test_a_target_outside_the_history_is_refused(world, monkeypatch):
     monkeypatch.setattr(reader, "floor_of", lambda _block: good + 1)
     assert f"starts at revision {good + 1}" in world.revert("/app", good, code=exits.REFUSED).stderr
     assert world.client.get("/app").data == b"2"
+
+
+def test_a_recursive_delete_prints_the_command_that_undoes_it(world):
+    """Reverting to the revision before the one in `coord history` restored only an empty /app."""
+    world.make(app_a_x=b"1", app_b=b"2")
+    before = world.tree()
+    done = world.run("delete", "-r", "/app")
+    assert done.stdout == ""
+    world.run(*shlex.split(done.stderr.partition("run: coord")[2]), "--yes")
+    assert world.tree() == before
+    assert "undo" in json.loads(world.run("delete", "-r", "/app", "--json").stdout)
+    assert world.run("delete", "-rf", "/app").output == ""
+
+
+def test_a_target_within_a_recursive_delete_names_the_revision_before_it(world, monkeypatch):
+    """Writes elsewhere do not end the search, and another session's delete is not included."""
+    monkeypatch.setattr(subtree_history, "SCANNED_MAX", 4)
+    world.make(app_old=b"", app_a_x=b"1", app_b=b"2", app_c=b"3")
+    world.run("delete", "/app/old")
+    before, start = world.tree(), world.client.sync()
+    world.client.delete("/app/c")
+    world.make(elsewhere=b"")
+    world.client.delete("/app", recursive=True)
+    last = world.client.history("/app")[0]["revision"]
+
+    shown = world.run("revert", "/app", "--to", last - 1, "-r", code=exits.REFUSED).stderr
+
+    assert f"coord revert /app --to {start} --recursive\n" in shown
+    assert "warning" not in world.revert("/app", start, "-r").stderr
+    assert world.tree() == before

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 import time
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import click
-from click.core import ParameterSource
 
 from coord.cli.common import context, exits, output
 from coord.cli.common.arguments import PathType
@@ -18,8 +17,9 @@ from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
 from coord.cli.data.revert import show
 from coord.cli.data.revert.moment import Moment, parse_moment
-from coord.cli.data.revert.past import Past, read_past
+from coord.cli.data.revert.past import Past, read_past, revision_before_deletes
 from coord.cli.data.revert.plan import Plan, plan_revert
+from coord.cli.data.revert.undo import revert_line
 from coord.cli.data.revert.writes import operation_count, writes_of
 from coord.model import errors
 from coord.model import requests as rq
@@ -88,7 +88,9 @@ def revert_command(
 
     Shows the difference and asks before it writes. A concurrent change is never overwritten.
     Ephemeral znodes, locks and /zookeeper are left alone. To undo the change that `coord history`
-    lists as revision N, revert to N-1.
+    lists as revision N, revert to N-1. A recursive delete takes one revision for each znode and
+    deletes PATH last: use the command that `coord delete --recursive` printed, or the earlier
+    revision that this command names.
 
     \b
     Examples:
@@ -112,6 +114,7 @@ def revert_command(
             "path": path,
             "to": past.since,
             "atomic": is_atomic,
+            "before_deletes": job.before_deletes or None,
             "counts": show.totals(plan),
             "undo": job.undo(plan) if job.before else None,
         })  # fmt: skip
@@ -141,6 +144,8 @@ class _Revert:
     progress: Progress
     before: int = 0
     """The revision before the first write; 0 until there is one."""
+    before_deletes: int = 0
+    """The revision before the recursive delete that the target is in the middle of, if any."""
 
     @property
     def root(self) -> str:
@@ -151,18 +156,20 @@ class _Revert:
         """A path as the user writes it. The chroot and its ancestors are "/"."""
         return full[len(self.chroot) :] or ROOT
 
+    async def _ask(self, client: Client, request: rq.Admin) -> tuple[Any, ...]:
+        return (await context.limited(self.target, client.submit(request, Kind.READ))).body
+
     async def read(self, client: Client, moment: Moment) -> Past:
         """What has changed since ``moment``, including every acknowledged write."""
-
-        async def ask(request: rq.Admin) -> tuple[Any, ...]:
-            return (await context.limited(self.target, client.submit(request, Kind.READ))).body
 
         def on_page(count: int) -> None:
             if count:
                 self.progress.progress("changed znodes read", count)
 
         await client.sync(self.path)
-        return await read_past(ask, self.root, moment, self.recursive, on_page)
+        return await read_past(
+            partial(self._ask, client), self.root, moment, self.recursive, on_page
+        )
 
     async def read_existing(self, client: Client, moment: Moment) -> Past:
         """As ``read``. Raises NoNodeError for a path that is probably mistyped."""
@@ -171,6 +178,8 @@ class _Revert:
             raise errors.NoNodeError(
                 f"{self.path} does not exist, and has not existed since revision {past.since}"
             )
+        ask = partial(self._ask, client)
+        self.before_deletes = await revision_before_deletes(ask, self.root, past)
         return past
 
     def present(self, past: Past, plan: Plan, *, is_atomic: bool, in_full: bool) -> None:
@@ -197,6 +206,13 @@ class _Revert:
                 f"advancing the sequence counters takes {2 * steps:,} writes, which can displace"
                 " the history needed to rerun or undo this revert; --skip-counters leaves them out"
             )
+        if self.before_deletes:
+            output.note(
+                f"warning: revision {past.since} is in the middle of a series of deletes in"
+                f" {self.path} by one session, such as a recursive delete. The znodes that were"
+                " already deleted are not restored. To undo the whole series, run:"
+            )
+            output.note(f"  {self._command(self.path, self.before_deletes, recursive=True)}")
 
     def apply(self, past: Past, plan: Plan) -> None:
         """Write the plan. Raises ResultUnknownError if it fails after the first write."""
@@ -255,7 +271,4 @@ class _Revert:
         return f"To finish it, run `{again}`{undo}"
 
     def _command(self, path: str, revision: int, *, recursive: bool) -> str:
-        words = ["coord", "revert", path, "--to", str(revision), *["--recursive"] * recursive]
-        if click.get_current_context().get_parameter_source("hosts") is ParameterSource.COMMANDLINE:
-            words += ["--hosts", self.target.hosts]
-        return shlex.join(words)
+        return revert_line(self.target.hosts, path, revision, recursive=recursive)

@@ -50,6 +50,8 @@ class Past:
     """Containers and TTL znodes above new znodes. Those outside the subtree have no ``data``."""
     descendants_changed: bool = False
     """Whether a read that was not recursive left something out."""
+    first_change: int = 0
+    """The revision of the first change in the subtree, if the read was recursive."""
 
 
 async def read_past(
@@ -74,6 +76,7 @@ async def read_past(
         if not past.until:
             past.since, past.until = page["since"], page["until"]
         past.descendants_changed |= page["descendants_changed"]
+        past.first_change = past.first_change or page.get("first_change", 0)
         for row in page["znodes"]:
             known = past.znodes.get(row["path"]) or Changed(
                 _state(row["then"]), _state(row["now"]), row["acl_changed"], 0, row["parent_perms"]
@@ -86,6 +89,18 @@ async def read_past(
         position = page["next"]
         cursor = position and {"since": position[0], "skip": position[1], "until": past.until}
     return past
+
+
+async def revision_before_deletes(
+    ask: Callable[[rq.Admin], Awaitable[tuple[Any, ...]]], path: str, past: Past
+) -> int:
+    """If ``past.since`` is in the middle of a recursive delete, the revision before it, or 0."""
+    first, since = past.first_change, past.since
+    while first and since:
+        cursor = {"path": path, "since": since, "first_delete": first}
+        page, *_ = await ask(rq.Admin(rq.HISTORY, cursor))
+        first, since = page["first_delete"], page["next"]
+    return first - 1 if first < past.first_change else 0
 
 
 def _state(row: dict[str, Any] | None) -> State | None:

@@ -1,0 +1,16 @@
+"""Writes the ``coord revert`` command line that undoes a change."""
+
+from __future__ import annotations
+
+import shlex
+
+import click
+from click.core import ParameterSource
+
+
+def revert_line(hosts: str, path: str, revision: int, *, recursive: bool) -> str:
+    """It includes ``hosts`` only if the running command was given --hosts."""
+    words = ["coord", "revert", path, "--to", str(revision), *["--recursive"] * recursive]
+    if click.get_current_context().get_parameter_source("hosts") is ParameterSource.COMMANDLINE:
+        words += ["--hosts", hosts]
+    return shlex.join(words)
