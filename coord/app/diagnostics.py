@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import stat
 from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.config.options import OPTIONS
@@ -65,7 +67,10 @@ def attach(config: Config, node: Node, listener: ClientListener) -> None:
             hosts = Counter(conn.address.rpartition(":")[0] for conn in node.gateway.connections)
             usage["connections_per_address"] = [max(hosts.values(), default=0), per_address]
         files = [machine.open_descriptors(), machine.descriptors_max()]
-        return {**fixed, "usage": usage, "open_files": files}
+        mode = None
+        with suppress(OSError):
+            mode = stat.S_IMODE(config.node.dir.stat().st_mode)
+        return {**fixed, "usage": usage, "open_files": files, "directory_mode": mode}
 
     node.inspector.process_facts = facts
     node.inspector.refused_connections = lambda: listener.refused

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from coord.model.errors import StorageError
+from coord.store.datadir import modes
 from coord.store.datadir.corruption_marker import Suspicion
 
 
@@ -24,7 +25,7 @@ def remembered(directory: Path) -> Iterator[Suspicion]:
     """
     suspicion = Suspicion(directory)
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
         file = suspicion.path.open("ab")
     except OSError as error:
         raise StorageError(f"{suspicion.path}: {error.strerror}") from error

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from coord.model.errors import ConfigError
+from coord.store.datadir import modes
 from coord_client.files import replace_file
 
 HOST: Final = "127.0.0.1"
@@ -119,7 +120,7 @@ class Layout:
         memory = self.directory / MEMORY
         try:
             for node in self.nodes:
-                node.directory.mkdir(parents=True, exist_ok=True)
+                node.directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
             known = _remembered(memory) if memory.exists() else None
             if known is not None:
                 self._check_same_cluster(known, observers)

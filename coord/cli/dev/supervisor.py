@@ -22,6 +22,7 @@ from coord.cli.dev.certificates import client_context
 from coord.cli.dev.layout import DevNode, Layout
 from coord.model import requests
 from coord.model.errors import ConfigError, CoordError
+from coord.store.datadir import modes
 
 RESTART_AFTER_S: Final = 1.0
 STOP_WITHIN_S: Final = 6.0
@@ -256,7 +257,7 @@ def _open_log(node: DevNode) -> IO[bytes]:
     started all the same: what is wrong with its directory ends it alone."""
     path = node.log_file
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
+        path.parent.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
         if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
             path.replace(path.with_suffix(".log.1"))
         return path.open("ab")

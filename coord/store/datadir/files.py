@@ -21,6 +21,7 @@ from typing import Final
 
 from coord.model.errors import CoordError, CorruptionError, StorageError
 from coord.raft.types import SnapshotMeta
+from coord.store.datadir import modes
 from coord.store.engine.durability import sync_all
 from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.lmdb_kv import (
@@ -103,7 +104,7 @@ class DirectoryTrees:
         fresh = place.with_name(place.name + ".new")
         try:
             shutil.rmtree(fresh, ignore_errors=True)
-            fresh.mkdir()
+            fresh.mkdir(modes.SUBDIRECTORY)
             with (fresh / DATA_FILE).open("wb") as file:
                 source = SnapshotFile(snapshot_path(self._directory / SNAPSHOTS, snapshot))
                 try:
@@ -148,7 +149,7 @@ class DirectoryShelf:
         self._kept: tuple[SnapshotMeta, ...] = ()
         """Newest first. Replaced as a whole: the worker thread keeps, the loop reads."""
         try:
-            self._directory.mkdir(exist_ok=True)
+            self._directory.mkdir(modes.SUBDIRECTORY, exist_ok=True)
             self._load()
         except OSError as error:
             raise StorageError(f"{self._directory}: {error}") from error

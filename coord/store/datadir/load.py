@@ -26,7 +26,7 @@ from coord.model.znode import Stat
 from coord.raft.types import Incarnation, Member, MemberRole, Membership
 from coord.store.apply import quotas
 from coord.store.apply.tree import Tree
-from coord.store.datadir import former_cluster, restore
+from coord.store.datadir import former_cluster, modes, restore
 from coord.store.datadir.files import SNAPSHOTS, TREE_PREFIX
 from coord.store.datadir.lock import LOCK_FILE, DirectoryLock
 from coord.store.datadir.open import INCARNATION_BYTES
@@ -62,7 +62,7 @@ def loading(directory: Path, wall_ms: int) -> Iterator[Loader]:
         loader = None
         try:
             # If this process is killed, a server refuses the directory: snapshots, but no log.
-            (directory / SNAPSHOTS).mkdir()
+            (directory / SNAPSHOTS).mkdir(modes.SUBDIRECTORY)
             with closing(loader := Loader(directory, wall_ms)):
                 yield loader
         except OSError as error:

@@ -13,6 +13,7 @@ from typing import Final
 from coord.model.errors import CorruptionError, ForeignDataError, StorageError
 from coord.raft.types import Incarnation, NodeId
 from coord.store.apply.state_machine import StateMachine
+from coord.store.datadir import modes
 from coord.store.datadir.corruption_marker import Suspicion
 from coord.store.datadir.files import (
     SNAPSHOTS,
@@ -130,7 +131,7 @@ def _make_directory(directory: Path) -> None:
         return
     made = [place for place in directory.parents if not place.exists()]
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
         # Also that of a directory which exists: whoever made it may have been stopped right here.
         for place in (directory, *made):
             # One that may be passed and not read cannot be synced by us.

@@ -37,7 +37,7 @@ from coord.raft.types import (
 from coord.store.apply.applied import ApplyLimits
 from coord.store.apply.retention import last_fold
 from coord.store.apply.state_machine import StateMachine
-from coord.store.datadir import former_cluster
+from coord.store.datadir import former_cluster, modes
 from coord.store.datadir.examine import newest_mtime_ms
 from coord.store.datadir.files import SNAPSHOT_SUFFIX, SNAPSHOTS, TREE_PREFIX, DirectoryShelf
 from coord.store.datadir.lock import LOCK_FILE, DirectoryLock, reading
@@ -151,7 +151,7 @@ def restore(
 def require_empty(directory: Path, verb: str) -> None:
     """Create the directory if it is missing. Raises ForeignDataError, StorageError."""
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
         sync_directory(directory.parent)
         found = sorted({path.name for path in directory.iterdir()} - _IS_EMPTY_WITH)
     except OSError as error:
@@ -250,7 +250,7 @@ def _lay_out(scratch: Path, base: SnapshotFile | None) -> None:
         create_environment(scratch)
         return
     try:
-        scratch.mkdir()
+        scratch.mkdir(modes.SUBDIRECTORY)
         with (scratch / DATA_FILE).open("wb") as file:
             base.copy_image(file.fileno())
     except OSError as error:
