@@ -152,6 +152,12 @@ def members_of(views: Sequence[NodeView]) -> tuple[MemberView, ...]:
     return max(known, key=lambda view: (view.applied, view.term)).members if known else ()
 
 
+def removed(views: Sequence[NodeView]) -> list[int]:
+    """Servers that know members without being one. One that waits to be added knows none."""
+    ids = {member.id for member in members_of(views)}
+    return [view.id for view in views if view.members and view.id not in ids]
+
+
 def _spans_clusters(views: Sequence[NodeView]) -> bool:
     return len({view.cluster for view in views if view.cluster}) > 1
 
@@ -260,8 +266,6 @@ def _led(
 ) -> Diagnosis:
     ids = {member.id for member in members}
     up = [view for view in answered if view.id in ids]
-    # One that knows members without being one was removed; the others wait to be added.
-    removed = [view.id for view in answered if view.id not in ids and view.members]
     reasons = [f"server {view.id}: {alarm}" for view in up for alarm in view.alarms]
     advice = ["check that server's log; `coord digest` compares the replicas"] if reasons else []
     headline = f"healthy, led by server {leader}"
@@ -286,7 +290,7 @@ def _led(
         headline = unsettled[0]
         reasons += unsettled[1:]
         advice.append("wait for a healthy status before you stop or replace another server")
-    advice += [f"server {node} is no longer a member: stop it" for node in removed]
+    advice += [f"server {node} is no longer a member: stop it" for node in removed(answered)]
     voters = {member.id for member in members if member.voter}
     lost = voters.intersection(down)
     if (lost or unsettled) and len(lost) >= (len(voters) - 1) // 2:

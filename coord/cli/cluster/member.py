@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from dataclasses import replace
+from typing import Any, Final
 
 import click
 
@@ -11,6 +13,7 @@ from coord.cli.cluster import diagnosis, status
 from coord.cli.cluster.diagnosis import NodeView
 from coord.cli.common import ask, context, output
 from coord.cli.common.context import Target
+from coord.cli.common.progress import Progress
 from coord.model import fault_tolerance, requests
 from coord.model.errors import (
     ConnectionLostError,
@@ -19,6 +22,9 @@ from coord.model.errors import (
     NotReadyError,
 )
 from coord.model.fault_tolerance import Effect, Seat
+
+_POLL_S: Final = 0.2
+_TEMPORARY_REFUSALS: Final = ("(learner_behind)", "(change_in_progress)", "(term_not_committed)")
 
 dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Only show the effect on fault tolerance."
@@ -136,6 +142,10 @@ def _carry_out(
     if effect.fatal and not force:
         raise MembershipError(f"{what}: {effect.remarks[-1]}")
     context.run(_send(target, *request))
+    _show_done(target, effect, what)
+
+
+def _show_done(target: Target, effect: Effect, what: str) -> None:
     if target.as_json:
         output.json_line(_effect_fields(effect, done=True))
     else:
@@ -210,9 +220,59 @@ def add_command(target: Target, member: int, dry_run: bool) -> None:
 @force_option
 @context.data_options
 def promote_command(target: Target, member: int, dry_run: bool, force: bool) -> None:
-    """Make the observer MEMBER a voter."""
-    effect_of = fault_tolerance.promoted
-    _change(target, member, "promote", effect_of, dry_run=dry_run, force=force)
+    """Make the observer MEMBER a voter.
+
+    Waits up to --timeout for it to connect to the leader and catch up.
+    """
+    what, progress, started_s = f"promote {member}", Progress(), time.monotonic()
+    request = (requests.MEMBER_CHANGE, {"action": "promote", "id": member})
+    while True:
+        views = _views(target)
+        seats = seats_of(views)
+        effect = fault_tolerance.promoted(seats, member)
+        ready = [replace(seat, up=True) if seat.id == member else seat for seat in seats]
+        once_ready = fault_tolerance.promoted(ready, member)
+        if _known(seats, member).voter or dry_run or (once_ready.fatal and not force):
+            _carry_out(target, effect, what, request, dry_run=dry_run, force=force)
+            return
+        cause = _why_not_ready(views, member)
+        if force or not effect.fatal:
+            try:
+                context.run(_send(target, *request))
+                break
+            except MembershipError as error:
+                if not any(reason in str(error) for reason in _TEMPORARY_REFUSALS):
+                    raise
+                cause = cause or str(error)
+        waited_s = time.monotonic() - started_s
+        if waited_s >= target.timeout_s:
+            progress.clear()
+            raise MembershipError(
+                f"server {member} was not promoted within {target.timeout_s:g} s: {cause}"
+            )
+        if not target.as_json:
+            progress.progress(f"s waiting for server {member} to catch up", int(waited_s))
+        time.sleep(_POLL_S)
+    progress.clear()
+    if not target.as_json:
+        _show_effect(once_ready, what)
+    _show_done(target, once_ready, what)
+
+
+def _why_not_ready(views: Sequence[NodeView], member: int) -> str:
+    """What keeps an observer from voting; empty if the servers' status shows nothing."""
+    leader = diagnosis.diagnose(views).leader
+    members = next((view.members for view in views if view.id == leader), ())
+    seen = next((it for it in members or diagnosis.members_of(views) if it.id == member), None)
+    own = next((view for view in views if view.id == member), None)
+    if seen and not seen.reachable:
+        why = f" ({seen.error})" if seen.error else ""
+        return f"it is not connected{why}; check that it is running and reachable at {seen.peer}"
+    if own is None:
+        return "it does not answer here; check that it is running, and list it in --hosts"
+    if not own.members or (seen and seen.lag):
+        return "it is still catching up with the leader; run this again, or raise --timeout"
+    return ""
 
 
 @member_group.command("demote")

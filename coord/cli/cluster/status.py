@@ -111,6 +111,7 @@ def _table(views: Sequence[NodeView], found: Diagnosis) -> output.Table:
     counts = ("term", "applied", "sessions", "watches")
     table = output.Table(("server", "address", "role", *counts, "uptime", "version", *tls))
     observers = {member.id for member in diagnosis.members_of(views) if member.observer}
+    removed = diagnosis.removed(views) if found.serving else []
     for view in views:
         if not view.is_up:
             table.add(
@@ -118,7 +119,9 @@ def _table(views: Sequence[NodeView], found: Diagnosis) -> output.Table:
             )
             continue
         leads = view.id == found.leader
-        role = "observer" if view.id in observers else view.role
+        role = (
+            "removed" if view.id in removed else "observer" if view.id in observers else view.role
+        )
         table.add(
             view.id,
             view.address,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import stat
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -147,7 +148,13 @@ def _members(reports: Sequence[Report]) -> Results:
     if not found.serving:
         return
     answered = {report.id for report in reports if report.status}
+    removed = diagnosis.removed([report.view for report in reports])
+    answered.difference_update(removed)
     for report in reports:
+        if report.id in removed:
+            message = "it was removed from the cluster but is still running"
+            yield Result(WARNING, message, "stop it, and remove it from --hosts", (report.id,))
+            continue
         if report.id in silent:
             message = f"connected to the cluster, but no answer at {report.address}: {report.error}"
             remedy = "list an address of this server that works from here in --hosts"
@@ -354,6 +361,10 @@ def _file_system(report: Report) -> Results:
         )
     else:
         yield Result(OK, kind)
+    if (mode := report.details.get("directory_mode") or 0) & (stat.S_IROTH | stat.S_IXOTH):
+        message = f"the data directory is open to all users of the host (mode {mode:04o})"
+        remedy = "run `chmod o-rwx` on it: it holds password hashes and values that ACLs protect"
+        yield Result(WARNING, message, remedy)
 
 
 def _open_files(report: Report) -> Results:

@@ -7,6 +7,7 @@ import contextlib
 import shutil
 import sys
 import textwrap
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Final
@@ -110,21 +111,23 @@ async def _write_to_log(target: Target, opener: Opener, reports: Sequence[Report
 
 
 def _show(results: Mapping[str, Sequence[Result]], everyone: Sequence[int]) -> None:
-    for name, each in results.items():
-        for result in each:
-            is_general = not result.servers or (
-                result.level == OK and list(result.servers) == everyone
-            )
-            about = "" if is_general else f"{checks.servers_text(result.servers)}: "
-            lines = _wrapped(about + result.message, "")
-            if result.remedy:
-                lines += _wrapped(f"→ {result.remedy}", "  ")
-            level = result.level.replace("-", " ").ljust(_LEVEL_COLUMNS)
-            click.echo(
-                f"{output.styled(level, _COLOURS[result.level])}{name:{_NAME_COLUMNS}}{lines[0]}"
-            )
-            for line in lines[1:]:
-                click.echo(" " * (_LEVEL_COLUMNS + _NAME_COLUMNS) + line)
+    """A cause that prevents several checks, such as a stopped server, is printed once."""
+    rows = [(name, result) for name, each in results.items() for result in each]
+    skipped = Counter(result for _, result in rows if result.level == NOT_CHECKED)
+    rows = [(name, result) for name, result in rows if skipped[result] < 2]
+    rows += [(f"{count} checks", result) for result, count in skipped.items() if count > 1]
+    for name, result in rows:
+        is_general = not result.servers or (result.level == OK and list(result.servers) == everyone)
+        about = "" if is_general else f"{checks.servers_text(result.servers)}: "
+        lines = _wrapped(about + result.message, "")
+        if result.remedy:
+            lines += _wrapped(f"→ {result.remedy}", "  ")
+        level = result.level.replace("-", " ").ljust(_LEVEL_COLUMNS)
+        click.echo(
+            f"{output.styled(level, _COLOURS[result.level])}{name:{_NAME_COLUMNS}}{lines[0]}"
+        )
+        for line in lines[1:]:
+            click.echo(" " * (_LEVEL_COLUMNS + _NAME_COLUMNS) + line)
 
 
 def _wrapped(text: str, indent: str) -> list[str]:

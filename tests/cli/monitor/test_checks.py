@@ -31,6 +31,7 @@ def _usage(**usage):
     [
         {},
         _tls(15),
+        {"directory_mode": 0o2770},
         _usage(sessions=[79, 100], a_later_limit=[1, 1]),
         {"wall_ms": NOW_MS + 900},
         {"log_writes": (BOUNDS, [30, 0, 0, 2, 0, 0])},
@@ -69,6 +70,7 @@ def test_a_healthy_cluster_passes_every_check(changes):
         ({"limit_hits": {"path": 4}}, "limit-hits", WARNING, "4 refused by the path limit"),
         ({"file_system": "tmpfs"}, "file-system", CRITICAL, "erases"),
         ({"file_system": "nfs", "is_remote": True}, "file-system", WARNING, "nfs"),
+        ({"directory_mode": 0o755}, "file-system", WARNING, "all users of the host (mode 0755)"),
         ({"file_system": None}, "file-system", NOT_CHECKED, "does not name"),
         ({"settings": {"raft.heartbeat_ms": "50ms"}}, "settings", WARNING, "50ms on server 3"),
         ({"security": {"audit.file": "not set"}}, "settings", WARNING, "set on servers 1 and 2"),
@@ -158,3 +160,16 @@ def test_nothing_passes_without_an_answer():
 
     assert [it.level for it in results.pop("members")] == [CRITICAL]
     assert {it.level for each in results.values() for it in each} == {NOT_CHECKED}
+
+
+def test_a_removed_server_is_not_a_network_problem():
+    """Its former peers refuse its connections."""
+    status = status_of(4, 4, down=(1, 2, 3), applied=90)
+    for member in status["members"]:
+        member["error"] = "refused"
+
+    found = examine([report(1), report(2), report(3), report(4, status)])["members"]
+
+    (warning,) = [it for it in found if it.level != OK]
+    assert warning.servers == (4,)
+    assert "removed" in warning.message
