@@ -25,6 +25,8 @@ UNAVAILABLE: Final = 69
 """No node could serve this now (unreachable, no leader, overloaded): it did not happen."""
 SOFTWARE: Final = 70
 """A fault in coord itself."""
+SYSTEM: Final = 71
+"""``verify``: the process that checks the data could not run."""
 STORAGE: Final = 74
 """The data directory cannot be used."""
 TEMPORARY: Final = 75

@@ -7,8 +7,10 @@ control characters. ``click.echo`` does not: use it only for text that is alread
 from __future__ import annotations
 
 import base64
+import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
@@ -149,6 +151,16 @@ def styled(text: str, colour: str | None) -> str:
 def echo(text: str) -> None:
     """Print one line of the result."""
     click.echo(printable(text))
+
+
+@contextmanager
+def until_pipe_closes() -> Iterator[None]:
+    """For endless output: a reader that has seen enough, such as ``head``, is a normal end."""
+    try:
+        yield
+    except BrokenPipeError:
+        # Python flushes standard output again at exit.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def raw_value(data: bytes) -> None:

@@ -91,4 +91,5 @@ def watch_command(
                     if left == 0:
                         return
 
-    context.call(target, follow)
+    with output.until_pipe_closes():
+        context.call(target, follow)

@@ -13,7 +13,7 @@ from coord.model.text import printable
 
 HEADING: Final = "reverse"
 PLAIN_ROWS: Final = 10
-_SERVER: Final = "{:>3} {:<9}{:>8}{:>9} {:>6}{:>6}{:>6}{:>6} {:>7}{:>7}{:>8}"
+_SERVER: Final = "{:>3} {}{:>9} {:>6}{:>6}{:>6}{:>6} {:>7}{:>7}{:>8}"
 _RATES: Final = "{:>8}{:>9}  "
 
 
@@ -53,7 +53,15 @@ def _summary(frame: Frame) -> list[Cell]:
 
 
 def _servers(frame: Frame) -> list[Cell]:
-    headers = "id", "role", "reads/s", "writes/s", *HISTOGRAMS, "lag", "conns", "watches"
+    headers = (
+        "id",
+        _role_and_reads("role", "reads/s"),
+        "writes/s",
+        *HISTOGRAMS,
+        "lag",
+        "conns",
+        "watches",
+    )
     lines = [Cell(" " * 33 + "-- p99 latency, ms ---"), Cell(_SERVER.format(*headers), HEADING)]
     for server in frame["servers"]:
         if server["role"] is None:
@@ -63,13 +71,18 @@ def _servers(frame: Frame) -> list[Cell]:
         latencies = (server[f"{name}_p99_ms"] for name in HISTOGRAMS)
         text = _SERVER.format(
             server["id"],
-            server["role"][:9],
-            *(_count(server[key]) for key in ("reads_per_s", "writes_per_s")),
+            _role_and_reads(server["role"], _count(server["reads_per_s"])),
+            _count(server["writes_per_s"]),
             *("-" if ms is None else f"{ms:g}" for ms in latencies),
             *(_count(server[key]) for key in ("lag", "connections", "watches")),
         )
         lines.append(Cell(text))
     return lines
+
+
+def _role_and_reads(role: str, reads: str) -> str:
+    """They share their columns, so that "pre-candidate" fits into a line of 80."""
+    return f"{role} {reads.rjust(16 - len(role))}"
 
 
 def _count(value: float | None) -> str:

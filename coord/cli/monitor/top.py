@@ -45,7 +45,8 @@ def top_command(target: Target, interval_s: float, count: int | None) -> None:
 
     Exits with 69 if no server answers at the start.
     """
-    context.run(_run(target, interval_s, count))
+    with output.until_pipe_closes():
+        context.run(_run(target, interval_s, count))
 
 
 async def _run(target: Target, interval_s: float, count: int | None) -> None:

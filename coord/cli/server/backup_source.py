@@ -63,7 +63,7 @@ class Backup:
 
 def download(target: Target, sink: Sink, reporter: Reporter, *, allow_stale: bool) -> Backup:
     """Try the servers in turn. Raises CoordError."""
-    views = list(map(NodeView.of, context.run(status.gather(target, requests.STATUS))))
+    views = _views(target)
     diagnosis.require_one_cluster(views)
     if allow_stale:
         views.sort(key=lambda view: (view.applied_term, view.applied), reverse=True)
@@ -86,9 +86,20 @@ def download(target: Target, sink: Sink, reporter: Reporter, *, allow_stale: boo
     for failure in failures.values():
         if isinstance(failure, _DENIALS):
             raise type(failure)(f"no backup was taken: {reasons}")
-    if not allow_stale and any(view.members for view in views) and not any(v.leader for v in views):
-        reasons += ". Use --allow-stale to back up a server that may lack recent writes"
+    if not allow_stale and any(view.members for view in views):
+        # Ask again: a leader that has lost its quorum takes a moment to notice.
+        views = _views(target)
+        found = diagnosis.diagnose(views, believe_links=True)
+        if not found.serving and diagnosis.members_of(views):
+            reasons = (
+                f"the cluster has no quorum ({found.headline})."
+                " Use --allow-stale to back up a server that may lack recent writes"
+            )
     raise errors.NotReadyError(f"no backup was taken: {reasons}")
+
+
+def _views(target: Target) -> list[NodeView]:
+    return list(map(NodeView.of, context.run(status.gather(target, requests.STATUS))))
 
 
 def _reason(address: str, error: errors.CoordError) -> str:

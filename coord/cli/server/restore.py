@@ -110,9 +110,8 @@ def restore_command(
         click.echo(
             f"  its first start waits {made.session_wait_ms / 1_000:g} s for old sessions to expire"
         )
-    click.echo(
-        f"  → start it as server {made.member.id}; start the others with --join and add them"
-    )
+    others = "" if isolated else "; start the others with --join and add them"
+    click.echo(f"  → start it as server {made.member.id}{others}")
 
 
 def _fields(directory: Path, made: Restored) -> dict[str, object]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -10,6 +11,7 @@ import click
 
 from coord.cli.common import exits, output, report
 from coord.model.errors import DirectoryInUseError, StorageError
+from coord.store.datadir.check_process import CheckProcessError
 from coord.store.datadir.examine import Examined, examine_backup, examine_directory
 from coord.store.datadir.quarantine import holds_data
 
@@ -32,6 +34,7 @@ def verify_command(sources: tuple[Path, ...], *, as_json: bool) -> None:
     Exit codes:
       0   intact
       65  written by a newer version
+      71  the check could not run; the data may be intact
       74  damaged or unreadable
       75  a server is using the directory
     """
@@ -39,16 +42,22 @@ def verify_command(sources: tuple[Path, ...], *, as_json: bool) -> None:
     ctx.find_root().meta["coord.json"] = as_json
     for source in sources:
         if source.is_dir() and not holds_data(source):
-            raise click.UsageError(
-                f"{source} is not a server's data directory; to check the backups in it, name"
-                f" them: coord verify {source / '*.snapshot'}"
-            )
+            raise click.UsageError(f"{source} is not a server's data directory{_instead(source)}")
         if not source.is_dir() and not source.is_file():
             raise click.UsageError(f"{source} is not a regular file; save the backup to one first")
     code = exits.OK
     for source in sources:
-        code = _verify(source, as_json=as_json) or code
+        code = max(code, _verify(source, as_json=as_json))
     ctx.exit(code)
+
+
+def _instead(directory: Path) -> str:
+    """Suggest what the directory holds: the servers of ``coord dev``, or backups."""
+    with suppress(OSError):
+        if servers := [str(it) for it in sorted(directory.glob("*/")) if holds_data(it)]:
+            return f"; to check the servers in it, run: coord verify {shlex.join(servers)}"
+    pattern = f"{shlex.quote(str(directory))}/*.snapshot"
+    return f"; to check the backups in it, name them: coord verify {pattern}"
 
 
 def _verify(source: Path, *, as_json: bool) -> int:
@@ -66,7 +75,7 @@ def _verify(source: Path, *, as_json: bool) -> int:
         if isinstance(error, DirectoryInUseError):
             error = DirectoryInUseError(f"{error}; stop the server, or verify a backup of it")
         report.error(error)
-        return exits.of_error(error)
+        return exits.SYSTEM if isinstance(error, CheckProcessError) else exits.of_error(error)
     if as_json:
         output.json_line(_fields(source, found))
     else:

@@ -33,6 +33,10 @@ _DEATHS: Final = frozenset(
 )
 
 
+class CheckProcessError(StorageError):
+    """The check's process could not start or finish, which says nothing about the file."""
+
+
 def command_of(file: Path, module: str, *arguments: str) -> tuple[list[str], Mapping[str, str]]:
     """Command line and environment that run a check of ``file``."""
     environment = {
@@ -70,7 +74,8 @@ def judge(file: Path, status: int, said: str) -> None:
         name = signal.Signals(-status).name
         raise CorruptionError(f"{file}: damaged: verification crashed with {name}")
     reason = lines[-1] if lines else f"verification exited with status {status}"
-    raise StorageError(f"{file}: cannot be checked: {reason}")
+    kind = StorageError if status == _FAILED else CheckProcessError
+    raise kind(f"{file}: cannot be checked: {reason}")
 
 
 def check_in_child(file: Path, module: str, *arguments: str) -> None:
@@ -79,7 +84,9 @@ def check_in_child(file: Path, module: str, *arguments: str) -> None:
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     except OSError as error:
-        raise StorageError(f"cannot run the check of {file}: {error.strerror}") from error
+        raise CheckProcessError(
+            f"cannot run the check of {file}: cannot start {command[0]}: {error.strerror}"
+        ) from error
     judge(file, done.returncode, done.stderr)
 
 

@@ -139,3 +139,22 @@ def test_q_quits_and_restores_the_terminal(coord_cluster):
         process.wait()
         os.close(ours)
         os.close(theirs)
+
+
+def test_top_ends_normally_when_its_reader_leaves(coord_cluster):
+    """`coord top | head -1` exited with 1, which fails a script that uses pipefail."""
+    command = [sys.executable, "-m", "coord", "top", "--interval", "200ms"]
+    command += ["--hosts", coord_cluster.hosts]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as top:
+        assert top.stdout.readline()
+        top.stdout.close()
+        assert (top.stderr.read(), top.wait()) == (b"", 0)
+
+
+def test_doctor_names_a_stopped_server_once(coord_cluster):
+    """Every check repeated it."""
+    coord_cluster.kill(1)
+
+    shown = _run("doctor", "--hosts", coord_cluster.hosts, "--skip", "disk-latency").stdout
+
+    assert shown.count("server 1: no answer") == 1

@@ -90,3 +90,13 @@ def test_five_busy_servers_fit_80_by_24():
 def test_any_screen_size_works(size):
     """There are never more lines than rows."""
     assert 0 < len(lines_of(_crowded(), size)) <= size[1]
+
+
+def test_the_longest_role_is_shown_whole():
+    """It was cut to "pre-candi". The other columns stay in place."""
+    now = [_later(1), report(2, status_of(2, role="pre-candidate"))]
+
+    rows = [it.text for it in lines_of(frame_of([report(1), report(2)], now, NOW_MS))[3:6]]
+
+    assert "pre-candidate " in rows[2]
+    assert len(set(map(len, rows))) == 1

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
-from coord.store.datadir.check_process import check_in_child, judge
+from coord.store.datadir.check_process import CheckProcessError, check_in_child, judge
 from coord.store.datadir.corruption_marker import SUSPECT_FILE, Suspicion
 from coord.store.datadir.open import LOG
 from coord.store.engine.lmdb_kv import DATA_FILE
@@ -87,9 +87,9 @@ def test_a_suspect_log_is_examined_before_it_is_opened(tmp_path: Path) -> None:
         (78, "log: format 9\n", NewerFormatError, "^log: format 9$"),
         (-7, "", CorruptionError, "verification crashed with SIGBUS"),
         (-11, "x", CorruptionError, "SIGSEGV"),
-        (-9, "", StorageError, "cannot be checked: verification exited with status -9"),
+        (-9, "", CheckProcessError, "cannot be checked: verification exited with status -9"),
         (74, "no permission", StorageError, "cannot be checked: no permission"),
-        (1, "Traceback\nMemoryError", StorageError, "cannot be checked: MemoryError"),
+        (1, "Traceback\nMemoryError", CheckProcessError, "cannot be checked: MemoryError"),
     ],
 )
 def test_a_check_that_could_not_be_made_is_no_verdict(

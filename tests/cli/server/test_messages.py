@@ -1,0 +1,57 @@
+"""``verify``, ``backup`` and ``restore`` name the real cause and the right next step."""
+
+from __future__ import annotations
+
+import gzip
+import sys
+
+import pytest
+from click.testing import CliRunner
+
+from coord.cli.root import root
+from tests.cli.server.test_verify import RELEASE, unpacked
+
+
+def run(*arguments):
+    """Run a command."""
+    return CliRunner().invoke(root, list(map(str, arguments)), catch_exceptions=False)
+
+
+@pytest.fixture
+def backup(tmp_path):
+    """An intact backup."""
+    (tmp_path / "b").write_bytes(gzip.decompress((RELEASE / "backup.gz").read_bytes()))
+    return tmp_path / "b"
+
+
+def test_a_check_that_cannot_start_is_not_damage(tmp_path, backup, monkeypatch):
+    """Exit code 74 made an intact backup look lost."""
+    (python := tmp_path / "python").touch()
+    monkeypatch.setattr(sys, "executable", str(python))
+    for source in (backup, unpacked("stopped", tmp_path / "data")):
+        done = run("verify", source)
+        assert done.exit_code == 71
+        assert f"cannot start {python}: Permission denied" in done.stderr
+
+
+def test_verify_suggests_the_servers_of_a_dev_directory(tmp_path):
+    """It suggested *.snapshot, which matches nothing there."""
+    server = unpacked("stopped", tmp_path / "node-1")
+    assert run("verify", tmp_path).stderr.endswith(f"coord verify {server}\n")
+
+
+def test_backup_names_the_missing_quorum(coord_cluster, tmp_path):
+    """Also while the leader has not yet noticed the loss."""
+    for server in coord_cluster.servers.keys() - {coord_cluster.leader}:
+        coord_cluster.kill(server)
+    done = run("backup", tmp_path / "b", "--hosts", coord_cluster.hosts, "--timeout", 1)
+    assert done.exit_code == 69
+    assert "no quorum" in done.stderr
+    assert "--allow-stale" in done.stderr
+
+
+def test_an_isolated_restore_is_private_and_has_no_other_servers(tmp_path, backup):
+    """The directory was readable by all users, and the advice was to start "the others"."""
+    done = run("restore", backup, "--dir", tmp_path / "data", "--isolated", "--id", 1)
+    assert done.stdout.endswith("start it as server 1\n")
+    assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700
