@@ -19,7 +19,7 @@ def main() -> None:
             raise
         _refuse(
             "the command line needs the extra 'cli'; in your coord checkout, run: pip install"
-            " '.[cli]'"
+            " '.[cli]'; or from git: pip install 'coord[cli] @ git+URL'"
         )
     root(prog_name="coord")
 

@@ -96,7 +96,7 @@ def dev_command(
     if importlib.util.find_spec("lmdb") is None:
         raise ConfigError(
             "'coord dev' needs the extra 'server'; in your coord checkout, run: pip install"
-            " '.[server]'"
+            " '.[server]'; or from git: pip install 'coord[server] @ git+URL'"
         )
     layout = replace(Layout.of(directory, port, nodes, settings, observers), tls=tls)
     check_settings(layout)
