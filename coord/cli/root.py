@@ -214,7 +214,7 @@ def _missing_extra(command: str, error: ModuleNotFoundError) -> MissingExtraErro
         raise error
     return MissingExtraError(
         f"'coord {command}' needs the extra '{extra}'; in your coord checkout, run: pip install"
-        f" '.[{extra}]'"
+        f" '.[{extra}]'; or from git: pip install 'coord[{extra}] @ git+URL'"
     )
 
 
