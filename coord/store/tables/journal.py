@@ -19,7 +19,7 @@ from coord.store.tables.journal_rows import (
     block_of,
     spill_key,
 )
-from coord.store.tables.schema import CRC_BYTES, U64, seal
+from coord.store.tables.schema import CRC_BYTES, U64
 
 _HEAD_BYTES: Final = U64.size + CRC_BYTES
 """Of a block's record, besides its rows: key and checksum."""
@@ -72,9 +72,12 @@ class JournalWriter:
         if is_few and max(map(len, changes), default=0) <= CHANGE_INLINE_BYTES_MAX:
             return 0, b"".join(changes)
         key = spill_key(index)
-        record = seal(key, b"".join(changes))
+        crc = crc32(key)
+        for change in changes:  # The record can have tens of megabytes, so it is joined only once.
+            crc = crc32(change, crc)
+        record = b"".join([crc.to_bytes(CRC_BYTES, "big"), *changes])
         self._txn.put(key, record, db=self._db)
-        self._account(len(key) + len(record), int.from_bytes(record[:CRC_BYTES], "big"), 1)
+        self._account(len(key) + len(record), crc, 1)
         return 1, b""
 
     def write(self) -> None:
