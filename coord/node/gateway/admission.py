@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
+from coord.model.acl import OPEN
 from coord.model.errors import CoordError, NoSpaceError, OverloadedError
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
@@ -37,6 +38,7 @@ _DELETES: Final = frozenset({rq.Delete, rq.Close})
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
 """What a transaction may consist of where space is short: a hold is released by such a one."""
 _STAT_BYTES: Final = 100
+_ACL_ENTRY_BYTES: Final = 32
 
 WINDOW_BYTES: Final = 512 * KIB
 """With this much in flight, about 20 ms of work, only light writes are accepted at once."""
@@ -228,12 +230,30 @@ class Admission:
 
 def _is_large(request: Any) -> bool:
     kind = type(request)
+    if kind is rq.Set:
+        return len(request.path) + len(request.data) > _LIGHT_DATA_BYTES_MAX
     if kind is not rq.Multi:
-        return (kind is rq.Set or kind is rq.Create) and len(request.data) > _LIGHT_DATA_BYTES_MAX
+        return _size_of(request) > _LIGHT_DATA_BYTES_MAX
     size = OPERATION_BYTES * len(request.operations)
     if size <= LIGHT_BYTES_MAX:
-        size += sum([len(getattr(each, "data", None) or b"") for each in request.operations])
+        size += sum([_size_of(operation) for operation in request.operations])
     return size > LIGHT_BYTES_MAX
+
+
+def _size_of(operation: Any) -> int:
+    """About the bytes of an operation's path, data and ACL."""
+    kind = type(operation)
+    if kind is rq.Set:
+        return len(operation.path) + len(operation.data)
+    size = len(getattr(operation, "path", ""))
+    if kind is rq.Create:
+        size += len(operation.data)
+    if (kind is rq.Create or kind is rq.SetAcl) and operation.acl is not OPEN:
+        acl = operation.acl or ()
+        size += _ACL_ENTRY_BYTES * len(acl)
+        if size <= LIGHT_BYTES_MAX:
+            size += sum([len(getattr(entry, "id", "") or "") for entry in acl])
+    return size
 
 
 def _frees(request: Any) -> bool:

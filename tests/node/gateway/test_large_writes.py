@@ -19,6 +19,7 @@ from tests.node.single import Single, create, get, put
 pytestmark = pytest.mark.uncompiled
 VALUE = bytes(range(256)) * (5 * MIB // 256)
 CLOSE = zk.Request(-11, b"")
+LARGE_ACL = [(31, "digest", f"{n}:{'x' * 900}") for n in range(700)]
 
 
 def roomy_client(single):
@@ -203,3 +204,16 @@ def test_a_result_does_not_wait_for_a_later_long_command(is_close):
     single.run()
 
     assert batches == [1, 600]
+
+
+@pytest.mark.parametrize(
+    "heavy",
+    [zk.create("/" + "x" * 600_000), zk.create("/a", acl=LARGE_ACL)],
+    ids=["path", "ACL"],
+)
+def test_paths_and_acls_make_a_write_large(heavy):
+    """Eight writes of a megabyte each passed as small ones."""
+    single = Single(feature_level=2)
+    zk.zoo(single).send(*[heavy] * 4)
+
+    assert single.node.gateway.admission.writes_in_flight == 1
