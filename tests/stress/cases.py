@@ -318,3 +318,15 @@ async def tree(world, root, size):
         await client.admin.digest()
         with contextlib.suppress(LimitError):  # One may be running already.
             await client.admin.snapshot(600)
+
+
+@case(3, 300)
+async def large_history(world, root, size):
+    """Six multis set a znode with an ACL of 100 kB SIZE times. History stores every state."""
+    (session,) = await world.sessions(1)
+    acl = [(ALL, "digest", f"user-{n}:{'x' * 480}") for n in range(200)]
+    await session.call(zk.create(root, acl=[*acl, (ALL, "world", "anyone")]))
+    async with world.measured():
+        await session.call(*[zk.multi(*[zk.put(root, b"x")] * size)] * 6)
+        for _ in range(128):  # History is trimmed every 64 entries.
+            await session.call(zk.create(f"{root}-", flags=2))

@@ -15,11 +15,12 @@ from coord.model.errors import (
     SessionExpiredError,
     SessionMovedError,
 )
+from coord.model.features import LEVEL_1
 from coord.store.apply.applied import Applied, AppliedBatch, ApplyLimits
 from coord.store.apply.subtree_counts import SubtreeCounts
 from coord.store.apply.tree import Tree
 from coord.store.tables.digest import MASK, Totals
-from coord.store.tables.journal import JournalTail, JournalWriter
+from coord.store.tables.journal import SPILL_BYTES, JournalTail, JournalWriter
 from coord.store.tables.journal_rows import ROW, pack_extra
 from coord.store.tables.records import Records
 from coord.store.tables.schema import NO_CRC, PathKeys, Tables
@@ -47,6 +48,7 @@ class Run:
     __slots__ = (
         "_history_before",
         "_others",
+        "_spilled",
         "batch",
         "counts",
         "ended_due",
@@ -104,6 +106,8 @@ class Run:
         self.oldest_ms = state.oldest_ms
         self.ended_due = state.ended_due
         self.batch = AppliedBatch(state.applied + 1, state.applied, state.term)
+        self._spilled = 0
+        """Records that ``spill_ahead`` has written for the current entry."""
         self._others: dict[str, Records] = {}
 
     @property
@@ -152,11 +156,19 @@ class Run:
         message = str(error)
         self.answer(kind, session, generation, seq, error.code, (message,) if message else ())
 
+    def spill_ahead(self) -> Steps:
+        """Store the current entry's changes in steps if they are large. ``keep`` must follow."""
+        changes = self.tree.row
+        if self.tree.bounds is not LEVEL_1 and sum(map(len, changes)) > SPILL_BYTES:
+            self._spilled = yield from self.journal.spill_in_steps(self.index, changes)
+
     def keep(self, kind: int, session: int, seq: int, acked: int, outcome: Outcome) -> None:
         """Enter the current entry in the journal."""
         row = self.sessions.get(session) if session else None
         address = b"" if row is None else row.facts.address.encode()
-        spilled, changes = self.journal.spill(self.index, self.tree.row)
+        spilled, changes, self._spilled = self._spilled, b"", 0
+        if not spilled:
+            spilled, changes = self.journal.spill(self.index, self.tree.row)
         extra = pack_extra(self.tree.who, outcome[1])
         stamp = STAMP.pack(self.wall_ms, self.log_ms)
         length = ROW.size + len(address) + len(extra) + len(changes)

@@ -19,6 +19,7 @@ from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
 from coord.store.engine.layers import Layer
+from coord.store.tables.journal import SPILL_BYTES
 from coord.store.tables.records import Undo, roll_back
 from coord.store.tables.write_behind import BehindTable
 
@@ -104,6 +105,8 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
     if failure is None:
+        if kept > SPILL_BYTES:
+            yield from run.spill_ahead()
         return OK, bytes([operation[0] for operation in operations]), tuple(results)
     roll_back(undo)
     for table, records in copies:

@@ -81,6 +81,7 @@ def close_session(run: Run, session: int, generation: int, seq: int, acked: int)
     row = row.finish(seq, acked, (OK, run.index, ()))
     reason = {"kind": "closed"}
     yield from _end(run, row, reason)
+    yield from run.spill_ahead()
     run.keep(commands.CLOSE_SESSION, session, seq, acked, (OK, reason, ()))
     _forget(run, row)
     run.answer(commands.CLOSE_SESSION, session, generation, seq, OK, ())
@@ -98,6 +99,7 @@ def expire_session(run: Run, session: int, generation: int, reason: dict[str, An
         return
     told = {"kind": "expired", **reason}
     yield from _end(run, row, told)
+    yield from run.spill_ahead()
     run.keep(kind, session, 0, 0, (OK, told, ()))
     _forget(run, row)
     run.answer(kind, session, generation, 0, OK, ())

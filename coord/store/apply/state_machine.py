@@ -39,7 +39,7 @@ from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import ReadTxn, WriteTxn
 from coord.store.engine.layers import Layer
 from coord.store.tables.digest import MASK
-from coord.store.tables.journal import JournalTail
+from coord.store.tables.journal import SPILL_BYTES, JournalTail
 from coord.store.tables.journal_rows import (
     block_end,
     block_key,
@@ -238,8 +238,8 @@ class StateMachine:
 
         ``slices``: at most to the next sampled index (``cut_batch``). Nothing is visible before
         the last step. Closing the generator early applies nothing. With ``changes_max``, the batch
-        ends early at a transaction or session end that brings it to that many changes, and before
-        a long one, so that earlier results do not wait for it.
+        ends early at a transaction or session end that brings it to that many changes or to
+        much history, and before a long one, so that earlier results do not wait for it.
         """
         assert not self._busy, "batches are applied one after the other"
         assert not self._is_sample_due, "the fold that samples the digest here has begun"
@@ -390,7 +390,9 @@ class StateMachine:
                 yield from apply_command(run, first + at, payload)
                 run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)
                 at += 1
-                is_full = 0 < changes_max <= len(run.tree.changes)
+                is_full = changes_max > 0 and (
+                    len(run.tree.changes) >= changes_max or run.totals.size > SPILL_BYTES
+                )
                 if len(run.tree.changes) - changed > STEP_OPERATIONS:
                     yield  # Writing its journal row has taken a step.
             if run.tree.acl_bytes > STEP_ACL_BYTES:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 import shutil
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Thread
@@ -37,6 +37,7 @@ _READERS_MAX: Final = 256
 _META_PAGES: Final = 2
 _SPARE_TXNS: Final = 4
 WRITEBACK_BYTES: Final = 2 * MIB
+_STEP_S: Final = 0.001
 DAMAGE: Final[tuple[type[Exception], ...]] = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
@@ -224,6 +225,22 @@ class LmdbEnvironment:
             span = (Path(self.name), start, end - start)
             self._writer = Thread(target=start_writeback, args=span, name="writeback", daemon=True)
             self._writer.start()
+
+    @staticmethod
+    def in_thread(job: Callable[[], None]) -> Generator[None, None, None]:
+        """Run a write transaction on a thread, since a large commit cannot be divided. Each step
+        waits briefly for it, and closing the generator waits to the end. Raises as ``job`` does."""
+        outcomes: list[BaseException | None] = []
+        thread = Thread(target=lambda: outcomes.append(outcome_of(job)), name="tree-writer")
+        thread.start()
+        try:
+            while thread.is_alive():
+                yield
+                thread.join(_STEP_S)
+        finally:
+            thread.join()
+        if outcomes[0] is not None:
+            raise outcomes[0]
 
     def table(self, name: str) -> Table:
         """Handle of a table, made if missing. Raises StorageError."""

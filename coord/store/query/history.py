@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from coord.model import requests
@@ -19,6 +20,7 @@ from coord.store.tables.journal_rows import (
     changes_of,
     rows_of,
     spill_key,
+    unpack_changes,
 )
 from coord.store.tables.schema import CRC_BYTES, U64, Tables, missing, unseal, verify
 from coord.store.tables.znode_record import (
@@ -89,11 +91,13 @@ class JournalReader:
         """The row's changes, wherever they lie."""
         return changes_of(row, self._spilled)
 
-    def each_change(self, row: Row) -> Iterator[ChangeRow]:
-        """The same, decoded as they are asked for. The iterator survives later commits."""
+    def each_change(self, row: Row, *, lasting: bool = True) -> Iterator[ChangeRow]:
+        """The same, decoded as they are asked for. With ``lasting``, the records are read at once,
+        so that the iterator survives later commits."""
         if not row.spilled:
             return iter(self.changes(row))
-        return _in_pieces(row, self._spilled(spill_key(row.revision)))
+        records = (self._spilled(spill_key(row.revision, n)) for n in range(row.spilled))
+        return chain.from_iterable(map(_in_pieces, list(records) if lasting else records))
 
     def data_of(self, record: bytes | None) -> bytes | None:
         """The data of a node as a row holds it, or None."""
@@ -115,14 +119,14 @@ class JournalReader:
         return unseal("journal", key, record)
 
 
-def _in_pieces(row: Row, packed: bytes) -> Iterator[ChangeRow]:
+def _in_pieces(packed: bytes) -> Iterator[ChangeRow]:
     start = 0
     while start < len(packed):
         end = start
         while end < min(len(packed), start + DECODED_BYTES):
             _, _, before, after = CHANGE.unpack_from(packed, end)
             end += CHANGE.size + before + after
-        yield from changes_of(row._replace(spilled=0, tail=packed[start:end]), bytes)
+        yield from unpack_changes(packed[start:end])
         start = end
 
 
@@ -139,7 +143,7 @@ def changes_after(
     for row in journal.rows_after(revision):
         if limit and given >= limit:
             return
-        for change in journal.each_change(row):
+        for change in journal.each_change(row, lasting=False):
             given += 1
             yield _change(journal, row.revision, change, unread)
 

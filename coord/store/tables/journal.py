@@ -7,6 +7,7 @@ memory in pieces, because joining them for each batch would copy about 15 KB per
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -19,8 +20,13 @@ from coord.store.tables.journal_rows import (
     block_of,
     spill_key,
 )
-from coord.store.tables.schema import CRC_BYTES, U64
+from coord.store.tables.schema import CRC_BYTES, U64, seal
 
+SPILL_BYTES: Final = 1 << 20
+"""From feature level 2, more changes than this of one entry are stored in several records. This
+decides the stored records, so it must not change."""
+_SPILLS_MAX: Final = 250
+"""A row counts them in one byte."""
 _HEAD_BYTES: Final = U64.size + CRC_BYTES
 """Of a block's record, besides its rows: key and checksum."""
 
@@ -71,14 +77,25 @@ class JournalWriter:
         is_few = len(changes) <= CHANGES_INLINE_MAX
         if is_few and max(map(len, changes), default=0) <= CHANGE_INLINE_BYTES_MAX:
             return 0, b"".join(changes)
-        key = spill_key(index)
-        crc = crc32(key)
-        for change in changes:  # The record can have tens of megabytes, so it is joined only once.
-            crc = crc32(change, crc)
-        record = b"".join([crc.to_bytes(CRC_BYTES, "big"), *changes])
-        self._txn.put(key, record, db=self._db)
-        self._account(len(key) + len(record), crc, 1)
+        self._put_changes(spill_key(index), changes)
         return 1, b""
+
+    def spill_in_steps(self, index: int, changes: list[bytes]) -> Generator[None, None, int]:
+        """Store an entry's changes in several records, one per step. Returns their number."""
+        wanted = max(SPILL_BYTES, sum(map(len, changes)) // _SPILLS_MAX + 1)
+        number = start = size = 0
+        for end, change in enumerate(changes, 1):
+            size += len(change)
+            if size >= wanted or end == len(changes):
+                self._put_changes(spill_key(index, number), changes[start:end])
+                number, start, size = number + 1, end, 0
+                yield
+        return number
+
+    def _put_changes(self, key: bytes, changes: list[bytes]) -> None:
+        record = seal(key, b"".join(changes))
+        self._txn.put(key, record, db=self._db)
+        self._account(len(key) + len(record), int.from_bytes(record[:CRC_BYTES], "big"), 1)
 
     def write(self) -> None:
         """Append the rows to the block that they belong to."""

@@ -10,7 +10,7 @@ commands without effect, have no row. Row layout:
     28      2     kind: operation number
     30      4     code of the outcome
     34      24    session, seq, acked
-    58      1     1: the changes are in a separate record, under block ‖ index
+    58      1     separate records that hold the changes, under block ‖ index [‖ number u8]
     59      1     length of the address
     60      4     length of the extra part
     64            address of the session's client; extra: nothing, or msgpack [who, detail]; changes
@@ -116,9 +116,9 @@ def block_key(block: int) -> bytes:
     return U64.pack(block)
 
 
-def spill_key(index: int) -> bytes:
-    """Key of the changes of an entry that has many."""
-    return U64.pack(block_of(index)) + U64.pack(index)
+def spill_key(index: int, number: int = 0) -> bytes:
+    """Key of a record with changes of an entry that has many."""
+    return U64.pack(block_of(index)) + U64.pack(index) + (bytes([number]) if number else b"")
 
 
 def pack_extra(who: Any, detail: Any) -> bytes:
@@ -173,7 +173,14 @@ def _row(body: bytes, start: int) -> tuple[Row, int]:
 
 def changes_of(row: Row, read: Callable[[bytes], bytes]) -> list[ChangeRow]:
     """The row's changes; ``read`` gets the body of a journal record that must be there."""
-    packed = read(spill_key(row.revision)) if row.spilled else row.tail
+    if not row.spilled:
+        return unpack_changes(row.tail)
+    records = (read(spill_key(row.revision, number)) for number in range(row.spilled))
+    return [change for packed in records for change in unpack_changes(packed)]
+
+
+def unpack_changes(packed: bytes) -> list[ChangeRow]:
+    """Consecutive changes."""
     found: list[ChangeRow] = []
     at = 0
     while at < len(packed):

@@ -20,6 +20,7 @@ stable view. For access from another thread, use the engine that ``folded`` retu
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from functools import partial
 from struct import Struct
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
@@ -48,6 +49,8 @@ More would take memory."""
 FOLD_BYTES: Final = 8 * MIB
 """The same for their bytes, which the engine's commit writes in one step.
 As much again may gather while a fold is under way."""
+THREAD_BYTES: Final = 12 * MIB
+"""A larger fold, which takes a very large command, is written by a thread if the engine can."""
 
 CLEAN_RECORDS_MAX: Final = 16_384
 """Folded records that a table remembers; past it all are forgotten."""
@@ -176,6 +179,8 @@ class WriteBehind:
         self._is_closed = False
         self._steps: Steps | None = None
         """The fold under way."""
+        self._adopt: Callable[[], None] | None = None
+        """Set once its transaction is committed."""
         self._frozen_changes = 0
         self._frozen_bytes = 0
         """What it writes, by the measures of ``is_fold_due``."""
@@ -310,9 +315,18 @@ class WriteBehind:
             self.fold_step()
 
     def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
-        adopt = yield from self._write(frozen, finish)
-        self._renew()
-        adopt()
+        steps = self._write(frozen, finish)
+        in_thread = getattr(self._engine, "in_thread", None)
+        if in_thread is not None and self._frozen_bytes >= THREAD_BYTES:
+            steps = in_thread(partial(_exhaust, steps))
+        try:
+            yield from steps
+        finally:
+            # A thread completes its commit even if the fold is dropped.
+            adopt, self._adopt = self._adopt, None
+            if adopt is not None:
+                self._renew()
+                adopt()
         # Until a record is settled, ``dirty`` repeats the engine and hides what ``clean`` has.
         settled = 0
         for table, keys, records in frozen:
@@ -325,7 +339,7 @@ class WriteBehind:
                 settled += len(changed)
         self.folds += 1
 
-    def _write(self, frozen: Frozen, finish: Finish) -> Generator[None, None, Callable[[], None]]:
+    def _write(self, frozen: Frozen, finish: Finish) -> Steps:
         digest = size = 0
         with self._engine.write() as txn:
             for table, keys, records in frozen:
@@ -339,7 +353,7 @@ class WriteBehind:
                     yield
             adopt = finish(txn, digest, size)
             txn.commit()
-        return adopt
+        self._adopt = adopt
 
     def folded(self) -> Environment:
         """The engine, holding everything that was committed. Raises as ``fold`` does."""
@@ -391,6 +405,11 @@ class WriteBehind:
             if table.fresh:
                 table.fresh.clear()
                 table.written.forget()
+
+
+def _exhaust(steps: Steps) -> None:
+    for _ in steps:
+        pass
 
 
 def _pairs(keys: list[bytes], records: list[bytes | None], at: int, count: int) -> Changed:

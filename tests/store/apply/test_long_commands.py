@@ -5,17 +5,20 @@ from __future__ import annotations
 import gc
 import weakref
 from itertools import islice
+from threading import current_thread
 
 import pytest
 
+from coord.model import commands
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.requests import Create, Delete, Multi, Set
 from coord.store.apply import quotas
 from coord.store.apply.state_machine import StateMachine
+from coord.store.engine.lmdb_kv import LmdbWriteTxn
 from coord.store.query import history
 from coord.store.tables import write_behind
 from coord.store.tables.schema import PathKeys, open_tables
-from tests.store.tree_fixtures import Log, check_structure, contents, make_memory
+from tests.store.tree_fixtures import Log, check_structure, contents, make_lmdb, make_memory
 
 pytestmark = pytest.mark.uncompiled
 PATHS = [f"/{number}" for number in range(900)]
@@ -62,8 +65,10 @@ def test_a_long_revision_is_decoded_as_far_as_it_is_read(tmp_path, monkeypatch):
     log = Log(make_memory(tmp_path))
     log.multi(*CREATES)
     revision = log.multi(*(Delete(path, -1) for path in PATHS)).index
-    decoded, decode = [], history.changes_of
-    monkeypatch.setattr(history, "changes_of", lambda *it: decoded.extend(x := decode(*it)) or x)
+    decoded, decode = [], history.unpack_changes
+    monkeypatch.setattr(
+        history, "unpack_changes", lambda *it: decoded.extend(x := decode(*it)) or x
+    )
     changes = log.reader.changes_at(revision, {})
 
     assert [it.path for it in islice(changes, 3)] == PATHS[:3]
@@ -112,3 +117,53 @@ def test_a_closed_tree_frees_its_state_machine_without_a_collection(tmp_path):
         assert machine() is None
     finally:
         gc.enable()
+
+
+def _large_history(log, level):
+    """Apply a short transaction with 4 MB of history, and return its revision."""
+    log.apply(commands.raise_feature_level(level))
+    acl = (*(Acl(ALL, "digest", f"{n}:{'x' * 200}") for n in range(240)), *OPEN)
+    log.multi(Create("/a", b"", acl, 0, 0))
+    applied = log.multi(*(Set("/a", b"%d" % n, -1) for n in range(38)), session=log.open_session())
+    assert applied.code == 0
+    return applied
+
+
+@pytest.mark.parametrize(("level", "records"), [(1, 1), (2, 4)])
+def test_the_history_of_one_entry_is_stored_in_bounded_records(tmp_path, level, records):
+    """One record of 60 MB stalled the server when it was written, flushed and dropped."""
+    log = Log(make_memory(tmp_path))
+    applied = _large_history(log, level)
+
+    assert sum(len(key) > 8 for key in contents(log.env)["journal"]) == records
+    expected = [b"%d" % n for n in range(38)]
+    assert [it.data for it in log.reader.changes_after(applied.index - 1)] == expected
+    assert [it.data for it in log.reader.changes_at(applied.index, {})] == expected
+    log.machine.fold()
+    log.reopen()
+    assert log.machine.result_of(applied.session, applied.seq) == (0, applied.index, applied.body)
+    check_structure(log.env)
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_a_large_flush_is_written_by_a_thread(tmp_path, monkeypatch, is_dropped):
+    """Its commit cannot be divided. Dropping the flush must not count it twice in the digest."""
+    monkeypatch.setattr(write_behind, "THREAD_BYTES", 1_000_000)
+    logs = [Log(make_lmdb(tmp_path / "env")), Log(make_memory(tmp_path))]
+    for log in logs:
+        _large_history(log, 2)
+    threads, commit = [], LmdbWriteTxn.commit
+    monkeypatch.setattr(
+        LmdbWriteTxn, "commit", lambda it: (threads.append(current_thread().name), commit(it))
+    )
+
+    logs[0].machine.fold_step()
+    for log in logs:
+        log.set("/a", b"later")
+    if is_dropped:
+        logs[0].machine.drop_fold()
+
+    assert logs[0].machine.digest == logs[1].machine.digest
+    assert threads[0] == "tree-writer"
+    assert contents(logs[0].env) == contents(logs[1].env)
+    logs[0].env.close()
