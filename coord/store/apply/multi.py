@@ -87,10 +87,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
                 kept += len(row[changed])
                 changed += 1
             if kept > kept_max:
-                raise TooLargeError(
-                    f"the nodes changed so far, with their ACLs, have {kept} bytes before and"
-                    f" after; at most {kept_max} are allowed in a transaction"
-                )
+                raise _too_much_history(kept, kept_max)
             results.append(result)
         except RequestError as error:
             failure = error
@@ -117,6 +114,13 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     tree.limited, tree.buried = limited, buried
     tree.row = []
     return _failed(failure, len(results), len(operations))
+
+
+def _too_much_history(kept: int, kept_max: int) -> TooLargeError:
+    return TooLargeError(
+        f"the nodes changed so far, with their ACLs, have {kept} bytes before and"
+        f" after; at most {kept_max} are allowed in a transaction"
+    )
 
 
 def _failed(failure: RequestError, done: int, count: int) -> Outcome:
