@@ -59,7 +59,7 @@ def commands(page: Path) -> Iterator[list[str]]:
 
 def words(line: str) -> list[str]:
     """Up to what ends a command in a shell; what another command would print is made up."""
-    known = re.sub(r"\$\([^)]*\)", _PRINTED, line)
+    known = re.sub(r"\$\([^)]*\)", _PRINTED, line).replace(" 2>", " >")
     found = shlex.shlex(known, posix=True, punctuation_chars=True)
     found.whitespace_split = True
     told = list(found)

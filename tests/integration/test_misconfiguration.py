@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from coord.model.errors import NoSpaceError
+from coord.model.limits import REDO_HALF_BYTES
 from coord_client import Client, connect
 from tests.integration.conftest import MakeCluster
 from tests.integration.processes import READY_WITHIN_S, Cluster
@@ -216,14 +217,18 @@ async def test_a_full_disk_loses_nothing_that_was_acknowledged(
     balloon = small_disk / "balloon"
     async with connect(node.client, request_timeout_s=1.0) as client:
         await client.create("/n", b"")
-        balloon.write_bytes(bytes(free_bytes(small_disk) - 2 * MIB))
 
         async def write(number: int) -> None:
             await client.create(f"/n/{number}", os.urandom(100_000))
             acknowledged.add(str(number))
 
-        # Many at once: the tree may run out of space first, which stalls it, and ends nothing.
-        writes = (write(number) for number in range(200))
+        # The server refuses writes once it has noticed the shortage, so another program takes the
+        # space just before the log needs it for its first checkpoint.
+        before = REDO_HALF_BYTES // 100_000 - 1
+        for number in range(before):
+            await write(number)
+        balloon.write_bytes(bytes(free_bytes(small_disk)))
+        writes = (write(number) for number in range(before, 200))
         await asyncio.gather(*writes, return_exceptions=True)
     assert len(acknowledged) < 200, "the disk was not full"
     assert node.wait_exit() == 74

@@ -215,13 +215,17 @@ class TreeReader:
     ) -> tuple[list[tuple[str, bytes]], bool]:
         """As ``subtree``, without the data: (path, packed Stat) of at most ``limit`` nodes.
 
+        A page of unusually large records ends early.
         The descendants of a znode for which ``enter`` is false are skipped.
         """
-        found = [
-            (below, record[STAT_AT:STAT_END])
-            for below, record in islice(self._walk(path, after, enter), limit + 1)
-        ]
-        return found[:limit], len(found) > limit
+        found: list[tuple[str, bytes]] = []
+        room = MIB + limit * _USUAL_RECORD_BYTES
+        for below, record in self._walk(path, after, enter):
+            if len(found) == limit or room < 0:
+                return found, True
+            found.append((below, record[STAT_AT:STAT_END]))
+            room -= len(record)
+        return found, False
 
     def count(self, path: str, after: str, limit: int) -> tuple[str, int]:
         """(path of the last one, how many) of a node and all below it behind ``after``, of which

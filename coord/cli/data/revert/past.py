@@ -23,7 +23,7 @@ class State(NamedTuple):
     acl: tuple[Acl, ...]
     mode: CreateMode
     ttl_ms: int
-    perms: int
+    granted: int
     """What ``acl`` allows the caller."""
 
 

@@ -6,14 +6,14 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
+from coord.cli.data.acl_syntax import can_send, is_redacted
 from coord.cli.data.revert.past import Changed, Past, State
-from coord.model.acl import ADMIN, ALL, CREATE, DELETE, WRITE, Acl
+from coord.model.acl import ADMIN, CREATE, DELETE, WRITE
 from coord.model.errors import InvalidAclError, NoAuthError, TooLargeError
-from coord.model.limits import ACL_ID_BYTES_MAX, DATA_BYTES_MAX
+from coord.model.limits import DATA_BYTES_MAX
 from coord.model.paths import parent_of
 from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS, is_lock_mark
 from coord.model.znode import CreateMode
-from coord.protocol.native.requests import SCHEMES
 
 Action = Literal["create", "change", "replace", "delete", "skip"]
 _SYSTEM: Final = "/zookeeper/"
@@ -78,16 +78,6 @@ def value_changed(then: State, now: State) -> bool:
     if then.data is None and now.data is None:
         return then.stat.mzxid != now.stat.mzxid
     return then.data != now.data
-
-
-def can_send(entry: Acl) -> bool:
-    """Whether the native protocol can write this ACL entry."""
-    is_valid = entry.scheme in SCHEMES and len(entry.id.encode()) <= ACL_ID_BYTES_MAX
-    return is_valid and 0 < entry.perms <= ALL and not _is_redacted(entry)
-
-
-def _is_redacted(entry: Acl) -> bool:
-    return entry.scheme == "digest" and entry.id.endswith(":x")
 
 
 def _item(path: str, znode: Changed) -> Item | None:
@@ -179,7 +169,7 @@ def _check_permitted(item: Item, parent: Item | None) -> None:
     then, now = item.znode.then, item.znode.now
     if item.action == "change" and then and now:
         needed = ADMIN * item.znode.acl_changed | WRITE * value_changed(then, now)
-        held = now.perms | (then.perms & WRITE)
+        held = now.granted | (then.granted & WRITE)
     elif parent and parent.action != "skip" and parent.znode.acl_changed:
         return
     else:
@@ -201,7 +191,7 @@ def _check_writable(item: Item) -> None:
             f" native protocol writes at most {DATA_BYTES_MAX:,}"
         )
     for entry in then.acl if kept is None or item.znode.acl_changed else ():
-        if _is_redacted(entry):
+        if is_redacted(entry):
             raise NoAuthError(
                 f"cannot restore the ACL of {item.path}: reading its password hashes needs the"
                 " ADMIN permission"

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from itertools import groupby, repeat
 from typing import Final
 
-from coord.cli.data.revert.plan import Item, Plan, can_send, value_changed
+from coord.cli.data.acl_syntax import can_send
+from coord.cli.data.revert.plan import Item, Plan, value_changed
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, OPEN, WRITE
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
@@ -78,7 +79,7 @@ def _steps(plan: Plan) -> Iterator[Step]:
 def _loses_permissions(item: Item) -> bool:
     """The old ACL may not let the caller write the znode's value or its children."""
     then, now = item.znode.then, item.znode.now
-    return item.action == "change" and bool(then and now and now.perms & ~then.perms)
+    return item.action == "change" and bool(then and now and now.granted & ~then.granted)
 
 
 def _step(item: Item) -> Step:
@@ -93,12 +94,12 @@ def _step(item: Item) -> Step:
             changes.append(rq.SetAcl(path, then.acl, now.stat.aversion))
         if value_changed(then, now):
             changes.append(rq.Set(path, then.data or b"", now.stat.version))
-        if _loses_permissions(item) and now.perms & WRITE:
+        if _loses_permissions(item) and now.granted & WRITE:
             changes.reverse()
     else:
         if now is not None:
             # Only SetAcl tests the ACL version. This one writes the ACL that is already there.
-            if now.perms & ADMIN and all(map(can_send, now.acl)):
+            if now.granted & ADMIN and all(map(can_send, now.acl)):
                 changes.append(rq.SetAcl(path, now.acl, now.stat.aversion))
             changes.append(rq.Delete(path, now.stat.version))
         if then is not None:

@@ -47,7 +47,7 @@ def _cut_off(single: Single, _: pytest.MonkeyPatch) -> None:
 
 
 def _leaderless(single: Single, patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(type(single.node.raft), "leader", NO_NODE)
+    patch.setattr(type(single.node.raft), "live_leader", NO_NODE)
 
 
 def _new_term(single: Single, patch: pytest.MonkeyPatch) -> None:
