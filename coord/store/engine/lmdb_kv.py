@@ -14,7 +14,7 @@ import os
 import shutil
 import struct
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Thread
 from types import TracebackType
@@ -187,7 +187,8 @@ class LmdbWriteTxn(LmdbReadTxn):
             raise CorruptionError(f"{self._env.name}: commit failed: {error}") from error
         except lmdb.Error as error:
             raise StorageError(f"{self._env.name}: commit failed: {error}") from error
-        self._env.write_back_growth()
+        with suppress(RuntimeError, lmdb.Error):  # A hint must not fail a finished commit.
+            self._env.write_back_growth()
 
     def abort(self) -> None:
         """Drop the changes; harmless after ``commit``."""
@@ -232,7 +233,11 @@ class LmdbEnvironment:
         waits briefly for it, and closing the generator waits to the end. Raises as ``job`` does."""
         outcomes: list[BaseException | None] = []
         thread = Thread(target=lambda: outcomes.append(outcome_of(job)), name="tree-writer")
-        thread.start()
+        try:
+            thread.start()
+        except RuntimeError:  # The process has reached its thread limit.
+            job()
+            return
         try:
             while thread.is_alive():
                 yield

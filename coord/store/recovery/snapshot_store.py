@@ -29,6 +29,8 @@ from coord.store.recovery.interfaces import Shelf
 from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeKeeper
 
+RETRY_CHECKS: Final = 30
+"""Calls of ``should_take`` after which a failed snapshot is retried if writes are refused."""
 KEPT: Final = 2
 _CHECKSUM_BYTES: Final = 32
 
@@ -73,6 +75,7 @@ class SnapshotStore:
         self._log_writer: LogWriter | None = None
         self._busy = False
         self._retry_at_bytes = 0
+        self._checks_to_retry = 0
         self._tree_bytes = 0
         self._sent: set[bytes] = set()
         """Checksums of snapshots read from since one was last taken: they are being sent."""
@@ -113,6 +116,11 @@ class SnapshotStore:
         """The log has outgrown the last snapshot or the free space, or space is short and the tree
         has become smaller than its snapshot."""
         grown, space = self._log.log_bytes(), self._space
+        if self._retry_at_bytes and space.headroom_bytes < 0:
+            # Writes are refused, so the log will not grow, and only a snapshot may end that.
+            self._checks_to_retry -= 1
+            if self._checks_to_retry <= 0:
+                self._retry_at_bytes = 0
         if self._busy or grown <= self._retry_at_bytes:
             return False
         least = space.reserve_bytes // 4
@@ -201,6 +209,7 @@ class SnapshotStore:
         soon as there is some: a full disk refuses the writes that the log would grow by."""
         grown = self._log.log_bytes() + self._policy.log_bytes_min
         self._retry_at_bytes = 0 if self._shortage() else grown
+        self._checks_to_retry = RETRY_CHECKS
 
     def _prune(self) -> None:
         """Keep the last two, and what somebody still reads or sends."""

@@ -29,3 +29,26 @@ def test_only_the_growth_of_an_unsynced_file_is_written_back(tmp_path, monkeypat
 
     assert len(spans) == (0 if sync else 3)
     assert all(offset + size == after for (offset, size), (after, _) in pairwise(spans))
+
+
+def test_commits_succeed_when_no_thread_can_start(tmp_path, monkeypatch):
+    """At the thread limit, writeback is skipped and a large flush runs on the caller's thread."""
+
+    def refuse(_thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(lmdb_kv.Thread, "start", refuse)
+    lmdb_kv.create_environment(tmp_path / "env")
+    env = lmdb_kv.open_environment(tmp_path / "env", sync=False)
+    table = env.table("t")
+
+    def write():
+        for key in (b"a", b"b"):
+            with env.write() as txn:
+                txn.put(key, bytes(3 * MIB), db=table)
+                txn.commit()
+
+    list(env.in_thread(write))
+    with env.read() as txn:
+        assert txn.count(table) == 2
+    env.close()

@@ -20,6 +20,7 @@ from coord.store.engine.lmdb_kv import LmdbEnvironment, open_image
 from coord.store.log.raft_log import LogWrite
 from coord.store.recovery import snapshot_file
 from coord.store.recovery.snapshot_file import SnapshotFile, open_sealed, seal_snapshot
+from coord.store.recovery.snapshot_store import RETRY_CHECKS
 from coord.store.store import MemberStore
 from coord.store.tables.schema import seal
 from coord.store.tables.tree_metadata import TreeFacts
@@ -275,6 +276,26 @@ def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
     while not store.snapshots.should_take():
         grow(store, 20)
     assert store.log.log_bytes() - before >= POLICY.log_bytes_min
+    store.close(clean=True)
+
+
+def test_a_failed_snapshot_is_retried_while_writes_are_refused(tmp_path: Path) -> None:
+    """The log cannot grow then, so waiting for more of it would keep writes refused for ever."""
+    machine = DirectoryMachine(tmp_path / "data")
+    store = founded(machine)
+    pretend_tree_of(store, 1)
+    while not store.snapshots.should_take():
+        grow(store, 20)
+
+    def refuse(_path: Path) -> None:
+        raise CorruptionError("bad")
+
+    store.snapshots._shelf._check = refuse  # type: ignore[attr-defined]
+    store.snapshots.take(lambda _outcome: None)
+    settle(machine, store)
+    store.space.headroom_bytes = -1
+    answers = [store.snapshots.should_take() for _ in range(RETRY_CHECKS)]
+    assert answers == [False] * (RETRY_CHECKS - 1) + [True]
     store.close(clean=True)
 
 
