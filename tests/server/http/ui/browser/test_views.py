@@ -70,7 +70,7 @@ def test_a_list_stays_where_it_was_scrolled_to(
         ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client=f"reader-{number}")
     tab.page.set_viewport_size({"width": 1200, "height": 300})
     page = tab.open("#/sessions")
-    listed = page.locator(".tall")
+    listed = page.locator(".tall.is-open")
     panel(page, "Open").get_by_text("reader-11").wait_for(state="attached")
     listed.evaluate("it => it.scrollTo(0, 40)")
     ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client="late reader")
