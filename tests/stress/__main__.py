@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import dataclasses
 import json
+import os
 import resource
 import signal
 import sys
@@ -93,6 +94,7 @@ def main():
         print(ROW.format(*head, ""), flush=True)
     failed = 0
     for name in options.cases or CASES:
+        os.sync()  # Freeing the previous case's gigabytes would delay this one's log writes.
         with (
             tempfile.TemporaryDirectory(prefix="coord-stress-", dir=options.dir) as directory,
             running_cluster(Path(directory), options.nodes, profile=options.profile) as cluster,
