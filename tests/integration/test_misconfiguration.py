@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import os
 import signal
 import socket
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.model.errors import NoSpaceError
+from coord.model.errors import CoordError, NoSpaceError, TransactionError
 from coord.model.limits import REDO_HALF_BYTES
 from coord_client import Client, connect
 from tests.integration.conftest import MakeCluster
@@ -222,15 +222,14 @@ async def test_a_full_disk_loses_nothing_that_was_acknowledged(
             await client.create(f"/n/{number}", os.urandom(100_000))
             acknowledged.add(str(number))
 
-        # The server refuses writes once it has noticed the shortage, so another program takes the
-        # space just before the log needs it for its first checkpoint.
-        before = REDO_HALF_BYTES // 100_000 - 1
-        for number in range(before):
+        for number in range(10):
             await write(number)
+        await client.admin.digest()  # Flushes the tree, so that only the log needs space.
         balloon.write_bytes(bytes(free_bytes(small_disk)))
-        writes = (write(number) for number in range(before, 200))
-        await asyncio.gather(*writes, return_exceptions=True)
-    assert len(acknowledged) < 200, "the disk was not full"
+        # The server refuses creates once it has noticed the shortage, but never deletes. These
+        # fail at their first operation, so they fill the log and leave the tree alone.
+        with pytest.raises(CoordError):
+            await fill_log(client)
     assert node.wait_exit() == 74
     assert "fatal" in node.log()
 
@@ -240,6 +239,16 @@ async def test_a_full_disk_loses_nothing_that_was_acknowledged(
     async with connect(node.client, request_timeout_s=10.0) as client:
         names = set(await client.children("/n"))
     assert names >= acknowledged
+
+
+async def fill_log(client: Client) -> None:
+    """Send failing transactions of deletes, three times as much as the redo file holds."""
+    for _ in range(6 * REDO_HALF_BYTES // 400_000):
+        transaction = client.transaction().delete("/missing")
+        for _ in range(40):
+            transaction.delete("/" + "n" * 10_000)
+        with contextlib.suppress(TransactionError):
+            await transaction.commit()
 
 
 async def fill(client: Client) -> None:

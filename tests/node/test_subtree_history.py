@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -29,14 +30,15 @@ def log(tmp_path, monkeypatch):
 
 def read_pages(log, monkeypatch, **cursor):
     """The listed paths, and the number of changes decoded for each page."""
-    paths, work, decode = {}, [], history.changes_of
+    paths, work = {}, []
 
-    def counted(*arguments):
+    def counted(decode, *arguments):
         changes = decode(*arguments)
         work[-1] += len(changes)
         return changes
 
-    monkeypatch.setattr(history, "changes_of", counted)
+    for name in ("changes_of", "unpack_changes"):
+        monkeypatch.setattr(history, name, partial(counted, getattr(history, name)))
     while cursor:
         assert len(work) < 1_000
         work.append(0)
