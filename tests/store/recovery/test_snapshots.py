@@ -279,6 +279,7 @@ def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
     store.close(clean=True)
 
 
+@pytest.mark.uncompiled
 def test_a_failed_snapshot_is_retried_while_writes_are_refused(tmp_path: Path) -> None:
     """The log cannot grow then, so waiting for more of it would keep writes refused for ever."""
     machine = DirectoryMachine(tmp_path / "data")
