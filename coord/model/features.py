@@ -12,6 +12,8 @@ ACCOUNTS_LEVEL: Final = 2
 """Users, roles and tokens."""
 LIMITS_LEVEL: Final = 2
 """``LEVEL_2`` below, null data, sequential containers and writes that span several log entries."""
+PUBLISHING_LEVEL: Final = 2
+"""A member's ``publish_client`` and ``election_port``."""
 
 
 class Bounds(NamedTuple):

@@ -32,6 +32,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import FRAME_BYTES_MAX, REVISION_MAX, SESSION_ID_MAX
 from coord.model.paths import check_path
+from coord.node.arguments import integer_in
 from coord.node.core.replacement import Addresses, tolerance
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
@@ -480,9 +481,7 @@ def _integer(arguments: dict[str, Any], name: str, default: int | None = None) -
     """A number as ids and revisions are. Raises BadArgumentsError, KeyError if it is missing."""
     value = arguments[name] if default is None else arguments.get(name) or default
     highest = SESSION_ID_MAX if name in ("session", "after") else REVISION_MAX
-    if type(value) is not int or not 0 <= value <= highest:
-        raise BadArgumentsError(f"{name} must be an integer from 0 to {highest}")
-    return value
+    return integer_in(name, value, 0, highest)
 
 
 def _text(arguments: dict[str, Any], name: str) -> str:

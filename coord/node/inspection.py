@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.errors import BadArgumentsError, ConnectionLostError, CoordError
+from coord.model.errors import ConnectionLostError, CoordError
 from coord.model.histogram import Histogram
+from coord.node.arguments import integer_in
 from coord.node.gateway.sampler import READS, WRITES, Sampler
 from coord.node.gateway.traffic import LATENCY_BOUNDS_MS
 from coord.node.status import StatusSource, describe
@@ -78,7 +79,7 @@ class Inspector:
         def answer(outcome: list[Any] | CoordError) -> None:
             done(outcome if isinstance(outcome, CoordError) else [self._visible(conn, outcome[0])])
 
-        server = NodeId(_integer(request.arguments, "server", node.id, 2**32))
+        server = NodeId(integer_in("server", request.arguments.get("server", node.id), 1, 2**32))
         interval_ms = _interval_ms(request.arguments)
         if server == node.id:
             answer(self._reports[request.op](request.arguments))
@@ -184,11 +185,4 @@ def _less(now: list[int], before: list[int]) -> list[int]:
 
 
 def _interval_ms(arguments: dict[str, Any]) -> int:
-    return _integer(arguments, "interval_ms", 1_000, INTERVAL_MS_MAX)
-
-
-def _integer(arguments: dict[str, Any], name: str, default: int, highest: int) -> int:
-    value = arguments.get(name, default)
-    if type(value) is not int or not 1 <= value <= highest:
-        raise BadArgumentsError(f"{name} must be an integer from 1 to {highest}")
-    return value
+    return integer_in("interval_ms", arguments.get("interval_ms", 1_000), 1, INTERVAL_MS_MAX)

@@ -20,6 +20,7 @@ from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
 from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.znode import CreateMode
+from coord.node.arguments import integer_in
 from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError
 from coord.store.tables import znode_record
 from coord.store.tables.znode_record import Node, acl_of, children_created
@@ -125,10 +126,7 @@ def _is_inside(change: ChangeRow, root: str) -> bool:
 
 
 def _number(arguments: dict[str, Any], name: str) -> int:
-    value = arguments.get(name, 0)
-    if type(value) is not int or not 0 <= value <= REVISION_MAX:
-        raise BadArgumentsError(f"{name} must be an integer from 0 to {REVISION_MAX}")
-    return value
+    return integer_in(name, arguments.get(name, 0), 0, REVISION_MAX)
 
 
 def _revision_at(journal: JournalReader, time_ms: int, until: int) -> int:

@@ -86,7 +86,7 @@ class Applier:
         self._apply_failures = 0
         self.applied_entries = 0
         self.is_held = False
-        """Set while watch delivery catches up. Whoever clears it wakes the driver."""
+        """Set while watch delivery catches up. Wake the driver after clearing it."""
         self.report: Callable[[int, Describe], None] = lambda _took_ms, _describe: None
         """Told how long a run took that used up its budget."""
         self.on_quorum: Callable[[int], None] = lambda _read_id: None

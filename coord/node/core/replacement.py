@@ -17,11 +17,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.errors import BadArgumentsError, MembershipError
+from coord.model.features import PUBLISHING_LEVEL
 from coord.model.networks import is_everywhere
 from coord.node.peers.hello import HELLO_BYTES_MAX
 from coord.raft import RaftRefusal
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
-from coord.store.apply.published_members import PUBLISHING_LEVEL, can_dial, is_address
+from coord.store.apply.published_members import can_dial, is_address
 
 if TYPE_CHECKING:
     from coord.node.core.driver import Driver

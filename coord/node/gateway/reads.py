@@ -189,12 +189,12 @@ class ReadServer:
         """The body of a listing's reply; empty if the directory must be read in slices."""
         path, watch, _, after, limit, revision = request
         if after or revision:
-            return self._children(conn, request) if 0 < limit <= LISTED_BETWEEN else ()
+            return self._short_page(conn, request)
         reader, stat = self.directory(conn, request)
         listing = self._short.cached(path, stat)
         count = Stat.unpack(stat).num_children if listing is None else len(listing.names)
         if count > LISTED_BETWEEN or 0 < limit < count:
-            return self._children(conn, request) if 0 < limit <= LISTED_BETWEEN else ()
+            return self._short_page(conn, request)
         if listing is None:
             listing = self._short.read(reader, path)
             if listing is None:
@@ -230,7 +230,10 @@ class ReadServer:
             raise NoNodeError(f"znode {request.path} does not exist")
         return (stat,)
 
-    def _children(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
+    def _short_page(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
+        """The body of the reply if the request asks for a short page; otherwise empty."""
+        if not 0 < request.limit <= LISTED_BETWEEN:
+            return ()
         reader, _ = self.directory(conn, request)
         found = reader.children(request.path, request.after, page_size(request))
         assert found is not None, "the znode was found at this revision"

@@ -25,9 +25,9 @@ from typing import Any, Final
 
 import msgpack
 
+from coord.model.features import PUBLISHING_LEVEL
 from coord.node.peers.hello import Hello
 from coord.raft.types import Member, MemberRole, Membership, NodeId
-from coord.store.apply.published_members import PUBLISHING_LEVEL
 
 CLUSTER_ID_BYTES: Final = 16
 

@@ -20,8 +20,6 @@ from coord.raft.types import Member, MemberRole, Membership
 from coord.store.apply.batch import Run
 from coord.store.tables.znode_record import Node
 
-PUBLISHING_LEVEL: Final = 2
-"""The feature level from which a member may set ``publish_client`` and ``election_port``."""
 _ADDRESS: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(?P<port>[1-9][0-9]{0,4})")
 _EVERYWHERE: Final = ("0.0.0.0:", "[::]:")
 _PORT_MAX: Final = 65_535

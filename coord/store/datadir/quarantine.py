@@ -13,6 +13,7 @@ from typing import Final
 
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
 from coord.raft.types import Index
+from coord.store.datadir import modes
 from coord.store.datadir.corruption_marker import Suspicion
 from coord.store.datadir.files import SNAPSHOT_SUFFIX, SNAPSHOTS, TREE_PREFIX, DirectoryTrees
 from coord.store.datadir.lock import LOCK_FILE
@@ -196,7 +197,7 @@ class DirectoryDoctor:
 
     def _new_place(self) -> Path:
         root = self._directory / QUARANTINE
-        root.mkdir(mode=0o750, exist_ok=True)
+        root.mkdir(modes.SUBDIRECTORY, exist_ok=True)
         taken = [int(p.name) for p in root.iterdir() if p.name.isdecimal()]
         place = root / str(1 + max(taken, default=0))
         place.mkdir()

@@ -159,7 +159,7 @@ def test_keep_selects_only_older_files_of_its_series_and_cluster(tmp_path):
 
 
 def test_a_damaged_stream_never_gets_its_checksum():
-    """Whoever ignores the exit code still cannot restore it."""
+    """The output cannot be restored, even if a script ignores the exit code."""
     checksum, written = hashlib.sha256(b"body").digest(), []
     with pytest.raises(CorruptionError):
         backup_source.copy_checked(
