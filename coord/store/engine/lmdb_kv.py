@@ -502,6 +502,6 @@ def _open(
         sync=sync,
         lock=lock,
         readahead=False,
-        meminit=False,
+        meminit=True,  # Otherwise unused parts of pages carry heap memory, such as passwords.
         lib_version=_LIB_VERSION,
     )
