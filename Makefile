@@ -306,7 +306,7 @@ bench-deps:
 
 # Installs only what is missing, so that a machine which has everything needs no network.
 SYSTEM_TOOLS := gcc:gcc strace:strace curl:curl jq:jq java:default-jre-headless javac:default-jdk-headless \
-	go:golang-go node:nodejs npm:npm chromium:chromium promtool:prometheus \
+	go:golang-go node:nodejs npm:npm chromium-headless-shell:chromium-headless-shell promtool:prometheus \
 	systemd-analyze:systemd haproxy:haproxy nginx:nginx-light keepalived:keepalived \
 	dig:bind9-dnsutils ip:iproute2 openssl:openssl
 SYSTEM_FILES := /usr/lib/ocf/resource.d/heartbeat/Dummy:resource-agents \

@@ -7,6 +7,7 @@ and the session ends with a table of what to install; with ``COORD_REQUIRE=all``
 
 from __future__ import annotations
 
+import gc
 import importlib.util
 import logging
 import os
@@ -25,6 +26,9 @@ _UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow],
 settings.register_profile("ci", _UNTIMED, derandomize=True)
 settings.register_profile("explore", _UNTIMED, max_examples=2_000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci"))
+
+# With the default of 700, the cycle collector takes a fifth of the time of collecting the tests.
+gc.set_threshold(10_000)
 
 INSTALLS: Final = {
     "gcc": "apt-get install gcc libc6-dev",
@@ -46,7 +50,7 @@ INSTALLS: Final = {
     "kazoo": "pip install kazoo",
     "aiozk": "pip install aiozk",
     "playwright": "pip install playwright",
-    "chromium": "apt-get install chromium",
+    "chromium": "apt-get install chromium-headless-shell",
     "haproxy": "apt-get install haproxy",
     "nginx": "apt-get install nginx-light",
     "keepalived": "apt-get install keepalived",
@@ -59,6 +63,9 @@ INSTALLS: Final = {
 
 NODE_MODULES: Final = Path(sys.prefix) / "node_modules"
 """Where ``make node-client`` installs: beside the environment's own packages."""
+
+CHROMIUM: Final = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+"""The headless shell has the same engine, and opens a tab with a third of the processor time."""
 
 _FILES: Final = {
     "zookeeper.jar": Path("/usr/share/java/zookeeper.jar"),
@@ -90,9 +97,31 @@ def _is_required(tool: str) -> bool:
 
 
 def _is_there(tool: str) -> bool:
+    if tool == "chromium":
+        return CHROMIUM is not None
     if tool in _PYTHON_PACKAGES:
         return importlib.util.find_spec(tool) is not None
     return _FILES[tool].exists() if tool in _FILES else shutil.which(tool) is not None
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep each ``xdist_group`` on one worker.
+
+    pytest-xdist 3.8 appends the group to ``_nodeid``, which pytest 9.2 no longer reads. Every
+    worker would then start the group's servers, browser and compilers for itself.
+    """
+    if not config.getoption("loadgroup", default=False):
+        return
+    for item in items:
+        group = item.get_closest_marker("xdist_group")
+        if group and hasattr(item, "id") and not item.nodeid.endswith(f"@{group.args[0]}"):
+            item._id = item.id.parse(f"{item.nodeid}@{group.args[0]}")
+
+
+def pytest_collection_finish() -> None:
+    """Modules and test items live until the end, so the cycle collector need not visit them."""
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

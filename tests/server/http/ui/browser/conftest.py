@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -10,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from coord_client.sync import SyncClient, connect
+from tests.conftest import CHROMIUM
 from tests.integration.processes import HOST, Cluster, free_port
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, BrowserContext, Page
 
-CHROMIUM: Final = "chromium"
 PATIENCE_MS: Final = 60_000
 """Of the tests; a page that is well takes a small part of it."""
 
@@ -26,7 +25,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.path.parent == Path(__file__).parent:
             item.add_marker(pytest.mark.integration)
             item.add_marker(pytest.mark.long)
-            item.add_marker(pytest.mark.needs("playwright", CHROMIUM))
+            item.add_marker(pytest.mark.needs("playwright", "chromium"))
             item.add_marker(pytest.mark.xdist_group("page"))
             item.add_marker(pytest.mark.timeout(300))
 
@@ -81,9 +80,7 @@ def chromium() -> Iterator[Browser]:
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(
-            executable_path=shutil.which(CHROMIUM), args=["--no-sandbox"]
-        )
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
         yield browser
         browser.close()
 
