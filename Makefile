@@ -82,7 +82,7 @@ INSTALL := $(BIN)/python -m pip install --quiet
 
 .DEFAULT_GOAL := help
 .PHONY: help docs run test test-long test-lowest test-all check lint types format imports fast-test sim simulator campaign crash \
-	damage compile test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
+	damage compile compile-quick test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress soak apps
 
@@ -122,9 +122,10 @@ $(VENV)/.has-docs: $(MADE) pyproject.toml constraints.txt
 	@$(INSTALL) -e '.[docs]'
 	@touch $@
 
+# The tests import few of these packages' modules, so pip need not compile them all to bytecode.
 $(VENV)/.has-test: $(MADE) pyproject.toml constraints.txt
 	@echo "installing coord and its test tools into $(VENV)"
-	@$(INSTALL) -e '.[test]'
+	@$(INSTALL) --no-compile -e '.[test]'
 	@touch $@ $(VENV)/.has-server $(VENV)/.has-agent $(VENV)/.has-compiler
 
 # Node's ZooKeeper client goes beside the Python packages: nothing of it enters the tree.
@@ -146,7 +147,7 @@ PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadfile
 UNIT := not integration and not slow and not simulation and not fuzz and not long
 
 # Many of these tests wait for server processes, so two cores can serve a third worker.
-test test-long: WORKERS = 3
+test test-long test-compiled: WORKERS = 3
 
 test: $(VENV)/.has-test
 	@$(PYTEST) -m 'not long'
@@ -182,8 +183,10 @@ test-lowest: $(MADE)
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
 
-test-compiled: $(VENV)/.has-test
+compile-quick: $(VENV)/.has-test
 	@$(BIN)/python -m deploy.compile --quick
+
+test-compiled: compile-quick
 	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/build/compiled-quick \
 	  $(PYTEST) -o pythonpath='build/compiled-quick .' $(COMPILED_SUITES) \
 	  -m '$(UNIT) and not uncompiled'
