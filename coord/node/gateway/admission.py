@@ -187,6 +187,14 @@ class Admission:
         self._line[conn] = type(request) is rq.Close or _is_large(request)
         self._store.machine.on_flushed = self._request_turn
 
+    def let_pass(self, conn: Connection) -> bool:
+        """Take a connection out of the line if it would not have had to join it now. The window
+        stays full for as long as a long command is being applied."""
+        if self._line.get(conn, True) or conn.in_flight or self.is_full():
+            return False
+        del self._line[conn]
+        return True
+
     def admit(self, release: Callable[[Connection, Pause], None]) -> None:
         """Let connections go on while there is room, first come first served."""
         if self._transactions:
