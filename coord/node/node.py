@@ -23,6 +23,7 @@ from coord.node.core.space_tracker import SpaceBook
 from coord.node.disk_guard import DiskGuard
 from coord.node.gateway.attach import Attachments
 from coord.node.gateway.barrier import ReadBarrier
+from coord.node.gateway.early_replies import EarlyReplies
 from coord.node.gateway.gateway import Gateway
 from coord.node.gateway.hashing import HashQueue
 from coord.node.gateway.liveness import Liveness
@@ -182,7 +183,11 @@ class Node:
         )
 
     def _make_gateway(self, scheduler: Scheduler, random_bytes: Callable[[int], bytes]) -> Gateway:
-        turns = self.turns
+        turns, applier = self.turns, self.driver.applier
+        early = EarlyReplies(
+            self.store, applier, self.reads, self.rounds, self.registry, self.clock
+        )
+        applier.on_behind = early.on_behind
         gateway = Gateway(
             self.store,
             self.reads,
@@ -208,6 +213,7 @@ class Node:
             NodeTraffic(self.clock),
             turns,
             self.logins,
+            early,
             offers_read_only=self.settings.read_only,
             multi_bytes_max=self.settings.multi_bytes_max,
             ephemerals_max=self.settings.ephemerals_per_session_max,
@@ -381,6 +387,7 @@ class Node:
     def on_installed(self) -> None:
         """The tree is another one: every client comes back and resumes."""
         self.gateway.end_all("draining", "this server has installed a snapshot; reconnect")
+        self.gateway.early.reset()
         self.reads.pages.close()
         self.reader.close()
         self.reader = TreeReader(self.store.tree)

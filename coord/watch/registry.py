@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from enum import IntEnum
-from itertools import chain, islice
+from itertools import islice
 from typing import Final, Literal, NamedTuple
 
 from coord.model.errors import LimitError, NoWatcherError
@@ -195,10 +195,14 @@ class WatchRegistry:
         found.update({it.owner: False for it in self.exact_streams.get(path, ())})
         return found
 
+    def watched_by(self, owner: Owner) -> Iterator[tuple[str, bool]]:
+        """The path of each of an owner's watches, and whether the watch is recursive."""
+        for stream in self._streams.get(owner, {}).values():
+            yield stream.path, stream.mode is StreamMode.RECURSIVE
+        for table in self._tables:
+            for path in table.paths_of(owner):
+                yield path, table is self.recursive
+
     def paths_of(self, owner: Owner) -> list[str]:
         """The paths of up to ``PATHS_LISTED_MAX`` watches of one owner, sorted."""
-        streams = [
-            it.path for it in islice(self._streams.get(owner, {}).values(), PATHS_LISTED_MAX)
-        ]
-        paths = chain(streams, *[table.paths_of(owner) for table in self._tables])
-        return sorted(set(islice(paths, PATHS_LISTED_MAX)))
+        return sorted({path for path, _ in islice(self.watched_by(owner), PATHS_LISTED_MAX)})

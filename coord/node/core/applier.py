@@ -91,6 +91,10 @@ class Applier:
         """Told how long a run took that used up its budget."""
         self.on_quorum: Callable[[int], None] = lambda _read_id: None
         """Told of a read round as soon as a majority has confirmed it."""
+        self.is_behind = False
+        """The last run left committed entries unapplied, although the tree can be written."""
+        self.on_behind: Callable[[], None] = lambda: None
+        """Called once per run while ``is_behind``."""
 
     @property
     def is_stuck(self) -> bool:
@@ -105,6 +109,26 @@ class Applier:
     def add(self, committed: list[LogSlice]) -> None:
         """Queue entries that are committed and durable on this server."""
         self._committed.extend(committed)
+
+    def entries_after(self, index: int) -> list[LogSlice]:
+        """The unapplied slices that contain entries after ``index``."""
+        found: list[LogSlice] = []
+        for pieces in (self._committed, [] if self._applying is None else self._current):
+            for piece in reversed(pieces):
+                if piece.last <= index:
+                    break
+                found.append(piece)
+        found.reverse()
+        return found
+
+    def round_at(self, index: int) -> int:
+        """The last read round that applying ``index`` will confirm, or 0."""
+        confirmed = 0
+        for read_id, read_index in self._reads:
+            if read_index > index:
+                break
+            confirmed = max(confirmed, read_id)
+        return confirmed
 
     def add_reads(self, states: list[ReadState]) -> None:
         """Confirm each read round as soon as its index has been applied."""
@@ -137,7 +161,7 @@ class Applier:
 
     def suspend(self) -> None:
         """Abandon the batch and the flush in progress, and apply nothing until ``resume``."""
-        self._suspended = True
+        self._suspended, self.is_behind = True, False
         self._put_back()
         self._store.machine.drop_fold()
 
@@ -152,14 +176,25 @@ class Applier:
 
     def run(self) -> None:
         """Apply what is committed, at most APPLY_BUDGET_MS at a time."""
-        if self._apply_pause_due or self._suspended:
+        if self._suspended:
             return
+        was_behind = self.is_behind
+        if was_behind:
+            self.on_behind()  # First, so that early replies do not wait for another slice.
+        if not self._apply_pause_due:
+            self._apply_slice()
+        has_entries = bool(self._committed) or self._applying is not None
+        self.is_behind = has_entries and not self._apply_failures and not self._suspended
+        if self.is_behind and not was_behind:
+            self.on_behind()
+
+    def _apply_slice(self) -> None:
         deadline_ms = self._clock.monotonic_ms() + APPLY_BUDGET_MS
         while self.has_work() and not self.is_held:
             try:
                 has_waited = self._apply_step()
             except self._fatal_failures as error:
-                self._applying = None
+                self._applying, self._suspended = None, True
                 self._fail(error)
                 return
             except self._storage_failures as error:

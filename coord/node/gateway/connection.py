@@ -52,6 +52,8 @@ class Pause(IntEnum):
     """A credential is being checked."""
     EVENTS = 512
     """Many replies wait behind watch events that are not sent yet."""
+    AHEAD = 1024
+    """An early reply has shown a revision that this server has not applied yet."""
 
 
 CROWD_READS: Final = 3
@@ -120,6 +122,7 @@ class Connection:
         "sasl_nonce",
         "sasl_user",
         "session",
+        "shown_ahead",
         "timeout_ms",
         "traffic",
         "unweighed",
@@ -156,6 +159,8 @@ class Connection:
         self.next_seq = 1
         """A refusal that consumes no seq leaves it: every later write is then out of order."""
         self.acked = 0
+        self.shown_ahead = 0
+        """The revision of its last early reply."""
         self.in_flight: deque[InFlight] = _NOTHING
         """Filled by :meth:`launch` alone."""
         self.prerequisites: dict[int, list[bytes]] = {}

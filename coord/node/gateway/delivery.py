@@ -1,9 +1,9 @@
 """Delivers the watch events of applied batches in slices, ahead of the replies that reflect them.
 
-First a batch is matched against the watches. If that needs more than one step, apply and all other
-client work wait, so no watch is set and no reply leaves in between. Then each recipient gets a
-queue, which holds its events and every later reply in revision order. Queues take turns, and other
-connections are served as usual. Heartbeat replies wait in neither phase.
+First a batch is matched against the watches. If that needs more than one step, apply and reads
+wait, so no watch is set in between, and so do replies to connections with watches. Then each
+recipient gets a queue, which holds its events and every later reply in revision order. Queues take
+turns, and other connections are served as usual. Heartbeat replies wait in neither phase.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from coord.node.gateway.publication import Publication
 from coord.watch.matching import STEP_ITEMS, Matching
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Container, Iterator
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
@@ -104,6 +104,8 @@ class Delivery:
         self._size = 0
         self._matching: AppliedBatch | None = None
         """The batch that is being matched in slices."""
+        self._heard: Container[object] = ()
+        """Its recipients so far."""
         self._limits = limits
         self._is_holding = False
         self._full_count = 0
@@ -128,12 +130,14 @@ class Delivery:
             self._matching = batch
             fields: dict[str, object] = {"request": "match watches", "revision": batch.last}
             self._slices.run_alone(partial(self._match_on, steps), lambda: fields)
+        else:
+            self._heard = ()
         self._update()
 
     def _match_on(self, steps: Iterator[bool]) -> bool:
         if not next(steps, True):
             return False
-        self._matching = None
+        self._matching, self._heard = None, ()
         self._update()
         return True
 
@@ -143,6 +147,7 @@ class Delivery:
                 yield False
             self._streams.update_listings(batch.changes[at : at + LISTED_CHANGES_AT_ONCE])
         matching = Matching(self._streams.registry)
+        self._heard = matching.heard
         for _ in matching.steps(batch.changes):
             yield False
         if not matching.heard:
@@ -261,19 +266,22 @@ class Delivery:
         queue = self._queues.get(conn)
         if queue is not None and not queue.is_empty:
             return queue.revision
-        return None if self._matching is None else self._matching.first - 1
+        if self._matching is None or not self._may_hear(conn):
+            return None
+        return self._matching.first - 1
+
+    def _may_hear(self, conn: Connection) -> bool:
+        """Whether the batch that is being matched can have events for the connection."""
+        return conn in self._heard or self._streams.has_any(conn)
 
     def _divert(self, conn: Connection) -> bool:
         """Queue flushed output behind the connection's events, and send what the budget allows."""
         queue = self._queues.get(conn)
-        if conn.phase is Phase.CLOSED:
+        revision = None if conn.phase is Phase.CLOSED else self.revision_of(conn)
+        if revision is None:
             return False
         if queue is None:
-            if self._matching is None:
-                return False
-            queue = self._open(conn, self._matching.first - 1)
-        elif queue.is_empty and self._matching is None:
-            return False
+            queue = self._open(conn, revision)
         if conn.events or conn.outbox:
             revision = self._reader().revision
             replies = sorted(conn.events, key=lambda pair: pair[0])

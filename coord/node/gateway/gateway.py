@@ -4,6 +4,7 @@ Commands go to the leader in batches and results return in batches, so a request
 future or callback. Ordering (guarantee 3 in docs/guide/guarantees.md): a session's writes are
 proposed in the order sent. A read runs once the session's earlier writes are applied here, and
 delays later writes until it is served. A revision's events precede any reply that reflects it.
+``early_replies`` keeps this order for the requests that it answers ahead of apply.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from coord.node.gateway.auth import with_acls_resolved
 from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
-from coord.node.gateway.interfaces import Handshakes, Responder, Service
+from coord.node.gateway.interfaces import Dispatcher, Handshakes, Service
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.part_sender import PartSender
 from coord.node.gateway.quota_counts import QuotaCounts
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 
     from coord.node.core.forwarding import Forwarder
     from coord.node.gateway.audit import Audit
+    from coord.node.gateway.early_replies import EarlyReplies
     from coord.node.gateway.liveness import Liveness
     from coord.node.gateway.logins import Logins
     from coord.node.gateway.reads import ReadRounds, ReadServer
@@ -74,14 +76,15 @@ _LONG_ADMIN: Final = _SHOW_THE_TREE | {rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS}
 ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
-_BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS)
+_AHEAD: Final = int(Pause.AHEAD)
+_BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS) | _AHEAD
 _BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
 """Carry no ACL."""
 _DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})
 """What comes after them depends on them."""
 
 
-class Gateway(Responder):
+class Gateway(Dispatcher):
     """All client connections of one node."""
 
     def __init__(
@@ -97,16 +100,19 @@ class Gateway(Responder):
         traffic: NodeTraffic,
         turns: Turns,
         logins: Logins,
+        early: EarlyReplies,
         *,
         offers_read_only: bool,
         ephemerals_max: int = EPHEMERALS_PER_SESSION_MAX,
         multi_bytes_max: int = TXN_HISTORY_BYTES_MAX,
     ) -> None:
         self.connections: dict[Connection, None] = {}
-        self.attached: dict[int, Connection] = {}
-        """By session. Invariant: phase is ATTACHED and generation is the newest known here."""
+        self.attached = {}
+        self.waiting_reads = {}
         self.attachments: Handshakes
         self.logins = logins
+        self.early = early
+        early.gateway = self
         self.audit: Audit | None = None
         self._quota_counts = QuotaCounts(store, forwarder, turns)
         self._parts = PartSender(forwarder)
@@ -132,7 +138,6 @@ class Gateway(Responder):
         self.flush = self._outboxes.flush
         """One socket write for each connection with output."""
         self._delivery = Delivery(self, self._outboxes, turns.slices, streams, traffic.limits)
-        self._waiting_reads: dict[Connection, None] = {}
         self._special: dict[type, Callable[[Connection, int, Any], None]] = {
             rq.HangUp: self._refuse_and_close,
             rq.Ping: self._pong,
@@ -168,7 +173,7 @@ class Gateway(Responder):
         if self.audit is not None:
             self.audit.lost(conn)
         conn.mark_closed()
-        self._waiting_reads.pop(conn, None)
+        self.waiting_reads.pop(conn, None)
         self._delivery.drained(conn)
         self._streams.drop(conn)
         self.attachments.lost(conn)
@@ -243,7 +248,7 @@ class Gateway(Responder):
     def unpause(self, conn: Connection, reason: Pause) -> None:
         """Like ``release``, for callers that flush afterwards."""
         conn.unpause(reason)
-        if not conn.pause_reasons:
+        if not conn.pause_reasons & ~_AHEAD:
             self._pump(conn)
             self._resume(conn)
 
@@ -405,9 +410,9 @@ class Gateway(Responder):
         if self._needs_round(request):
             round_id = self._rounds.join()
             self._forwarder.wake()
-            self._waiting_reads[conn] = None
+            self.waiting_reads[conn] = None
         conn.wait(Waiting(xid, request, seq, acked, round_id))
-        if not conn.in_flight:
+        if not conn.in_flight or conn.pause_reasons == _AHEAD:
             self._pump(conn)
 
     @staticmethod
@@ -422,14 +427,13 @@ class Gateway(Responder):
     def _pump(self, conn: Connection) -> None:
         """Serve what waits, as far as the session's order allows."""
         waiting, burst = conn.waiting, 0
+        if conn.pause_reasons == _AHEAD:
+            self.early.serve_waiting(conn)
         while waiting and not conn.pause_reasons:
-            xid, request, seq, acked, round_id = waiting[0]
-            kind = type(request)
-            if kind in WRITES:
-                waiting.popleft()
-                self._write(conn, xid, request, seq, acked)
-                self._forwarder.wake()
+            if self.propose_next(conn):
                 continue
+            xid, request, _, _, round_id = waiting[0]
+            kind = type(request)
             if conn.in_flight or round_id > self._rounds.confirmed:
                 return
             waiting.popleft()
@@ -459,9 +463,18 @@ class Gateway(Responder):
                     burst = 0
                     self.flush()
         if not waiting:
-            self._waiting_reads.pop(conn, None)
+            self.waiting_reads.pop(conn, None)
 
     # --- writes ---------------------------------------------------------------------------------
+
+    def propose_next(self, conn: Connection) -> bool:
+        """Propose the first queued request if it is a write. Returns whether it is."""
+        if type(conn.waiting[0].request) not in WRITES:
+            return False
+        xid, request, seq, acked, _ = conn.waiting.popleft()
+        self._write(conn, xid, request, seq, acked)
+        self._forwarder.wake()
+        return True
 
     def _write(
         self,
@@ -502,7 +515,8 @@ class Gateway(Responder):
             kind = type(request)
             if kind not in _BARE_WRITES:
                 if not conn.is_zookeeper:
-                    request = with_inherited_acl(request, self._reads.reader, conn.identities_here)
+                    reader = self.early.reader_of(conn)
+                    request = with_inherited_acl(request, reader, conn.identities_here)
                 request = with_acls_resolved(request, conn)
             command = commands.encode_write(
                 request, conn.session, conn.generation, seq, acked, conn.identities
@@ -524,12 +538,13 @@ class Gateway(Responder):
         self._parts.send(conn, seq, command)
 
     def _keep_lock_path(self, conn: Connection, seq: int, create: rq.Create) -> None:
-        if prerequisites := keep_lock_path(self._reads.reader, create, conn.identities_here):
+        reader = self.early.reader_of(conn)
+        if prerequisites := keep_lock_path(reader, create, conn.identities_here):
             conn.prerequisites[seq] = prerequisites
             self._forwarder.commands.extend(prerequisites)
 
     def _defer_quota_write(self, conn: Connection, xid: int, write: QuotaWrite) -> None:
-        self._waiting_reads[conn] = None
+        self.waiting_reads[conn] = None
         conn.wait_first(Waiting(xid, write, 0, 0, self._rounds.join()))
         self._forwarder.wake()
 
@@ -572,7 +587,7 @@ class Gateway(Responder):
 
     def _answer_in_order(self, conn: Connection, xid: int, error: CoordError) -> None:
         """The refused write was next in line: it stays ahead of everything that waits."""
-        if conn.in_flight:
+        if conn.in_flight or conn.pause_reasons & _AHEAD:
             conn.wait_first(Waiting(xid, error, 0, 0, 0))
         else:
             self.refuse(conn, xid, error)
@@ -596,8 +611,10 @@ class Gateway(Responder):
             return
         revision = self._delivery.revision_of(conn)
         if revision is None or not conn.traffic.sent:  # Nothing overtakes the handshake.
-            self._outboxes.put(conn, conn.codec.reply(xid, self._reads.reader.revision, ()))
+            revision = max(self._reads.reader.revision, conn.shown_ahead)
+            self._outboxes.put(conn, conn.codec.reply(xid, revision, ()))
         else:
+            revision = max(revision, conn.shown_ahead)
             self._outboxes.write(conn, [conn.codec.reply(xid, revision, ())])
 
     def _refuse_and_close(self, conn: Connection, xid: int, request: rq.HangUp) -> None:
@@ -609,6 +626,7 @@ class Gateway(Responder):
     def on_applied(self, batch: AppliedBatch) -> None:
         """Events first, then results, then the reads that waited for them; one write a client."""
         self._reads.reader.refresh()
+        reached = [] if self.early.lookahead is None else self.early.on_applied(batch)
         revoked = self.logins.reauthorize()
         if batch.changes:
             self._delivery.publish(batch)
@@ -632,6 +650,8 @@ class Gateway(Responder):
             if conn.waiting and not conn.in_flight:
                 self._pump(conn)
             self._resume(conn)
+        for conn in reached:
+            self.unpause(conn, Pause.AHEAD)
         for conn in revoked:
             self.end(conn, "revoked", "the credentials or roles of this connection have changed")
         self.attachments.on_revision(batch.last)
@@ -663,9 +683,8 @@ class Gateway(Responder):
             return False
         else:
             self.traffic.limits.applied(conn, applied.code, applied.body)
-            frame = result_frame(
-                self._reads.reader, conn, xid, applied.code, applied.index, applied.body
-            )
+            reader = self.early.reader_of(conn)
+            frame = result_frame(reader, conn, xid, applied.code, applied.index, applied.body)
         if conn.events or self._outboxes.divert is not None:
             conn.events.append((applied.index, frame))
         else:
@@ -675,10 +694,22 @@ class Gateway(Responder):
             self._outboxes.dirty.append(conn)
         return True
 
+    def answer_early(self, conn: Connection, applied: Applied) -> None:
+        """Reply to the connection's oldest write in flight."""
+        self.answer(conn, applied)
+        self._forwarder.progress += 1
+        if self.admission.let_pass(conn):
+            conn.unpause(Pause.ADMISSION)
+        self._resume(conn)
+
+    def has_all_events(self, conn: Connection) -> bool:
+        """Whether the connection has been sent its events of all applied revisions."""
+        return self._delivery.revision_of(conn) is None
+
     def on_reads_confirmed(self, round_id: int) -> None:
         """Linearizable rounds up to ``round_id`` may be served."""
         self._rounds.confirmed = max(self._rounds.confirmed, round_id)
-        for conn in list(self._waiting_reads):
+        for conn in list(self.waiting_reads):
             if not conn.in_flight:
                 self._pump(conn)
             self._resume(conn)
@@ -703,5 +734,7 @@ class Gateway(Responder):
                 self.flush()
 
     def _resume(self, conn: Connection) -> None:
-        if conn.paused and not conn.pause_reasons and conn.backlog <= CONNECTION_REQUESTS_MAX // 2:
+        if not conn.paused or conn.pause_reasons & ~_AHEAD:
+            return
+        if conn.backlog <= CONNECTION_REQUESTS_MAX // 2:
             conn.resume_reading(self._liveness.now_ms)

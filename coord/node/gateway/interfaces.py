@@ -58,6 +58,27 @@ class Responder(ABC):
         """Record whether the leader has stopped acknowledging this server's heartbeats."""
 
 
+class Dispatcher(Responder):
+    """The part of the gateway that early replies use."""
+
+    attached: dict[int, Connection]
+    """By session. Invariant: phase is ATTACHED and generation is the newest known here."""
+    waiting_reads: dict[Connection, None]
+    """The connections with a request that waits for a read round."""
+
+    @abstractmethod
+    def answer_early(self, conn: Connection, applied: Applied) -> None:
+        """Reply to the connection's oldest write in flight."""
+
+    @abstractmethod
+    def propose_next(self, conn: Connection) -> bool:
+        """Propose the first queued request if it is a write. Returns whether it is."""
+
+    @abstractmethod
+    def has_all_events(self, conn: Connection) -> bool:
+        """Whether the connection has been sent its events of all applied revisions."""
+
+
 class Service(Protocol):
     """Handles the request types in ``KINDS``. The gateway calls it in session order."""
 

@@ -138,6 +138,8 @@ class ReadServer:
         self.limit_hits: LimitHits
         self.postpone: Callable[[Connection, int, Any], None]
         """Queues a request that found the budget spent."""
+        self.hold: Callable[[Connection, int, Any], bool] | None = None
+        """Set while replies are sent ahead of apply. Returns True if it has queued the read."""
         self._watches = watches
         self._short = ShortListings()
         self._table: dict[type, Callable[[Connection, Any], tuple[Any, ...]]] = {
@@ -167,6 +169,8 @@ class ReadServer:
             self.postpone(conn, xid, request)
             return None
         slices.left -= READ_WORK
+        if self.hold is not None and self.hold(conn, xid, request):
+            return None
         kind = type(request)
         try:
             if kind is rq.Get:

@@ -77,7 +77,7 @@ def check_room(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
     Like ZooKeeper's, a hard limit that is passed already refuses every change of its number but
     deletes. Raises QuotaExceededError.
     """
-    root = _quota_of(tree.limited, raw)
+    root = quota_of(tree.limited, raw)
     if root is None:
         return
     limits, stats = _read(tree, root, _LIMITS), _read(tree, root, _STATS)
@@ -99,7 +99,7 @@ def check_room(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
 
 def charge(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
     """The node ``raw`` came, went or was written: its subtree holds that much more."""
-    root = _quota_of(tree.limited, raw)
+    root = quota_of(tree.limited, raw)
     stats = None if root is None else _read(tree, root, _STATS)
     if root is None or stats is None:
         return
@@ -167,7 +167,7 @@ def _split(raw: bytes) -> tuple[bytes, bytes]:
     return home[len(_HOME) :], name
 
 
-def _quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
+def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
     """The innermost limited subtree that a node lies in."""
     if raw.startswith(_SYSTEM) and raw[len(_SYSTEM) :][:1] in (b"", b"/"):
         return None

@@ -57,6 +57,7 @@ from coord.store.tables.schema import (
     STATE,
     U64,
     PathKeys,
+    Tables,
     missing,
     open_tables,
     seal,
@@ -114,7 +115,7 @@ class StateMachine:
         with env.read() as txn:
             self._load_facts(txn)
             self._tail = self._shown_tail = self._load_tail(txn)
-            self._limited = limited_paths(txn, self._tables, self._keys)
+            self.limited = limited_paths(txn, self._tables, self._keys)
             self._load_sessions(txn)
         cast("BehindTable", self._tables.journal).late = self._late_tail
 
@@ -204,7 +205,7 @@ class StateMachine:
         if self.applied_index or self.cluster_id:
             raise MisuseError("a tree that belongs to a cluster cannot be given to another")
         with self._env.write() as txn:
-            run = self._run(txn)
+            run = self.new_run(txn, self._tables)
             packed: bytes = msgpack.packb((cluster_id, history_id))
             run.put("facts", CLUSTER, packed)
             txn.commit()
@@ -246,7 +247,7 @@ class StateMachine:
         self._busy = True
         try:
             with self._env.write() as txn:
-                run, term = self._run(txn), slices[0].term
+                run, term = self.new_run(txn, self._tables), slices[0].term
                 for piece in slices:
                     assert piece.first == run.index + 1, "entries are applied in order"
                     is_full = yield from self._piece(run, piece, changes_max)
@@ -351,16 +352,17 @@ class StateMachine:
 
         return finish
 
-    def _run(self, txn: BehindWriter) -> Run:
+    def new_run(self, txn: BehindWriter, tables: Tables) -> Run:
+        """Working state for entries that follow the applied ones. Only ``txn`` is changed."""
         run = Run(
             txn,
-            self._tables,
+            tables,
             self._limits,
             self._state,
             self._tail,
             self.sessions,
             self._keys,
-            self._limited,
+            self.limited,
             self.accounts,
             self.counts,
         )
@@ -417,7 +419,7 @@ class StateMachine:
         self.sessions.publish(run.sessions)
         if facts:
             self._read_facts(facts)
-        self._limited = run.tree.limited
+        self.limited = run.tree.limited
         self.accounts = run.tree.accounts
         if run.to_count or self.counts.by_path:
             self.counts.on_applied(run.tree.changes, state.log_ms, run.to_count)

@@ -28,14 +28,13 @@ def keep_part(run: Run, session: int, generation: int, seq: int, number: int, pa
     row = run.sessions.get(session)
     if row is None or (row.generation, row.last_seq + 1) != (generation, seq):
         return
-    write = _WRITE.pack(generation, seq)
-    if _has(run, session, number, write):
+    if stored_part(run, session, generation, seq, number) is not None:
         return
     if number == 0:
         drop_parts(run, session)
-    elif not _has(run, session, number - 1, write):
+    elif stored_part(run, session, generation, seq, number - 1) is None:
         return
-    run.put("facts", _key(session, number), write + part)
+    run.put("facts", _key(session, number), _WRITE.pack(generation, seq) + part)
 
 
 def join_parts(
@@ -45,21 +44,31 @@ def join_parts(
     row = run.sessions.get(session)
     # The write's own acknowledgement is in its parts, and is checked when it is applied.
     refused = obstacle(row, generation, seq, seq - 1, run.limits.writes_in_flight)
-    if refused is None and not _has(run, session, count - 1, _WRITE.pack(generation, seq)):
+    if refused is None and stored_part(run, session, generation, seq, count - 1) is None:
         refused = SequenceGapError.code, (f"parts of write {seq} are missing",)
     if refused is not None:
         run.answer(requests.MULTI, session, generation, seq, *refused)
         return None
     parts: list[memoryview] = []
     for number in range(count):
-        record = run.others("facts").load(_key(session, number))
-        assert record is not None, "parts are stored in order"
-        parts.append(memoryview(record)[CRC_BYTES + _WRITE.size :])
+        part = stored_part(run, session, generation, seq, number)
+        assert part is not None, "parts are stored in order"
+        parts.append(part)
         run.drop("facts", _key(session, number))
         yield
     whole = b"".join(parts)
     yield
     return (yield from fields_in_steps(whole))
+
+
+def stored_part(
+    run: Run, session: int, generation: int, seq: int, number: int
+) -> memoryview | None:
+    """A part of a write, if it is stored."""
+    record = run.others("facts").load(_key(session, number))
+    if record is None or not record.startswith(_WRITE.pack(generation, seq), CRC_BYTES):
+        return None
+    return memoryview(record)[CRC_BYTES + _WRITE.size :]
 
 
 def drop_parts(run: Run, session: int) -> None:
@@ -68,11 +77,6 @@ def drop_parts(run: Run, session: int) -> None:
     while run.others("facts").load(_key(session, number)) is not None:
         run.drop("facts", _key(session, number))
         number += 1
-
-
-def _has(run: Run, session: int, number: int, write: bytes) -> bool:
-    record = run.others("facts").load(_key(session, number))
-    return record is not None and record.startswith(write, CRC_BYTES)
 
 
 def _key(session: int, number: int) -> bytes:

@@ -195,6 +195,11 @@ METRICS: Final = (
         lambda it: it.node.gateway.slices.slow_slices,
     ),
     _counter(
+        "early_replies",
+        "Replies sent ahead of apply, while a long command delayed it",
+        lambda it: it.node.gateway.early.sent,
+    ),
+    _counter(
         "stalls",
         "Event loop stalls longer than an election timeout",
         lambda it: it.status.stalls,

@@ -1,0 +1,292 @@
+"""Answers requests ahead of apply while a long command, a flush or watch delivery delays it.
+
+Results come from ``coord.store.lookahead``, which sees only committed entries. A connection that
+has been shown a revision beyond the applied tree is *ahead*. It stays paused until the tree reaches
+that revision, so it is never shown an older state. Meanwhile its writes are proposed, and its reads
+are served from the lookahead if they do not depend on a skipped entry. Anything else waits.
+
+A reply is sent early only if no unapplied entry can trigger one of the connection's watches, so
+events still precede the replies that follow them in the log.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import requests as rq
+from coord.model.errors import OK, CoordError
+from coord.model.features import LIMITS_LEVEL
+from coord.model.types import ReadLevel
+from coord.model.znode import Stat
+from coord.node.gateway.confined import screened
+from coord.node.gateway.connection import Pause, Phase, Waiting
+from coord.node.gateway.listings import LISTED_BETWEEN
+from coord.node.gateway.reads import ReadServer
+from coord.store.lookahead.lookahead import Lookahead
+
+if TYPE_CHECKING:
+    from coord.node.core.applier import Applier
+    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.interfaces import Dispatcher
+    from coord.node.gateway.reads import ReadRounds
+    from coord.node.ports import Clock
+    from coord.store.apply.applied import Applied, AppliedBatch
+    from coord.store.query.reader import TreeReader
+    from coord.store.store import MemberStore
+    from coord.watch.registry import WatchRegistry
+
+DELAY_MS: Final = 10
+"""How long apply must stand still first. Looking ahead applies each entry twice."""
+POLL_MS: Final = 5
+TURN_MS: Final = 10
+TURN_STEPS: Final = 200
+"""Bounds of the work in one iteration of the event loop."""
+WATCHES_MAX: Final = 100
+"""A connection with more waits for apply, because each reply would check them all."""
+_READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.Sync})
+_AHEAD: Final = int(Pause.AHEAD)
+_MAY_BE_PAUSED_FOR: Final = _AHEAD | int(Pause.ADMISSION)
+_SESSION: Final = int(ReadLevel.SESSION)
+
+
+class EarlyReplies:
+    """The lookahead of one server, and the connections that are ahead of its tree."""
+
+    def __init__(
+        self,
+        store: MemberStore,
+        applier: Applier,
+        reads: ReadServer,
+        rounds: ReadRounds,
+        registry: WatchRegistry,
+        clock: Clock,
+    ) -> None:
+        self.gateway: Dispatcher
+        self.lookahead: Lookahead | None = None
+        self.sent = 0
+        """Replies that were sent early."""
+        self._store = store
+        self._applier = applier
+        self._reads = reads
+        self._ahead_reads: ReadServer | None = None
+        self._rounds = rounds
+        self._registry = registry
+        self._clock = clock
+        self._ahead: dict[Connection, int] = {}
+        """The revision at which each connection's ``Pause.AHEAD`` ends."""
+        self._results: dict[Connection, deque[Applied]] = {}
+        self._due: dict[Connection, None] = {}
+        """The connections that may have something to be answered."""
+        self._shown = 0
+        """The highest revision in an early reply."""
+        self._round = 0
+        """The last read round whose index the lookahead has reached."""
+        self._stalled_at, self._since_ms = -1, 0
+        self._is_poll_due = False
+
+    def reader_of(self, conn: Connection) -> TreeReader:
+        """The tree that includes the connection's answered writes."""
+        if self.lookahead is not None and conn.pause_reasons & _AHEAD:
+            return self.lookahead.reader
+        return self._reads.reader
+
+    # --- following apply ------------------------------------------------------------------------
+
+    def on_behind(self) -> None:
+        """Committed entries are waiting to be applied."""
+        now_ms, applied = self._clock.monotonic_ms(), self._store.machine.applied_index
+        if applied != self._stalled_at:
+            self._stalled_at, self._since_ms = applied, now_ms
+        has_long = self.lookahead is not None and self.lookahead.last_long > applied
+        if (has_long or now_ms - self._since_ms >= DELAY_MS) and self._is_wanted():
+            self._turn(now_ms + TURN_MS)
+        if not self._is_poll_due:
+            self._is_poll_due = True
+            self._reads.slices.scheduler.call_later(POLL_MS, self._poll)
+
+    def _poll(self) -> None:
+        self._is_poll_due = False
+        if self._applier.is_behind:
+            self.on_behind()
+
+    def _is_wanted(self) -> bool:
+        gateway = self.gateway
+        is_awaited = gateway.admission.writes_in_flight or gateway.waiting_reads or self._due
+        return bool(is_awaited) and self._store.machine.feature_level >= LIMITS_LEVEL
+
+    def on_applied(self, batch: AppliedBatch) -> list[Connection]:
+        """Returns the connections that the tree has caught up with. The caller serves them."""
+        lookahead = self.lookahead
+        assert lookahead is not None
+        lookahead.on_applied(batch.results)
+        reached = [conn for conn, revision in self._ahead.items() if revision <= batch.last]
+        for conn in reached:
+            del self._ahead[conn]
+            conn.unpause(Pause.AHEAD)
+        if batch.last >= lookahead.index + (not lookahead.is_between_entries):
+            self.reset()
+            return reached
+        for conn, results in list(self._results.items()):
+            while results and results[0].index <= batch.last:
+                results.popleft()
+            if not results:
+                del self._results[conn]
+        self._due.update(dict.fromkeys([*self._results, *self._ahead]))
+        return reached
+
+    def reset(self) -> None:
+        """Drop the lookahead: the tree has reached it, or has been replaced."""
+        self.lookahead = self._ahead_reads = self._reads.hold = None
+        self._ahead.clear()
+        self._results.clear()
+        self._due.clear()
+
+    # --- answering ------------------------------------------------------------------------------
+
+    def _turn(self, deadline_ms: int) -> None:
+        lookahead = self.lookahead or self._start()
+        room = TURN_STEPS
+        for piece in self._applier.entries_after(lookahead.index):
+            while lookahead.index < piece.last and not lookahead.is_stopped and room > 0:
+                result = lookahead.step(piece)
+                if result is not None:
+                    self._take(lookahead, result)
+                room = room - 1 if self._clock.monotonic_ms() < deadline_ms else 0
+        reached = self._applier.round_at(lookahead.index)
+        if reached > self._round:
+            self._round = reached
+            self._due.update(self.gateway.waiting_reads)
+        for _ in range(min(len(self._due), TURN_STEPS)):
+            conn = next(iter(self._due))
+            del self._due[conn]
+            self._serve(lookahead, conn)
+            if self._clock.monotonic_ms() > deadline_ms:
+                break
+        self.gateway.flush()
+
+    def _start(self) -> Lookahead:
+        self.lookahead = lookahead = Lookahead(self._store.machine, self._store.tree)
+        self._ahead_reads = reads = ReadServer(lookahead.reader, self._registry, self._clock)
+        reads.slices, reads.limit_hits = self._reads.slices, self._reads.limit_hits
+        reads.list_in_turns = _put_back
+        self._reads.hold = self._hold
+        self._round = 0
+        return lookahead
+
+    def _take(self, lookahead: Lookahead, result: Applied) -> None:
+        conn = self.gateway.attached.get(result.session)
+        if conn is not None and conn.generation == result.generation:
+            self._results.setdefault(conn, deque()).append(result)
+            self._serve(lookahead, conn)
+
+    def _serve(self, lookahead: Lookahead, conn: Connection) -> None:
+        results = self._results.get(conn)
+        if results and self._may_reply(lookahead, conn):
+            while results and self._is_next(lookahead, conn, results[0]):
+                result = results.popleft()
+                self._show(conn, result.index)
+                self.gateway.answer_early(conn, result)
+        self.serve_waiting(conn)
+
+    @staticmethod
+    def _is_next(lookahead: Lookahead, conn: Connection, result: Applied) -> bool:
+        if not conn.in_flight or conn.in_flight[0][0] != result.seq:
+            return False
+        # An error's text depends on the znode's ACL, which the lookahead has only while it exists.
+        is_current = result.index == lookahead.index and result.kind != rq.MULTI
+        return result.code == OK or (is_current and not conn.codec.closes_on(result.code))
+
+    def serve_waiting(self, conn: Connection) -> None:
+        """Serve a connection's queued requests as far as that is possible ahead of apply."""
+        lookahead, reads, waiting = self.lookahead, self._ahead_reads, conn.waiting
+        if lookahead is None or reads is None:
+            return
+        if lookahead.index <= self._store.machine.applied_index:
+            return
+        is_checked = False
+        while waiting and not conn.pause_reasons & ~_AHEAD:
+            if conn.pause_reasons and self.gateway.propose_next(conn):
+                continue
+            xid, request, _, _, round_id = waiting[0]
+            if conn.in_flight or round_id > max(self._round, self._rounds.confirmed):
+                return
+            if not self._applier.is_behind or not self._may_read(lookahead, conn, request):
+                return
+            if reads.slices.left <= 0:
+                self._due[conn] = None
+                return
+            is_checked = is_checked or self._may_reply(lookahead, conn)
+            if not is_checked:
+                return
+            waiting.popleft()
+            self._pause_until(conn, lookahead.index)  # Also if the read is put back.
+            frame = reads.serve(conn, xid, request)
+            if frame is None:
+                return
+            self._show(conn, lookahead.index)
+            self.gateway.send(conn, frame)
+
+    @staticmethod
+    def _may_read(lookahead: Lookahead, conn: Connection, request: Any) -> bool:
+        kind = type(request)
+        if kind not in _READS or not lookahead.knows_session(conn.session):
+            return False
+        if conn.is_confined and isinstance(screened(conn, request), CoordError):
+            return False
+        if kind is rq.Sync:
+            return True
+        if kind is not rq.GetAcl and request.watch:
+            if not lookahead.is_unchanged(request.path, recursive=False):
+                return False
+        elif not lookahead.is_readable(request.path):
+            return False
+        if kind is not rq.Children:
+            return True
+        stat = lookahead.reader.stat(request.path)
+        count = 0 if stat is None else Stat.unpack(stat).num_children
+        is_paged = request.after or request.revision or 0 < request.limit < count
+        return count <= LISTED_BETWEEN and not is_paged
+
+    def _may_reply(self, lookahead: Lookahead, conn: Connection) -> bool:
+        # HTTP handlers read the applied tree directly after a write.
+        if conn.phase is not Phase.ATTACHED or getattr(conn.link, "is_http", False):
+            return False
+        if conn.pause_reasons & ~_MAY_BE_PAUSED_FOR or not self.gateway.has_all_events(conn):
+            self._due[conn] = None
+            return False
+        watches = self._registry.count_of(conn)
+        if not watches:
+            return True
+        return watches <= WATCHES_MAX and all(
+            lookahead.is_unchanged(path, recursive=recursive)
+            for path, recursive in self._registry.watched_by(conn)
+        )
+
+    def _show(self, conn: Connection, revision: int) -> None:
+        self.sent += 1
+        conn.shown_ahead = revision
+        self._shown = max(self._shown, revision)
+        self._pause_until(conn, revision)
+
+    def _pause_until(self, conn: Connection, revision: int) -> None:
+        if revision > self._store.machine.applied_index:
+            self._ahead[conn] = max(revision, self._ahead.get(conn, 0))
+            conn.pause(Pause.AHEAD)
+
+    def _hold(self, conn: Connection, xid: int, request: Any) -> bool:
+        """Keep a session read from missing a write that this server has acknowledged to another
+        client. No guarantee requires that, but programs that use one server rely on it."""
+        if self.lookahead is None or getattr(request, "level", None) != _SESSION:
+            return False
+        revision = min(self._shown, self.lookahead.executed.last_change(request.path))
+        if revision <= self._store.machine.applied_index or conn.phase is not Phase.ATTACHED:
+            return False
+        _put_back(conn, xid, request)
+        self._pause_until(conn, revision)
+        self._due[conn] = None
+        return True
+
+
+def _put_back(conn: Connection, xid: int, request: Any) -> None:
+    conn.wait_first(Waiting(xid, request, 0, 0, 0))

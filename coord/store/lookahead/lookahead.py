@@ -1,0 +1,305 @@
+"""Executes committed entries out of order, on a private layer over the applied tree.
+
+A short write is *executed* here, by the code that will apply it, if it reads nothing that a
+*skipped* entry can change. Its result is then the one that apply will compute. Every other entry is
+skipped, and what it can change is noted. An entry whose effects cannot be told stops the lookahead
+until it has been applied.
+
+Nothing here changes the tree: all entries are still applied, in order. The tree may advance under
+the layer, because it changes only records that the layer hides or that a skipped entry has marked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Final, cast
+
+from coord.model import commands, requests
+from coord.model.commands import STAMP
+from coord.model.errors import CorruptionError, StorageError
+from coord.model.limits import KIB, WRITE_PART_BYTES
+from coord.model.paths import RESERVED, parent_of
+from coord.raft.types import EntryKind, Index, LogSlice, Term
+from coord.store.apply.applied import Applied
+from coord.store.apply.dispatch import apply_command
+from coord.store.apply.quotas import STATS_SUFFIX, quota_of
+from coord.store.apply.state_machine import StateMachine
+from coord.store.apply.write_parts import stored_part
+from coord.store.apply.writes import apply_writes
+from coord.store.engine.kv import Environment
+from coord.store.lookahead.footprint import (
+    CHANGING,
+    HEAD_FIELDS,
+    STRUCTURAL,
+    CommandReader,
+    Footprint,
+    Marks,
+    Operation,
+)
+from coord.store.query.reader import TreeReader
+from coord.store.tables.schema import U64, PathKeys, open_tables, successor
+from coord.store.tables.sessions import SessionRow
+from coord.store.tables.write_behind import BehindTable, WriteBehind
+from coord.store.tables.znode_record import Node
+
+SHORT_BYTES: int = 16 * KIB
+"""A longer command is skipped. Not Final: the simulator lowers it."""
+SHORT_OPERATIONS: Final = 32
+ZNODE_BYTES_MAX: Final = 64 * KIB
+"""A short command can take long on a znode with a large ACL or value."""
+ENDING_SESSIONS_MAX: Final = 32
+"""With more, every znode that has children is assumed to lose one."""
+DIRECTORIES_MAX: Final = 500
+
+_SYSTEM: Final = RESERVED[0]
+_WRITES: Final = frozenset(
+    {requests.CREATE, requests.DELETE, requests.SET, requests.SET_ACL, requests.MULTI}
+)
+_ENDS: Final = frozenset({commands.CLOSE_SESSION, commands.EXPIRE_SESSION})
+_CHANGE_NO_ZNODE: Final = frozenset(
+    {commands.OPEN_SESSION, commands.ATTACH_SESSION, commands.COUNT_SUBTREE}
+)
+
+_Steps = Generator[None, None, Applied | None]
+_PartKey = tuple[int, int, int, int]
+"""Session, generation, seq and number."""
+
+
+class _UnknownEffectsError(Exception):
+    """The entry can change the result of any later one."""
+
+
+class Lookahead:
+    """The entries after the applied index, up to ``index``.
+
+    It needs feature level 2, where no result depends on a session's count of ephemeral znodes.
+    """
+
+    def __init__(self, machine: StateMachine, tree: WriteBehind) -> None:
+        self.index = machine.applied_index
+        self.is_stopped = False
+        self.last_long = 0
+        """The last entry that was skipped for its size, or because it ends a session."""
+        self.executed = Footprint()
+        self._skipped = Footprint()
+        self._machine = machine
+        self._failures = (StorageError, CorruptionError, *tree.failures, *tree.damage)
+        self._layer = WriteBehind(cast("Environment", tree))
+        self._layer.head = tree.head
+        self._tables = open_tables(self._layer)
+        self.reader = TreeReader(self._layer)
+        """Shows revision ``index``, but only for the paths that ``is_readable`` accepts."""
+        self._keys = PathKeys()
+        self._records: Marks[tuple[BehindTable, bytes]] = Marks()
+        self._rows: dict[int, SessionRow] = {}
+        self._row_marks: Marks[int] = Marks()
+        self._parts: dict[_PartKey, bytes] = {}
+        self._part_marks: Marks[_PartKey] = Marks()
+        self._skipped_sessions: Marks[int] = Marks()
+        self._ending: Marks[int] = Marks()
+        self._losing_children: set[str] = set()
+        self._results: dict[int, Applied] = {}
+        self._steps: _Steps | None = None
+
+    @property
+    def is_between_entries(self) -> bool:
+        """No work on entry ``index`` + 1 would be lost."""
+        return self._steps is None
+
+    def step(self, piece: LogSlice) -> Applied | None:
+        """Take a step of entry ``index`` + 1, which ``piece`` contains. Returns its result if it
+        is a session's next write and has been executed."""
+        if self._steps is None:
+            self._steps = self._entry(piece, self.index + 1)
+        try:
+            next(self._steps)
+        except StopIteration as end:
+            self._steps = None
+            self.reader.revision = self.index = self.index + 1
+            result: Applied | None = end.value
+            return result
+        except _UnknownEffectsError:
+            self.is_stopped = True
+        except self._failures:
+            self.is_stopped = True  # Apply meets the same failure, and handles it.
+        return None
+
+    def on_applied(self, results: list[Applied]) -> None:
+        """The tree has advanced. Once it has passed ``index``, this object is of no more use."""
+        for result in results:
+            expected = self._results.pop(result.index, result)
+            assert expected == result, f"entry {result.index} had another result out of order"
+        applied = self._machine.applied_index
+        if applied > self.index:
+            return
+        self.executed.expire(applied)
+        self._skipped.expire(applied)
+        self._skipped_sessions.expire(applied)
+        if self._ending.expire(applied):
+            self._losing_children.clear()
+        for table, key in self._records.expire(applied):
+            del table.dirty[key]
+            table.committed.forget()
+        for session in self._row_marks.expire(applied):
+            del self._rows[session]
+        for part in self._part_marks.expire(applied):
+            del self._parts[part]
+
+    # --- what is known at ``index`` -------------------------------------------------------------
+
+    def knows_session(self, session: int) -> bool:
+        """Whether the session is open and no skipped entry belongs to it."""
+        is_skipped = session in self._skipped_sessions.last
+        return not is_skipped and self._machine.sessions.get(session) is not None
+
+    def is_readable(self, path: str) -> bool:
+        """Whether ``reader`` shows the znode and the names of its children correctly and fast."""
+        if self._skipped.last_change(path) or _is_system(path):
+            return False
+        record = self.reader.record(path)
+        if record is None:
+            return True
+        node = Node.of(record)
+        return len(record) + node.data_length <= ZNODE_BYTES_MAX and not self._is_ending(path, node)
+
+    def is_unchanged(self, path: str, *, recursive: bool) -> bool:
+        """Whether no unapplied entry up to ``index`` can trigger a watch on ``path``."""
+        if self.executed.last_change(path):
+            return False
+        if recursive and (
+            path == "/"  # Includes the system znodes.
+            or self._ending.last
+            or self._skipped.reaches_below(path, DIRECTORIES_MAX)
+            or self.executed.reaches_below(path, DIRECTORIES_MAX)
+        ):
+            return False
+        return self.is_readable(path)
+
+    def _is_ending(self, path: str, node: Node) -> bool:
+        """Whether the end of a session deletes the znode or one of its children."""
+        ending = self._ending.last
+        if node.owner in ending:
+            return True
+        if not node.children or not ending:
+            return False
+        if path in self._losing_children or len(ending) > ENDING_SESSIONS_MAX:
+            return True
+        prefix, txn = self._keys.prefix(path.rstrip("/").encode()), self._layer.read()
+        for session in ending:
+            start = U64.pack(session) + prefix
+            owned = txn.scan(self._tables.ephemerals, start, successor(start))
+            if next(owned, None) is not None:
+                self._losing_children.add(path)  # The scan can take milliseconds.
+                return True
+        return False
+
+    # --- entries --------------------------------------------------------------------------------
+
+    def _entry(self, piece: LogSlice, index: int) -> _Steps:
+        if piece.kind is EntryKind.NOOP:
+            return None
+        if piece.kind is not EntryKind.NORMAL:
+            raise _UnknownEffectsError
+        payload = piece.payloads[index - piece.first]
+        if len(payload) <= SHORT_BYTES:
+            fields = commands.decode(payload)[2]
+            if fields[0] in _WRITES:
+                kind, session, arguments = fields[0], fields[1], fields[HEAD_FIELDS:]
+                operations = arguments[0] if kind == requests.MULTI else [(kind, *arguments)]
+                if self._is_executable(index, session, operations):
+                    self.executed.add(index, operations)
+                    return (yield from self._execute(index, kind, session, payload))
+                self._skipped_sessions.add(index, (session,))
+                self._skip(index, operations)
+                return None
+        yield from self._skip_command(index, payload)
+        return None
+
+    def _is_executable(self, index: int, session: int, operations: list[Operation]) -> bool:
+        if len(operations) > SHORT_OPERATIONS:
+            self.last_long = index
+            return False
+        if session and not self.knows_session(session):
+            return False
+        limited = self._machine.limited
+        for operation in operations:
+            kind, path = operation[0], operation[1]
+            if kind == requests.REFUSE:
+                continue
+            # Writes below a quota share its counters.
+            if path.endswith(STATS_SUFFIX) or (limited and quota_of(limited, path.encode())):
+                return False
+            if not self.is_readable(path):
+                return False
+            if kind in STRUCTURAL and not self.is_readable(parent_of(path)):
+                return False
+        return True
+
+    def _execute(self, index: int, kind: int, session: int, payload: bytes) -> _Steps:
+        with self._layer.write() as txn:
+            run = self._machine.new_run(txn, self._tables)
+            if session in self._rows:
+                run.sessions.put(self._rows[session])
+            before = run.sessions.get(session)
+            if kind == requests.MULTI:
+                yield from apply_command(run, index, payload)
+            else:
+                piece = LogSlice(Index(index), Term(0), EntryKind.NORMAL, [payload])
+                apply_writes(run, piece, 0, 1)
+            tables = cast("tuple[BehindTable, ...]", self._tables)
+            self._records.add(index, [(table, key) for table in tables for key in table.fresh])
+            txn.commit()
+        (result,) = run.batch.results
+        self._results[index] = result
+        after = run.sessions.get(session)
+        if before is None or after is None or after.last_seq == before.last_seq:
+            return None
+        self._rows[session] = after
+        self._row_marks.add(index, (session,))
+        return result
+
+    def _skip_command(self, index: int, payload: bytes) -> Iterator[None]:
+        command = CommandReader(iter([memoryview(payload)[STAMP.size :]]), len(payload))
+        kind, session = command.kind, command.session
+        write = (session, command.generation, command.seq)
+        if kind == commands.WRITE_PART:
+            key = (*write, command.argument())
+            self._parts[key] = command.argument()
+            self._part_marks.add(index, (key,))
+            return
+        self._skipped_sessions.add(index, (session,))
+        if kind in _ENDS:
+            self._ending.add(index, (session,) if session else ())
+            self.last_long = index
+        elif kind == commands.REAP_NODE:
+            self._skip(index, [(kind, command.argument())])
+        elif kind in _WRITES or kind == commands.JOIN_PARTS:
+            if kind == commands.JOIN_PARTS:
+                count = command.argument()
+                parts = (self._part((*write, number)) for number in range(count))
+                command = CommandReader(parts, count * WRITE_PART_BYTES)
+            self.last_long = index
+            for operations in command.operations():
+                self._skip(index, operations)
+                yield
+        elif kind not in _CHANGE_NO_ZNODE:
+            raise _UnknownEffectsError
+
+    def _part(self, key: _PartKey) -> memoryview:
+        if key in self._parts:
+            return memoryview(self._parts[key])
+        with self._layer.write() as txn:
+            part = stored_part(self._machine.new_run(txn, self._tables), *key)
+        if part is None:
+            raise _UnknownEffectsError
+        return part
+
+    def _skip(self, index: int, operations: list[Operation]) -> None:
+        for operation in operations:
+            if operation[0] in CHANGING and _is_system(operation[1]):
+                raise _UnknownEffectsError  # It can add a quota.
+        self._skipped.add(index, operations)
+
+
+def _is_system(path: str) -> bool:
+    return path.startswith(_SYSTEM) and path[len(_SYSTEM) : len(_SYSTEM) + 1] in ("", "/")

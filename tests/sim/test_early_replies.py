@@ -1,0 +1,56 @@
+"""Drawn schedules on servers whose apply keeps stalling, so that many requests are answered early.
+
+COORD_SIM_STALLED_SEEDS=200 runs more schedules.
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from coord.store.lookahead import lookahead
+from tests.sim import keeping, upgrade
+from tests.sim.drawing import draw
+from tests.sim.run import run_plan
+
+SEEDS = range(1, 1 + int(os.environ.get("COORD_SIM_STALLED_SEEDS", "4")))
+
+
+def _stall(applier, stream):
+    """Make a third of the applier's steps wait first."""
+    step = applier._apply_step
+
+    def stalling_step():
+        if stream.random() > 1 / 3:
+            return step()
+        applier._pause_apply(stream.choice((15, 40, 120)))
+        return True
+
+    def pause(delay_ms, real=applier._pause_apply):
+        if not applier._apply_pause_due:
+            real(delay_ms)
+
+    applier._apply_step, applier._pause_apply = stalling_step, pause
+
+
+@pytest.mark.simulation
+@pytest.mark.long
+@pytest.mark.parametrize("seed", SEEDS)
+def test_every_checker_holds(seed, monkeypatch):
+    """Linearizability, session order and the order of events do not depend on who answers."""
+    monkeypatch.setattr(upgrade, "LEVEL", upgrade.NEXT_LEVEL)
+    monkeypatch.setattr(lookahead, "SHORT_BYTES", 90)  # Most transactions are then skipped.
+    servers = []
+
+    def alter(cluster):
+        def sabotage(member):
+            servers.append(member.node.gateway.early)
+            _stall(member.node.driver.applier, cluster.kernel.streams.get(f"stall/{member.id}"))
+
+        cluster.sabotage = sabotage
+
+    result = run_plan(draw(seed), alter=alter)
+
+    assert not result.problems, keeping.report(result)
+    assert sum(server.sent for server in servers) > 0
