@@ -13,6 +13,7 @@ import logging
 import os
 import shutil
 import sys
+import traceback
 from collections import Counter
 from pathlib import Path
 from typing import Final
@@ -21,6 +22,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from coord.testing.plugin import coord_cluster  # noqa: F401 - works without the entry point
+from tests import stacks
 
 _UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("ci", _UNTIMED, derandomize=True)
@@ -29,6 +31,7 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci"))
 
 # With the default of 700, the cycle collector takes a fifth of the time of collecting the tests.
 gc.set_threshold(10_000)
+traceback.StackSummary.extract = staticmethod(stacks.extract)
 
 INSTALLS: Final = {
     "gcc": "apt-get install gcc libc6-dev",

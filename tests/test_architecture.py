@@ -60,6 +60,19 @@ def _tree(path: Path) -> ast.Module:
     return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
 
 
+@functools.cache
+def _nodes(path: Path) -> tuple[ast.AST, ...]:
+    return tuple(ast.walk(_tree(path)))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _free_syntax_trees() -> Iterator[None]:
+    """They would slow down each full garbage collection in later tests."""
+    yield
+    _nodes.cache_clear()
+    _tree.cache_clear()
+
+
 def _where(path: Path, node: ast.AST | None = None) -> str:
     line = f":{node.lineno}" if isinstance(node, ast.stmt | ast.expr | ast.ExceptHandler) else ""
     return f"{path.relative_to(ROOT).as_posix()}{line}"
@@ -75,7 +88,7 @@ def _dotted(node: ast.expr) -> str:
 
 
 def _calls(path: Path) -> Iterator[tuple[ast.Call, str]]:
-    for node in ast.walk(_tree(path)):
+    for node in _nodes(path):
         if isinstance(node, ast.Call):
             yield node, _dotted(node.func)
 
@@ -165,7 +178,7 @@ def test_functions_are_short() -> None:
     offenders = [
         f"{_where(path, node)}: {node.name} has {length} lines"
         for path in _sources(*FOLDERS)
-        for node in ast.walk(_tree(path))
+        for node in _nodes(path)
         if isinstance(node, Function)
         and (length := (node.end_lineno or 0) - node.lineno + 1) > FUNCTION_LINES_MAX
     ]
@@ -266,7 +279,7 @@ def test_no_error_is_swallowed() -> None:
     offenders = [
         _where(path, node)
         for path in _sources(*FOLDERS)
-        for node in ast.walk(_tree(path))
+        for node in _nodes(path)
         if isinstance(node, ast.ExceptHandler) and _catches_everything(node) and _swallows(node)
     ]
 
@@ -312,7 +325,7 @@ def test_every_test_says_what_it_proves() -> None:
         f"{_where(path, node)}: {node.name}"
         for path in _sources("tests")
         if path.name.startswith("test_")
-        for node in ast.walk(_tree(path))
+        for node in _nodes(path)
         if isinstance(node, Function)
         and node.name.startswith("test_")
         and ast.get_docstring(node) is None
