@@ -61,8 +61,7 @@ LOADS: Final = (
     _on_parent("children-10", "getChildren of 10, 64 × 1", "-o children -c 64 -d 1", 10),
     _on_parent("children-1000", "getChildren of 1,000, 64 × 1", "-o children -c 64 -d 1", 1_000),
     _on_parent("children-100000", "getChildren of 100,000, 3 × 1", "-o children -c 3", 100_000),
-    # Last, so that the other loads see a tree of the same size on every system.
-    _on_parent("delete-64x1", "delete, 64 × 1", "-o delete -c 64 -d 1", 100_000),
+    _on_parent("delete-64x1", "delete, 64 × 1", "-o delete -c 64 -d 1", 50_000),
     _load("create-64x1", "create, 64 × 1", "-o create -c 64 -d 1"),
 )
 PROBES: Final = (

@@ -68,9 +68,9 @@ def document(width: float, height: float, title: str, parts: Sequence[str]) -> s
 def _advantages(row: Row) -> dict[str, float]:
     """The ratios that a logarithmic axis can show, inverted where lower is better."""
     return {
-        build: ratio if row.metric.more_is_better else 1 / ratio
+        build: ratio.median if row.metric.more_is_better else 1 / ratio.median
         for build, ratio in row.ratios.items()
-        if ratio > 0
+        if ratio.median > 0
     }
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import filecmp
 import os
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import ClassVar, Final
 
-from bench.servers import Servers
+from bench.servers import Servers, ServersError
+from coord.model.errors import CoordError
 from deploy import compile as compiling
 from tests.integration.processes import serve_command
 
@@ -38,6 +40,21 @@ class Coord(Servers):
     def is_ready(self) -> bool:
         """One leads, all others follow."""
         return self.has_quorum_view()
+
+    def flush(self) -> None:
+        """Asking for the digest flushes the tree, as an idle server would within two seconds."""
+        # The compiled build is trained with this class, where the client may not be installed.
+        from coord_client import connect  # noqa: PLC0415
+
+        async def ask(number: int) -> None:
+            async with connect(self.address(number), session=False) as client:
+                await client.admin.digest()
+
+        try:
+            for number in range(self.count):
+                asyncio.run(ask(number))
+        except CoordError as error:
+            raise ServersError(f"cannot flush the tree: {error}") from error
 
 
 class CompiledCoord(Coord):

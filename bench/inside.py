@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 import signal
 import subprocess
@@ -59,7 +60,7 @@ def profile(servers: Servers, folder: Path, scale: Scale) -> None:
     watchers = []
     for number, pid in enumerate(servers.pids, 1):
         target = ["-p", str(pid), "-o", str(folder / f"node-{number}.svg")]
-        timing = ["-d", str(scale.seconds), "-r", str(PROFILE_HZ)]
+        timing = ["-d", str(math.ceil(scale.seconds)), "-r", str(PROFILE_HZ)]
         watchers.append(subprocess.Popen([recorder, "record", "-n", "-t", *timing, *target]))
     result = _measure(servers, "set-16x16", scale)
     for watcher in watchers:

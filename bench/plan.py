@@ -1,10 +1,15 @@
-"""The order of a comparison: rounds of all systems in turn (A B C A B C …), one at a time."""
+"""The order of a comparison.
+
+The machine's speed changes within seconds. Each round therefore runs one case on all systems in
+turn before the next case, and the many short rounds spread every case over the whole run.
+"""
 
 from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from bench import probes
@@ -24,6 +29,8 @@ KINDS: Final[dict[str, type[Servers]]] = {
 START_S: Final = 4.0
 WARMUP_S: Final = 3
 FILL_KEYS_PER_S: Final = 12_000
+PAUSE_S: Final = 0.25
+"""Estimated time between two loads, to connect and to wait for background work."""
 LIMIT_S: Final = {"failover-kill": 10.0, "failover-stop": 30.0}
 FAILOVER_S: Final = 5.0
 ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
@@ -34,113 +41,140 @@ PROBE_S: Final = {"idle": 6.0, "sessions": 4.0, "fanout": 8.0, "memory": 22.0}
 class Scale:
     """How much is done. Times in seconds."""
 
-    rounds: int = 3
-    seconds: int = 5
-    warmup: int = 2
-    jvm_warmup: int = 30
+    rounds: int = 11
+    seconds: float = 0.8
+    warmup: float = 0.2
+    jvm_warmup: int = 20
+    probe_rounds: int = 3
+    """Of the cases other than loads, which take much longer."""
     keys: int = 10_000
     sessions: int = 5_000
     fan_out_rounds: int = 7
     nodes: int = 200_000
     failovers: int = 9
-    """Per kind and system, over all rounds."""
+    """Per kind and system, over all probe rounds."""
 
 
-QUICK: Final = Scale(rounds=1, seconds=2, warmup=1, jvm_warmup=5, failovers=1)
+QUICK: Final = Scale(rounds=1, jvm_warmup=5, probe_rounds=1, failovers=1)
 
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """One measurement on a running cluster."""
+    """One use of a running cluster. Without a ``round`` it is a warm-up, and is not recorded."""
 
+    round: int | None
+    system: str
     case: str
     estimate_s: float
     run: Callable[[Servers], Figures]
 
 
-@dataclass(frozen=True, slots=True)
-class Block:
-    """The trials that share one cluster."""
+Block = list[Trial]
+"""Trials that share one cluster per system. These clusters run side by side."""
 
-    round: int
-    system: str
-    trials: tuple[Trial, ...]
-    warmup_s: int
 
-    @property
-    def setup_s(self) -> float:
-        """Estimated time to start and warm up the cluster."""
-        return START_S + self.warmup_s
-
-    @property
-    def estimate_s(self) -> float:
-        """Estimated time for the setup and all trials."""
-        return self.setup_s + sum(trial.estimate_s for trial in self.trials)
+def estimate_s(block: Block) -> float:
+    """Estimated time to start the clusters and run the trials."""
+    clusters = len({trial.system for trial in block})
+    return START_S * clusters + sum(trial.estimate_s for trial in block)
 
 
 def plan(scale: Scale, systems: list[str], names: list[str]) -> list[Block]:
-    """All blocks in order. The systems alternate within each group of cases."""
-    groups: dict[str, list[Case]] = {}
-    for case in CASES:
-        if case.name in names:
-            groups.setdefault(_group(case), []).append(case)
-    return [
-        Block(number, system, trials, _warmup_s(scale, group, system))
-        for number in range(scale.rounds)
-        for group, cases in groups.items()
+    """All blocks in order."""
+    cases = [case for case in CASES if case.name in names]
+    blocks = [_shared_block(scale, systems, cases)]
+    # Memory use and failover time depend on earlier work, so they get new clusters.
+    for number in range(scale.probe_rounds):
+        for group in ("idle", "memory", "failover"):
+            members = [case for case in cases if case.name.startswith(group)]
+            for system in systems:
+                block = list(_round(scale, number, [system], members))
+                if block and group != "idle":  # A grown heap hides the cost of a session.
+                    block.insert(0, _warmup(scale, system, WARMUP_S))
+                blocks.append(block)
+    return [block for block in blocks if block]
+
+
+def _shared_block(scale: Scale, systems: list[str], cases: list[Case]) -> Block:
+    loads = [case for case in cases if case in LOADS]
+    others = [case for case in cases if case.name in ("sessions", "fanout")]
+    block = [
+        _warmup(scale, system, scale.jvm_warmup if system == "zookeeper" else WARMUP_S)
         for system in systems
-        if (trials := tuple(_trials(scale, number, system, cases)))
+        if any(system in case.systems for case in loads + others)
     ]
+    for case in loads:
+        if case.own_keys:
+            fill, fill_s = partial(_fill, case, case.own_keys), case.own_keys / FILL_KEYS_PER_S
+            block += [
+                Trial(None, it, case.name, fill_s, fill) for it in systems if it in case.systems
+            ]
+    # The JVM also has to compile the code that only some loads use.
+    block += [replace(trial, round=None) for trial in _round(scale, 0, systems, loads)]
+    for count, members in ((scale.rounds, loads), (scale.probe_rounds, others)):
+        for number in range(count):
+            block += _round(scale, number, systems, members)
+    return block
 
 
-def _group(case: Case) -> str:
-    """Memory use and failover time depend on earlier work, so they get new clusters."""
-    if case in FAILOVERS:
-        return "failover"
-    return case.name if case.name in ("idle", "memory") else "speed"
-
-
-def _warmup_s(scale: Scale, group: str, system: str) -> int:
-    if group == "idle":
-        return 0  # a heap that has already grown hides the cost of a session
-    return scale.jvm_warmup if (group, system) == ("speed", "zookeeper") else WARMUP_S
-
-
-def _trials(scale: Scale, number: int, system: str, cases: list[Case]) -> Iterator[Trial]:
+def _round(scale: Scale, number: int, systems: list[str], cases: list[Case]) -> Iterator[Trial]:
     for case in cases:
-        if system not in case.systems:
-            continue
-        if case in LOADS:
-            yield _load_trial(scale, case, system)
-        elif case in FAILOVERS:
-            yield from _failover_trials(scale, number, case, system)
-        else:
-            yield _probe_trial(scale, case, system)
+        for system in _rotated([it for it in systems if it in case.systems], number):
+            if case in LOADS:
+                lasts_s = scale.seconds + scale.warmup + PAUSE_S
+                run = partial(_load, scale, number, case, WIRES[system])
+                yield Trial(number, system, case.name, lasts_s, run)
+            elif case in FAILOVERS:
+                yield from _failover_trials(scale, number, case, system)
+            else:
+                yield _probe_trial(scale, number, case, system)
 
 
-def _load_trial(scale: Scale, case: Case, system: str) -> Trial:
-    def run(servers: Servers) -> Figures:
-        if not case.own_keys:
-            return measure_load(servers, WIRES[system], case.arguments, scale)
-        root = ("-p", f"/parent-{case.own_keys}")
-        load(WIRES[system], servers.hosts, "-F", *root, "-k", str(case.own_keys))
-        own = replace(scale, keys=case.own_keys)
-        return measure_load(servers, WIRES[system], (*case.arguments, *root), own)
-
-    fill_s = case.own_keys / FILL_KEYS_PER_S
-    return Trial(case.name, fill_s + scale.seconds + scale.warmup + 0.3, run)
+def _rotated(items: list[str], steps: int) -> list[str]:
+    return [items[(at + steps) % len(items)] for at in range(len(items))]
 
 
-def measure_load(servers: Servers, wire: str, arguments: tuple[str, ...], scale: Scale) -> Figures:
+def _warmup(scale: Scale, system: str, seconds: int) -> Trial:
+    return Trial(None, system, "mixed-64x1", seconds, partial(warm_up, scale, seconds))
+
+
+def warm_up(scale: Scale, seconds: int, servers: Servers) -> Figures:
+    """Create the keys, then run an even mix of reads and writes."""
+    return load(
+        WIRES[servers.name], servers.hosts, "-o", "mixed", "-r", "50", "-c", "64",
+        "-k", str(scale.keys), "-t", str(seconds), "-w", "0",
+    )  # fmt: skip
+
+
+def _fill(case: Case, count: int, servers: Servers) -> Figures:
+    """Create the first ``count`` children of the case's parent."""
+    return load("zookeeper", servers.hosts, "-F", "-p", f"/{case.name}", "-k", str(count))
+
+
+def _load(scale: Scale, number: int, case: Case, wire: str, servers: Servers) -> Figures:
+    arguments = case.arguments
+    if case.own_keys:
+        arguments, scale = (*arguments, "-p", f"/{case.name}"), replace(scale, keys=case.own_keys)
+    figures = measure_load(servers, wire, arguments, scale, first=number)
+    if figures.get("deleted"):
+        _fill(case, figures["deleted"], servers)
+    return figures
+
+
+def measure_load(
+    servers: Servers, wire: str, arguments: tuple[str, ...], scale: Scale, first: int = 0
+) -> Figures:
     """One run of the generator on keys that exist, with what the servers' processors did.
 
-    ``server_cpu_us`` is the time of one core that one operation cost one server.
+    ``server_cpu_us`` is the time of one core that one operation cost one server. The first
+    connection goes to server ``first``: a lone client's latency depends on whether that one leads.
     """
+    hosts = ",".join(_rotated(servers.hosts.split(","), first))
     before_s = cpu_s(servers.pids)
     times = ("-n", "-k", str(scale.keys), "-t", str(scale.seconds), "-w", str(scale.warmup))
-    figures = load(wire, servers.hosts, *arguments, *times)
+    figures = load(wire, hosts, *arguments, *times)
     used_s = cpu_s(servers.pids) - before_s
-    lasted_s = scale.seconds + scale.warmup
+    lasted_s = figures["seconds"] + scale.warmup
     done = figures["ops_s"] * lasted_s
     if done and servers.pids:
         figures["server_cpu_us"] = used_s * 1e6 / done / len(servers.pids)
@@ -148,7 +182,7 @@ def measure_load(servers: Servers, wire: str, arguments: tuple[str, ...], scale:
     return figures
 
 
-def _probe_trial(scale: Scale, case: Case, system: str) -> Trial:
+def _probe_trial(scale: Scale, number: int, case: Case, system: str) -> Trial:
     wire = WIRES[system]
 
     def run(servers: Servers) -> Figures:
@@ -160,7 +194,7 @@ def _probe_trial(scale: Scale, case: Case, system: str) -> Trial:
             return probes.fan_out(servers, wire, scale.sessions, scale.fan_out_rounds)
         return probes.memory(servers, wire, scale.nodes)
 
-    return Trial(case.name, PROBE_S[case.name], run)
+    return Trial(number, system, case.name, PROBE_S[case.name], run)
 
 
 def _failover_trials(scale: Scale, number: int, case: Case, system: str) -> Iterator[Trial]:
@@ -171,7 +205,7 @@ def _failover_trials(scale: Scale, number: int, case: Case, system: str) -> Iter
         return probes.failover(servers, wire, how, limit_s)
 
     total = scale.failovers
-    estimate_s = ZOOKEEPER_FAILOVER_S[case.name] if system == "zookeeper" else FAILOVER_S
-    share = total // scale.rounds + (number < total % scale.rounds)
+    lasts_s = ZOOKEEPER_FAILOVER_S[case.name] if system == "zookeeper" else FAILOVER_S
+    share = total // scale.probe_rounds + (number < total % scale.probe_rounds)
     for _ in range(share):
-        yield Trial(case.name, estimate_s, run)
+        yield Trial(number, system, case.name, lasts_s, run)

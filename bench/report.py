@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import textwrap
+from collections import Counter
 from pathlib import Path
 from typing import Final
 
@@ -10,7 +11,7 @@ from bench import charts
 from bench import results as found
 from bench.cases import BUILDS, LABELS, LOADS, SYSTEMS, Metric
 from bench.plan import WARMUP_S
-from bench.results import Record, Results, Row
+from bench.results import Record, Results, Row, Summary
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 PAGE: Final = ROOT / "docs" / "reference" / "performance.md"
@@ -18,36 +19,66 @@ PAGE: Final = ROOT / "docs" / "reference" / "performance.md"
 
 def number(value: float, unit: str) -> str:
     """With as many digits as the measurement deserves."""
+    if unit == "×":
+        return f"{value:.2f}"
     if unit.endswith("/s"):
         return f"{value:,.0f}"
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-def _cell(row: Row, system: str) -> str:
-    one = row.found.get(system)
+def _cell(one: Summary | None, unit: str) -> str:
     if one is None:
         return "–"
-    median, least, most = (number(x, row.metric.unit) for x in (one.median, one.least, one.most))
+    median, least, most = (number(x, unit) for x in (one.median, one.least, one.most))
+    median += "×" if unit == "×" else ""
     return f"{median} ({least}–{most})" if one.count > 1 else median
+
+
+def _cells(row: Row) -> dict[str, tuple[Summary, str]]:
+    """A row's cells with their units, by column."""
+    cells = {LABELS[system]: (one, row.metric.unit) for system, one in row.found.items()}
+    return cells | {f"{BUILDS[build]} ratio": (one, "×") for build, one in row.ratios.items()}
 
 
 def table(results: Results) -> list[list[str]]:
     """Header and rows of the comparison, with columns only for what was measured."""
     rows = found.rows(results)
-    systems = [system for system in SYSTEMS if any(system in row.found for row in rows)]
-    builds = [build for build in BUILDS if any(build in row.ratios for row in rows)]
-    head = ["case", "unit", *(LABELS[system] for system in systems)]
-    head += [f"{BUILDS[build]} ratio" for build in builds]
+    columns = [*LABELS.values(), *(f"{name} ratio" for name in BUILDS.values())]
+    columns = [column for column in columns if any(column in _cells(row) for row in rows)]
     body = [
         [
             row.metric.label,
             f"{row.metric.unit} {'↑' if row.metric.more_is_better else '↓'}",
-            *(_cell(row, system) for system in systems),
-            *(f"{row.ratios[build]:.2f}×" if build in row.ratios else "–" for build in builds),
+            *(_cell(*_cells(row).get(column, (None, ""))) for column in columns),
         ]
         for row in rows
     ]
-    return [head, *body]
+    return [["case", "unit", *columns], *body]
+
+
+def check(published: Results, second: Results) -> bool:
+    """Print and return whether a second run's medians are inside all the published ranges."""
+    again = {row.metric.key: _cells(row) for row in found.rows(second)}
+    lines, chance = [["case", "column", "published", "second run", "result"]], 0.0
+    for row in found.rows(published):
+        for column, (stated, unit) in _cells(row).items():
+            new, _ = again.get(row.metric.key, {}).get(column, (None, unit))
+            result = "missing"
+            if new is not None:
+                result = "inside" if stated.least <= new.median <= stated.most else "outside"
+                chance += min(stated.miss_chance(new.count), 1.0)
+            lines.append([row.metric.label, column, _cell(stated, unit), _cell(new, unit), result])
+    counts = Counter(line[-1] for line in lines[1:])
+    print(aligned(lines), end="\n\n")
+    for key in ("scale", "versions"):
+        if published[key] != second[key]:
+            print(f"The runs differ in {key}: {published[key]} and {second[key]}")
+    print(
+        f"{counts['inside']} of {counts.total()} medians are inside the published range, "
+        f"{counts['outside']} outside and {counts['missing']} missing. "
+        f"By chance alone, about {chance:.1f} would be outside."
+    )
+    return counts["inside"] == counts.total()
 
 
 def detail(results: Results) -> list[list[str]]:
@@ -58,6 +89,7 @@ def detail(results: Results) -> list[list[str]]:
         "p99.9 ms": ("p999_us", 1e-3),
         "server CPU µs/op": ("server_cpu_us", 1.0),
         "generator CPU %": ("generator_busy", 100.0),
+        "other clusters CPU %": ("others_busy", 100.0),
     }
     lines = [["case", "system", *columns]]
     for case in LOADS:
@@ -115,11 +147,14 @@ def hardware(machine: dict[str, str]) -> str:
 def _settings(results: Results) -> str:
     scale, records = results["scale"], results["records"]
     text = (
-        f"Rounds: {scale['rounds']}. Each load: {scale['warmup']} s unmeasured, then "
-        f"{scale['seconds']} s measured, on {scale['keys']:,} keys. Cluster warm-up: {WARMUP_S} s."
+        f"Rounds: {scale['rounds']}. Each load: {scale['warmup']:g} s unmeasured, then "
+        f"{scale['seconds']:g} s measured, on {scale['keys']:,} keys. "
+        f"Cluster warm-up: {WARMUP_S} s."
     )
     if any(record["system"] == "zookeeper" for record in records):
         text += f" JVM warm-up: {scale['jvm_warmup']} s."
+    if {record["case"] for record in records} - {case.name for case in LOADS}:
+        text += f" Rounds of the cases other than loads: {scale['probe_rounds']}."
     if any(record["case"].startswith("failover") for record in records):
         text += f" Failovers per system and row: {scale['failovers']}."
     return text

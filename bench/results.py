@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import statistics
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,28 +19,42 @@ Results = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """All trials of one figure of one system."""
+    """All trials of one figure of one system, or all rounds of one ratio."""
 
     median: float
     least: float
     most: float
     count: int
 
+    @classmethod
+    def of(cls, values: list[float]) -> Summary:
+        """Summarize at least one value."""
+        return cls(statistics.median(values), min(values), max(values), len(values))
+
+    def miss_chance(self, count: int) -> float:
+        """The chance that the median of ``count`` more values is outside the range, if all are
+        independent and have the same distribution. For an even count it is an upper bound."""
+        half = (count + 1) // 2  # So many of them must be the lowest, or the highest, of all.
+        return 2 * math.comb(count, half) / math.comb(self.count + count, half)
+
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One metric, by system. ``ratios``: each build's median to ZooKeeper's."""
+    """One metric, by system. ``ratios``: of each build to ZooKeeper in the same round."""
 
     metric: Metric
     found: dict[str, Summary]
-    ratios: dict[str, float]
+    ratios: dict[str, Summary]
     is_met: bool | None
 
 
 def read(path: Path) -> Results:
-    """The results in ``path``. Ends the process if they are of another format."""
-    results: Results = json.loads(path.read_text(encoding="utf-8"))
-    if results.get("format") != FORMAT:
+    """The results in ``path``. Ends the process if it is unreadable or of another format."""
+    try:
+        results = json.loads(path.read_text(encoding="utf-8"))
+    except (OSError, ValueError) as error:
+        raise SystemExit(f"cannot read {path}: {error}") from error
+    if not isinstance(results, dict) or results.get("format") != FORMAT:
         raise SystemExit(f"{path} is not a result of this version of the bench")
     return results
 
@@ -62,9 +77,7 @@ def summary(records: list[Record], metric: Metric, system: str) -> Summary | Non
         and record["system"] == system
         and metric.figure in record["figures"]
     ]
-    if not values:
-        return None
-    return Summary(statistics.median(values), min(values), max(values), len(values))
+    return Summary.of(values) if values else None
 
 
 def rows(results: Results) -> list[Row]:
@@ -78,18 +91,26 @@ def rows(results: Results) -> list[Row]:
             if (one := summary(records, metric, system)) is not None
         }
         if summaries:
-            found.append(_row(metric, summaries))
+            found.append(_row(records, metric, summaries))
     return found
 
 
-def _row(metric: Metric, found: dict[str, Summary]) -> Row:
-    baseline = found["zookeeper"].median if "zookeeper" in found else 0
-    ratios = {
-        build: found[build].median / baseline for build in BUILDS if build in found and baseline > 0
-    }
-    compiled = found.get("coord-compiled")
-    is_met = metric.is_met(compiled.median, ratios.get("coord-compiled")) if compiled else None
+def _row(records: list[Record], metric: Metric, found: dict[str, Summary]) -> Row:
+    ratios = {build: Summary.of(it) for build in BUILDS if (it := _ratios(records, metric, build))}
+    compiled, ratio = found.get("coord-compiled"), ratios.get("coord-compiled")
+    is_met = metric.is_met(compiled.median, ratio.median if ratio else None) if compiled else None
     return Row(metric, found, ratios, is_met)
+
+
+def _ratios(records: list[Record], metric: Metric, build: str) -> list[float]:
+    """One ratio for each round in which both systems have a result."""
+    ratios = []
+    for number in {record["round"] for record in records}:
+        trials = [record for record in records if record["round"] == number]
+        ours, theirs = (summary(trials, metric, system) for system in (build, "zookeeper"))
+        if ours and theirs and theirs.median > 0:
+            ratios.append(ours.median / theirs.median)
+    return ratios
 
 
 def failed(results: Results) -> list[Record]:

@@ -2,8 +2,9 @@
 
 Each system runs as a local three-server cluster. The systems alternate, and every trial counts.
 
-    python -m bench.run --docs       measure everything and rewrite the performance page
-    python -m bench.run --quick      one short round, printed only
+    python -m bench.run --docs        measure everything and rewrite the performance page
+    python -m bench.run --quick       one short round, printed only
+    python -m bench.run --check FILE  compare a second run, saved with --json, with the page
     python -m bench.run --system zookeeper coord --case set-64x1 get-64x1
 
 Systems: coord is the default build, coord-compiled is the output of `make compile`, and
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
+import math
 import resource
 import shlex
 import signal
@@ -26,17 +28,19 @@ from typing import Final
 from bench import campaign, inside, machine, report, results, tools
 from bench.cases import LOADS, NAMES, SYSTEMS
 from bench.coord_servers import CompiledCoord, Coord, serve_compiled
-from bench.plan import KINDS, QUICK, WARMUP_S, Scale, plan
+from bench.plan import KINDS, QUICK, WARMUP_S, Scale, estimate_s, plan, warm_up
 from bench.servers import ServersError
 
 PORT: Final = 23_181
+PROFILE_S: Final = 5
 DESCRIPTORS: Final = 20_000
 RESULTS: Final = Path(__file__).resolve().parent / "results" / "performance.json"
 SCALE_OPTIONS: Final = {
-    "rounds": "number of rounds",
+    "rounds": "rounds of the loads",
     "seconds": "measured seconds per load",
     "warmup": "unmeasured seconds before each load",
     "jvm_warmup": "seconds of warm-up for ZooKeeper before its first load",
+    "probe_rounds": "rounds of the cases other than loads",
     "keys": "number of znodes to read and write",
     "failovers": "failovers per kind and system, over all rounds",
 }
@@ -58,20 +62,21 @@ def parse() -> argparse.Namespace:
         add(flag, action="extend", nargs="+", choices=choices, metavar="NAME", help=text)
     add("--quick", action="store_true", help="one short round, too short for a fair comparison")
     for name, text in SCALE_OPTIONS.items():
-        flag = f"--{name.replace('_', '-')}"
-        add(flag, type=int, metavar="N", help=f"{text} (default: {getattr(Scale(), name)})")
-    add("--port", type=int, default=PORT, help=f"first of 30 consecutive ports (default: {PORT})")
+        flag, default = f"--{name.replace('_', '-')}", getattr(Scale(), name)
+        add(flag, type=type(default), metavar="N", help=f"{text} (default: {default})")
+    add("--port", type=int, default=PORT, help=f"first port; 30 per system (default: {PORT})")
     add("--json", type=Path, metavar="FILE", help="save every trial to FILE")
     add("--docs", action="store_true", help="rewrite the performance page, its chart and its JSON")
     add("--write-docs", type=Path, metavar="FILE", help="like --docs, from saved results")
+    add("--check", type=Path, metavar="FILE", help="check saved results against the page's ranges")
     add = parser.add_argument_group("profiling coord, instead of a comparison").add_argument
     add("--strace", action="store_true", help="count the system calls of one server")
     add("--profile", type=Path, metavar="DIR", help="write a py-spy flame graph of each server")
     add("--compiled", action="store_true", help="profile the compiled build")
     options = parser.parse_args()
     for name in SCALE_OPTIONS:
-        if (value := getattr(options, name)) is not None and value < 1:
-            parser.error(f"--{name.replace('_', '-')} must be at least 1")
+        if (value := getattr(options, name)) is not None and not 0 < value < math.inf:
+            parser.error(f"--{name.replace('_', '-')} must be a positive number")
     if options.json and not options.json.parent.is_dir():
         parser.error(f"--json: no such directory: {options.json.parent}")
     return options
@@ -126,7 +131,7 @@ def compare(options: argparse.Namespace) -> int:
     is_stale = "coord-compiled" in systems and CompiledCoord.is_stale()
     if is_stale:
         print("warning: build/compiled is out of date; run: make compile", file=sys.stderr)
-    minutes = sum(block.estimate_s for block in blocks) / 60
+    minutes = sum(map(estimate_s, blocks)) / 60
     print(f"estimated time: {minutes:.1f} min; keep the machine idle", file=sys.stderr)
     found: results.Results = {
         "command": shlex.join(["python", "-m", "bench.run", *sys.argv[1:]]),
@@ -138,7 +143,7 @@ def compare(options: argparse.Namespace) -> int:
         "records": [],
     }
     try:
-        campaign.run(blocks, scale, options.port, found["records"])
+        campaign.run(blocks, options.port, found["records"])
     except KeyboardInterrupt:
         found["interrupted"] = True
     if options.json:
@@ -153,12 +158,12 @@ def look_inside(options: argparse.Namespace) -> int:
     """Trace or profile a coord cluster under load."""
     if options.compiled:
         serve_compiled()
-    scale = scale_of(options)
+    scale = dataclasses.replace(scale_of(options), seconds=options.seconds or PROFILE_S)
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as folder,
         Coord(Path(folder), options.port) as servers,
     ):
-        campaign.warm_up(servers, scale, WARMUP_S)
+        warm_up(scale, WARMUP_S, servers)
         if options.strace:
             inside.count_calls(servers, scale)
         if options.profile:
@@ -167,11 +172,13 @@ def look_inside(options: argparse.Namespace) -> int:
 
 
 def main() -> int:
-    """One of: write the page, look inside, compare."""
+    """One of: write the page, check it, look inside, compare."""
     options = parse()
     if options.write_docs:
         publish(results.read(options.write_docs))
         return 0
+    if options.check:
+        return 0 if report.check(results.read(RESULTS), results.read(options.check)) else 1
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     raise_descriptor_limit()
     tools.build()

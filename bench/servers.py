@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import socket
@@ -21,6 +22,8 @@ STOP_S: Final = 10.0
 POLL_S: Final = 0.05
 WORD_S: Final = 2.0
 LOG_TAIL_LINES: Final = 15
+IDLE_CPU_S: Final = 0.015
+"""Servers that use less within ``POLL_S`` are idle. The kernel counts in steps of 10 ms."""
 
 
 class ServersError(Exception):
@@ -174,6 +177,9 @@ class Servers(ABC):
             process.wait(STOP_S)
         self._processes = [None] * self.count
 
+    def flush(self) -> None:  # noqa: B027
+        """Finish the work that a timer would otherwise start after a load has ended."""
+
     def last_words(self) -> str:
         """The end of what the servers have printed."""
         lines: list[str] = []
@@ -212,9 +218,24 @@ def anonymous_kib(pids: Iterable[int]) -> int:
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """Processor time these processes have used so far."""
-    ticks = 0
+    """CPU time that these processes and their children, such as snapshot checks, have used."""
+    total_s = 0.0
     for pid in pids:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
-        ticks += int(stat[11]) + int(stat[12])
-    return ticks / os.sysconf("SC_CLK_TCK")
+        total_s += sum(map(int, stat[11:15])) / os.sysconf("SC_CLK_TCK")
+        with contextlib.suppress(OSError):  # A thread or a child has just ended.
+            for listing in Path(f"/proc/{pid}/task").glob("*/children"):
+                total_s += cpu_s(map(int, listing.read_text(encoding="ascii").split()))
+    return total_s
+
+
+def wait_idle(pids: list[int]) -> None:
+    """Wait until these processes have finished their background work. Raises ServersError."""
+    used_s = -math.inf
+
+    def is_idle() -> bool:
+        nonlocal used_s
+        before_s, used_s = used_s, cpu_s(pids)
+        return abs(used_s - before_s) < IDLE_CPU_S
+
+    wait_until(is_idle, "the servers are idle")

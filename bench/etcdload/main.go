@@ -23,7 +23,7 @@ type options struct {
 	endpoints              []string
 	op                     string
 	conns, depth           int
-	seconds, warmup        int
+	seconds, warmup        float64
 	keys, bytes            int
 	readPercent            int
 	fill, onlyFill         bool
@@ -44,8 +44,8 @@ func parse() *options {
 	flag.StringVar(&o.op, "o", "set", "set, get, create or mixed")
 	flag.IntVar(&o.conns, "c", 64, "connections")
 	flag.IntVar(&o.depth, "d", 1, "requests in flight on each")
-	flag.IntVar(&o.seconds, "t", 8, "seconds measured")
-	flag.IntVar(&o.warmup, "w", 2, "seconds before that")
+	flag.Float64Var(&o.seconds, "t", 8, "seconds measured")
+	flag.Float64Var(&o.warmup, "w", 2, "seconds before that")
 	flag.IntVar(&o.keys, "k", 10000, "keys")
 	flag.IntVar(&o.bytes, "v", 100, "bytes of a value")
 	flag.IntVar(&o.readPercent, "r", 90, "percent of reads in mixed")
@@ -148,8 +148,8 @@ func (o *options) measure() *tally {
 		clients[i] = o.dial(i)
 	}
 	tallies := make([]tally, o.conns*o.depth)
-	o.measureFrom = time.Now().Add(time.Duration(o.warmup) * time.Second)
-	o.measureTo = o.measureFrom.Add(time.Duration(o.seconds) * time.Second)
+	o.measureFrom = time.Now().Add(time.Duration(o.warmup * float64(time.Second)))
+	o.measureTo = o.measureFrom.Add(time.Duration(o.seconds * float64(time.Second)))
 	var loops sync.WaitGroup
 	for i := range tallies {
 		loops.Add(1)
@@ -179,7 +179,7 @@ func cpuSeconds() float64 {
 }
 
 func (o *options) report(t *tally) {
-	rate := func(n uint64) float64 { return float64(n) / float64(o.seconds) }
+	rate := func(n uint64) float64 { return float64(n) / o.seconds }
 	micros := func(q float64) float64 { return float64(t.latency.quantile(q)) / 1e3 }
 	errors := map[string]uint64{}
 	if t.errors > 0 {

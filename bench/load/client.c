@@ -122,7 +122,7 @@ static void issue(client *c, uint64_t now)
 
 static bool may_issue(void)
 {
-    return is_preparing() ? shared.next_key < options.keys : !shared.stopping;
+    return is_preparing() ? shared.next_key < options.keys : !shared.stopping && !shared.waiting;
 }
 
 /* --- connections ------------------------------------------------------------------------------ */
@@ -164,6 +164,15 @@ void client_free(client *c)
     free(c->ring);
 }
 
+void client_begin(client *c, uint64_t now)
+{
+    c->heard_ns = now;
+    while (may_issue() && in_flight(c) < options.depth)
+        issue(c, now);
+    if (!stream_flush(&c->stream))
+        hang_up(c);
+}
+
 bool client_is_idle(const client *c)
 {
     return in_flight(c) == 0;
@@ -172,8 +181,10 @@ bool client_is_idle(const client *c)
 void client_say_goodbye(client *c)
 {
     request q = {.op = OP_CLOSE, .xid = ++c->xid};
-    if (c->phase != UP)
+    if (c->phase != UP) {
+        stream_close(&c->stream);
         return;
+    }
     options.wire->put_request(&c->stream.out, &q);
     stream_flush(&c->stream);
 }

@@ -35,6 +35,7 @@ typedef struct {
 typedef struct {
     tally tally;
     uint32_t next_key, keys_done;
+    bool waiting; /* for all clients to connect: none sends requests yet */
     bool stopping;
     const void *value;
 } work;
@@ -45,6 +46,9 @@ bool is_preparing(void);
 
 void client_open(client *, unsigned number, int epoll_fd);
 void client_free(client *);
+
+/* Send requests until options.depth are in flight. */
+void client_begin(client *, uint64_t now);
 
 /* Something happened on the socket. */
 void client_ready(client *, uint32_t events);

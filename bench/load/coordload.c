@@ -12,6 +12,7 @@
  * "canary_max_ms" how late a 5 ms timer of this very process was at worst.
  */
 #include <inttypes.h>
+#include <poll.h>
 #include <signal.h>
 #include <sys/timerfd.h>
 #include <unistd.h>
@@ -47,6 +48,19 @@ static void show_progress(uint64_t now)
     fprintf(stderr, "%" PRIu64 "\n", shared.tally.latency.count);
 }
 
+/* The clock starts once all are connected, so that a short warm-up is not spent on handshakes. */
+static void begin_if_connected(client *clients, unsigned count, uint64_t now)
+{
+    for (unsigned i = 0; i < count && !told_to_end; i++)
+        if (clients[i].phase != UP)
+            return;
+    shared.waiting = false;
+    shared.tally.measure_ns = now + (uint64_t)(options.warmup * NS_PER_S);
+    shared.tally.end_ns = shared.tally.measure_ns + (uint64_t)(options.seconds * NS_PER_S);
+    for (unsigned i = 0; i < count && !told_to_end; i++)
+        client_begin(&clients[i], now);
+}
+
 /* The timer has fired; *due_ns is when it should have. */
 static void ticked(client *clients, unsigned count, int timer_fd, uint64_t *due_ns)
 {
@@ -57,6 +71,8 @@ static void ticked(client *clients, unsigned count, int timer_fd, uint64_t *due_
     if (now > *due_ns && now - *due_ns > t->canary_ns && now >= t->measure_ns && now < t->end_ns)
         t->canary_ns = now - *due_ns;
     *due_ns += expired * TICK_MS * NS_PER_MS;
+    if (shared.waiting)
+        begin_if_connected(clients, count, now);
     if (told_to_end && now < t->end_ns)
         t->end_ns = now;
     if (now >= t->end_ns)
@@ -88,6 +104,20 @@ static int start_timer(int epoll_fd)
     return fd;
 }
 
+/* End the sessions, and wait for the servers to close the connections: a socket closed with unread
+ * bytes would take the request along. */
+static void say_goodbye(client *clients, unsigned count)
+{
+    uint64_t give_up_ns = now_ns() + GOODBYE_MS * NS_PER_MS;
+    for (unsigned i = 0; i < count; i++)
+        client_say_goodbye(&clients[i]);
+    for (unsigned i = 0; i < count; i++) {
+        stream *s = &clients[i].stream;
+        while (s->fd >= 0 && now_ns() < give_up_ns && stream_receive(s))
+            poll(&(struct pollfd){.fd = s->fd, .events = POLLIN}, 1, TICK_MS);
+    }
+}
+
 /* Run clients until the mode's end; false if that did not come in time. */
 static bool run(unsigned count, uint64_t limit_s)
 {
@@ -112,9 +142,7 @@ static bool run(unsigned count, uint64_t limit_s)
                 client_ready(c, events[i].events);
         }
     }
-    for (unsigned i = 0; i < count; i++)
-        client_say_goodbye(&clients[i]);
-    usleep(GOODBYE_MS * 1000); /* a socket closed with unread bytes would take the request along */
+    say_goodbye(clients, count);
     for (unsigned i = 0; i < count; i++)
         client_free(&clients[i]);
     close(epoll_fd);
@@ -171,9 +199,13 @@ int main(int argc, char **argv)
         return 0;
     }
     signal(SIGTERM, on_signal);
-    shared.tally.measure_ns = now_ns() + options.warmup * NS_PER_S;
-    shared.tally.end_ns = shared.tally.measure_ns + options.seconds * NS_PER_S;
-    bool finished = run(options.conns, options.warmup + options.seconds + DRAIN_S);
-    report(&shared.tally, finished);
+    shared.waiting = true;
+    shared.tally.measure_ns = shared.tally.end_ns = UINT64_MAX;
+    bool finished = run(options.conns, (uint64_t)(options.warmup + options.seconds) + DRAIN_S);
+    if (shared.waiting) {
+        fprintf(stderr, "not all %u clients could connect\n", options.conns);
+        return 75;
+    }
+    report(&shared.tally, finished, shared.next_key);
     return finished ? 0 : 75;
 }

@@ -30,6 +30,17 @@ static unsigned number(const char *text, unsigned least)
     return (unsigned)value;
 }
 
+static double duration(const char *text, double least)
+{
+    char *end;
+    double value = strtod(text, &end);
+    if (*end != 0 || *text == 0 || !(value >= least && value <= 1e8)) {
+        fprintf(stderr, "expected at least %g seconds: %s\n", least, text);
+        exit(64);
+    }
+    return value;
+}
+
 static void take(int letter, char *text)
 {
     static const char *const wires[] = {"native", "zookeeper", NULL};
@@ -51,8 +62,8 @@ static void take(int letter, char *text)
         break;
     case 'c': options.conns = number(text, 1); break;
     case 'd': options.depth = number(text, 1); break;
-    case 't': options.seconds = number(text, 1); break;
-    case 'w': options.warmup = number(text, 0); break;
+    case 't': options.seconds = duration(text, 0.01); break;
+    case 'w': options.warmup = duration(text, 0); break;
     case 'k': options.keys = number(text, 1); break;
     case 'f': options.per_directory = number(text, 0); break;
     case 'v': options.bytes = number(text, 1); break;

@@ -26,8 +26,9 @@ typedef enum {
 typedef struct {
     const wire *wire;
     mode mode;
-    unsigned conns, depth, seconds, warmup, keys, per_directory, bytes, level, read_percent, hosts;
+    unsigned conns, depth, keys, per_directory, bytes, level, read_percent, hosts;
     unsigned progress_ms;
+    double seconds, warmup;
     bool fill, only_fill;
     const char *mode_name, *level_name, *root;
     host host[HOSTS_MAX];

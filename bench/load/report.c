@@ -49,7 +49,7 @@ static void report_errors(const tally *t)
     printf("}");
 }
 
-void report(tally *t, bool finished)
+void report(tally *t, bool finished, unsigned deleted)
 {
     double seconds = (double)(t->end_ns - t->measure_ns) / 1e9;
     if (t->writes)
@@ -61,6 +61,8 @@ void report(tally *t, bool finished)
     printf("\"ops_s\":%.0f,\"reads_s\":%.0f,\"writes_s\":%.0f,",
            (double)t->latency.count / seconds, (double)t->reads / seconds,
            (double)t->writes / seconds);
+    if (options.mode == MODE_DELETE)
+        printf("\"deleted\":%u,", deleted);
     report_latency(&t->latency);
     printf("\"write_gap_max_ms\":%.1f,\"connection_gap_max_ms\":%.1f,\"canary_max_ms\":%.1f,"
            "\"reconnects\":%" PRIu64 ",\"sessions_lost\":%" PRIu64 ",\"generator_cpu_s\":%.2f,",

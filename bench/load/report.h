@@ -20,6 +20,6 @@ void count_error(tally *, int64_t code);
 /* A gap that began at `since` ends now. */
 void note_gap(const tally *, uint64_t *longest, uint64_t since, uint64_t now);
 
-void report(tally *, bool finished);
+void report(tally *, bool finished, unsigned deleted);
 
 #endif

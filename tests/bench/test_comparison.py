@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import json
 import math
+import subprocess
+import sys
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Any
@@ -13,19 +16,24 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from bench import campaign, charts, coord_servers, growth, report, results, run
-from bench.cases import METRICS, NAMES, SYSTEMS, Metric
+from bench.cases import METRICS, NAMES, Metric
 from bench.coord_servers import CompiledCoord, Coord
 from bench.curves import CURVES
-from bench.plan import KINDS, QUICK, WARMUP_S, Block, Scale, Trial, plan
-from bench.servers import ServersError
+from bench.plan import KINDS, QUICK, WARMUP_S, Scale, Trial, estimate_s, plan
+from bench.servers import ServersError, cpu_s
 
 SVG = "{http://www.w3.org/2000/svg}"
 
 
-def record(system: str, value: float, *, case: str = "set-64x1") -> dict[str, Any]:
+def record(system: str, value: float, *, case: str = "set-64x1", at: int = 0) -> dict[str, Any]:
     """A trial as the campaign records it."""
     figures = {"ops_s": value, "p99_us": 1e6 / value, "write_gap_max_ms": value}
-    return {"round": 0, "case": case, "system": system, "figures": figures}
+    return {"round": at, "case": case, "system": system, "figures": figures}
+
+
+def rounds(rates: dict[str, tuple[float, ...]]) -> dict[str, Any]:
+    """Results with one rate per system and round."""
+    return outcome(*(record(it, rate, at=at) for it in rates for at, rate in enumerate(rates[it])))
 
 
 def outcome(*records: dict[str, Any]) -> dict[str, Any]:
@@ -46,39 +54,80 @@ def outcome(*records: dict[str, Any]) -> dict[str, Any]:
 
 
 def test_the_table_has_the_median_and_range_of_all_trials_and_both_ratios() -> None:
-    """Outliers stay in the range."""
-    rates = {"zookeeper": (90, 100, 900), "coord": (1, 85, 86), "coord-compiled": (150, 2, 357)}
-    found = outcome(*(record(system, rate) for system in rates for rate in rates[system]))
+    """Outliers stay in the range, and a ratio compares trials of the same round."""
+    rates = {"zookeeper": (50, 100, 900), "coord": (1, 85, 90), "coord-compiled": (150, 2, 1800)}
 
-    head, row, _ = report.table(found)
+    head, row, _ = report.table(rounds(rates))
 
     assert dict(zip(head[2:], row[2:], strict=True)) == {
-        "ZooKeeper": "100 (90–900)",
-        "coord default": "85 (1–86)",
-        "coord compiled": "150 (2–357)",
-        "default ratio": "0.85×",
-        "compiled ratio": "1.50×",
+        "ZooKeeper": "100 (50–900)",
+        "coord default": "85 (1–90)",
+        "coord compiled": "150 (2–1,800)",
+        "default ratio": "0.10× (0.02–0.85)",
+        "compiled ratio": "2.00× (0.02–3.00)",
     }
 
 
-def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It fails the rest of its block, and the next block still runs."""
-    monkeypatch.setattr(Coord, "start", lambda _: None)
-    rates = iter([5, None, 7])
+def test_a_second_run_is_checked_cell_by_cell(capsys: pytest.CaptureFixture[str]) -> None:
+    """A slower machine moves the rates but not the ratios. An absent cell does not pass."""
+    published = rounds({"zookeeper": (90, 100, 110), "coord": (180, 200, 220)})
 
-    def measure(_: object) -> dict[str, Any]:
+    def verdicts(second: dict[str, Any]) -> tuple[bool, list[str]]:
+        is_inside = report.check(published, second)
+        return is_inside, [line.split()[-1] for line in capsys.readouterr().out.splitlines()[1:4]]
+
+    assert verdicts(published) == (True, ["inside"] * 3)
+    slower = rounds({"zookeeper": (50,), "coord": (100,)})
+    assert verdicts(slower) == (False, ["outside", "outside", "inside"])
+    assert verdicts(rounds({"coord": (220,)})) == (False, ["missing", "inside", "missing"])
+
+
+@pytest.mark.parametrize(("first", "second"), [(3, 3), (5, 5), (4, 1), (2, 7)])
+def test_the_chance_of_a_miss_is_exact(first: int, second: int) -> None:
+    """Against all ways in which the ranks can be shared between two runs."""
+    ranks, misses = range(first + second), []
+    for ours in itertools.combinations(ranks, first):
+        median = [rank for rank in ranks if rank not in ours][second // 2]
+        misses.append(not ours[0] < median < ours[-1])
+
+    chance = results.Summary(0, 0, 0, first).miss_chance(second)
+    assert math.isclose(chance, sum(misses) / len(misses))
+
+
+def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It fails the rest of its cluster's trials. Other clusters and the next block still run."""
+    monkeypatch.setattr(Coord, "start", lambda _: None)
+    monkeypatch.setattr(Coord, "flush", lambda _: None)
+    monkeypatch.setattr(campaign.os, "sync", lambda: None)
+    rates, ports = iter([1, 5, None, 6, 7]), []
+
+    def measure(servers: Coord) -> dict[str, Any]:
+        ports.append(servers.port)
         if (rate := next(rates)) is None:
             raise ServersError("no leader")
         return {"ops_s": rate}
 
-    trials = tuple(Trial(case, 1, measure) for case in ("set-64x1", "get-64x1", "set-1x1"))
+    order = [(None, "coord"), (0, "coord"), (1, "coord"), (1, "coord-native"), (2, "coord")]
+    block = [Trial(number, system, "set-64x1", 1, measure) for number, system in order]
     records: list[results.Record] = []
-    blocks = [Block(0, "coord", trials, 0), Block(1, "coord", trials[:1], 0)]
-    campaign.run(blocks, Scale(), 0, records)
+    campaign.run([block, block[-1:]], 0, records)
 
-    assert [one["figures"].get("ops_s") for one in records] == [5, None, None, 7]
+    assert [one["figures"].get("ops_s") for one in records] == [5, None, 6, None, 7]
+    assert ports == [0, 0, 0, 30, 0]
     failures = report.remarks(outcome(*records))[-1]
-    assert "coord get-64x1, round 1; coord set-1x1, round 1" in failures
+    assert "coord set-64x1, round 2; coord set-64x1, round 3." in failures
+
+
+def test_cpu_time_includes_running_children() -> None:
+    """A server that is verifying a snapshot in a child process is not idle."""
+    spin = "import time\nwhile time.process_time() < 0.2: pass\nprint(flush=True)\ninput()"
+    shell = ["/bin/sh", "-c", '"$0" -c "$1"; :', sys.executable, spin]
+    with subprocess.Popen(shell, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        parent.stdout.readline()
+        used_s = cpu_s([parent.pid])
+        parent.communicate(b"\n")
+
+    assert used_s > 0.15
 
 
 def test_the_compiled_system_runs_only_a_compiled_build(
@@ -117,11 +166,11 @@ def row_of(found: dict[str, Any], key: str) -> results.Row:
 
 @pytest.mark.parametrize(("ours", "is_met"), [(150, True), (149, False)])
 def test_more_is_better_for_rates(ours: float, is_met: bool) -> None:
-    """A rate meets its target from the ratio of medians on, whatever single trials say."""
+    """A rate meets its target from the median ratio on, whatever single trials say."""
     theirs = [record("zookeeper", value) for value in (1, 100, 1_000)]
     row = row_of(outcome(record("coord-compiled", ours), *theirs), "set-64x1.ops_s")
 
-    assert row.ratios == {"coord-compiled": ours / 100}
+    assert row.ratios["coord-compiled"].median == ours / 100
     assert row.is_met is is_met
 
 
@@ -188,21 +237,36 @@ def test_targets_are_those_of_the_project() -> None:
 
 
 def test_systems_take_turns() -> None:
-    """Each system gets its own cluster in every round, and ZooKeeper the JVM warm-up."""
-    blocks = plan(Scale(rounds=2, jvm_warmup=40), list(SYSTEMS), ["set-64x1"])
+    """After one warm-up, a case's trials are adjacent, and the first system changes each round."""
+    names = ["set-64x1", "get-64x1"]
+    (block,) = plan(Scale(rounds=2, jvm_warmup=40), ["zookeeper", "coord"], names)
 
-    assert [(block.round, block.system, block.warmup_s) for block in blocks] == [
-        (number, name, 40 if name == "zookeeper" else WARMUP_S)
-        for number in (0, 1)
-        for name in SYSTEMS
+    assert [trial.estimate_s for trial in block[:2]] == [40, WARMUP_S]
+    assert [(trial.round, trial.case, trial.system) for trial in block[2:]] == [
+        (number, name, system)
+        for number in (None, 0, 1)
+        for name in names
+        for system in (("coord", "zookeeper") if number else ("zookeeper", "coord"))
+    ]
+
+
+def test_memory_and_failover_get_new_clusters() -> None:
+    """One system at a time, and idle sessions without a warm-up."""
+    blocks = plan(Scale(probe_rounds=1), ["zookeeper", "coord"], ["idle", "memory"])
+
+    assert [[(trial.round, trial.system) for trial in block] for block in blocks] == [
+        [(0, "zookeeper")],
+        [(0, "coord")],
+        [(None, "zookeeper"), (0, "zookeeper")],
+        [(None, "coord"), (0, "coord")],
     ]
 
 
 def test_failovers_are_spread_over_the_rounds() -> None:
     """All failovers asked for happen, and every round has its share."""
-    blocks = plan(Scale(rounds=3, failovers=31), ["coord"], ["failover-kill"])
+    blocks = plan(Scale(probe_rounds=3, failovers=31), ["coord"], ["failover-kill"])
 
-    assert [len(block.trials) for block in blocks] == [11, 10, 10]
+    assert [len(block[1:]) for block in blocks] == [11, 10, 10]
 
 
 @pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 40), (QUICK, 8)])
@@ -210,7 +274,7 @@ def test_a_comparison_of_both_builds_fits_its_time(scale: Scale, limit_min: floa
     """By the estimates of its parts, with a margin of a tenth."""
     blocks = plan(scale, ["zookeeper", "coord", "coord-compiled"], list(NAMES))
 
-    assert sum(block.estimate_s for block in blocks) * 1.1 < limit_min * 60
+    assert sum(map(estimate_s, blocks)) * 1.1 < limit_min * 60
 
 
 # --- the page -----------------------------------------------------------------------------------
