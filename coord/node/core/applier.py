@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 APPLY_BUDGET_MS: Final = 5
 """An apply that takes longer is cut here and continued after ticks, heartbeats and peers."""
+CONTINUED_BUDGET_MS: Final = 1
+"""For the rest of a long batch. Another client's write waits for one slice at each of its hops."""
 APPLY_ENTRIES_MAX: int = 4_096
 """Not Final: a compiled copy would hold the number, and simulated nodes are given smaller ones."""
 APPLY_BYTES_MAX: Final = 64 * KIB
@@ -93,8 +95,9 @@ class Applier:
         """Told of a read round as soon as a majority has confirmed it."""
         self.is_behind = False
         """The last run left committed entries unapplied, although the tree can be written."""
-        self.on_behind: Callable[[], None] = lambda: None
-        """Called once per run while ``is_behind``."""
+        self.on_behind: Callable[[], bool] = lambda: False
+        """Called once per run while ``is_behind``. Returns True if it needs the next iteration of
+        the loop more urgently than apply does."""
 
     @property
     def is_stuck(self) -> bool:
@@ -179,8 +182,8 @@ class Applier:
         if self._suspended:
             return
         was_behind = self.is_behind
-        if was_behind:
-            self.on_behind()  # First, so that early replies do not wait for another slice.
+        if was_behind and self.on_behind() and not self._apply_pause_due:
+            self._pause_apply(0)
         if not self._apply_pause_due:
             self._apply_slice()
         has_entries = bool(self._committed) or self._applying is not None
@@ -189,7 +192,8 @@ class Applier:
             self.on_behind()
 
     def _apply_slice(self) -> None:
-        deadline_ms = self._clock.monotonic_ms() + APPLY_BUDGET_MS
+        budget_ms = APPLY_BUDGET_MS if self._applying is None else CONTINUED_BUDGET_MS
+        deadline_ms = self._clock.monotonic_ms() + budget_ms
         while self.has_work() and not self.is_held:
             try:
                 has_waited = self._apply_step()
@@ -203,7 +207,7 @@ class Applier:
             over_ms = self._clock.monotonic_ms() - deadline_ms
             if has_waited or over_ms >= 0:
                 if over_ms > 0:
-                    self.report(over_ms + APPLY_BUDGET_MS, self._describe)
+                    self.report(over_ms + budget_ms, self._describe)
                 if self.has_work():
                     self._pause_apply(0)
                 return

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 DELAY_MS: Final = 10
 """How long apply must stand still first. Looking ahead applies each entry twice."""
 POLL_MS: Final = 5
-TURN_MS: Final = 10
+TURN_MS: Final = 5
 TURN_STEPS: Final = 200
 """Bounds of the work in one iteration of the event loop."""
 WATCHES_MAX: Final = 100
@@ -93,17 +93,19 @@ class EarlyReplies:
 
     # --- following apply ------------------------------------------------------------------------
 
-    def on_behind(self) -> None:
-        """Committed entries are waiting to be applied."""
+    def on_behind(self) -> bool:
+        """Committed entries are waiting to be applied. Returns True while the paths of a long
+        command are being read, because every request after it waits for that."""
         now_ms, applied = self._clock.monotonic_ms(), self._store.machine.applied_index
         if applied != self._stalled_at:
             self._stalled_at, self._since_ms = applied, now_ms
         has_long = self.lookahead is not None and self.lookahead.last_long > applied
-        if (has_long or now_ms - self._since_ms >= DELAY_MS) and self._is_wanted():
-            self._turn(now_ms + TURN_MS)
+        is_due = (has_long or now_ms - self._since_ms >= DELAY_MS) and self._is_wanted()
+        is_reading = is_due and self._turn(now_ms + TURN_MS)
         if not self._is_poll_due:
             self._is_poll_due = True
             self._reads.slices.scheduler.call_later(POLL_MS, self._poll)
+        return is_reading
 
     def _poll(self) -> None:
         self._is_poll_due = False
@@ -144,7 +146,7 @@ class EarlyReplies:
 
     # --- answering ------------------------------------------------------------------------------
 
-    def _turn(self, deadline_ms: int) -> None:
+    def _turn(self, deadline_ms: int) -> bool:
         lookahead = self.lookahead or self._start()
         room = TURN_STEPS
         for piece in self._applier.entries_after(lookahead.index):
@@ -164,6 +166,7 @@ class EarlyReplies:
             if self._clock.monotonic_ms() > deadline_ms:
                 break
         self.gateway.flush()
+        return not (lookahead.is_between_entries or lookahead.is_stopped)
 
     def _start(self) -> Lookahead:
         self.lookahead = lookahead = Lookahead(self._store.machine, self._store.tree)

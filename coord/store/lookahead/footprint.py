@@ -11,7 +11,7 @@ import msgpack
 
 from coord.model import commands, requests
 from coord.model.limits import KIB, MIB
-from coord.model.paths import parent_of
+from coord.model.paths import RESERVED, ROOT, parent_of
 from coord.model.znode import CreateMode
 
 Operation = Sequence[Any]
@@ -25,7 +25,9 @@ DECODED_BYTES: Final = 512 * KIB
 _BUFFER_BYTES: Final = 64 * MIB
 STRUCTURAL: Final = frozenset({requests.CREATE, requests.DELETE, commands.REAP_NODE})
 """These also change the parent's record."""
-CHANGING: Final = STRUCTURAL | {requests.SET, requests.SET_ACL}
+_IN_PLACE: Final = frozenset({requests.SET, requests.SET_ACL})
+_CREATE: Final = requests.CREATE
+_SYSTEM: Final = RESERVED[0]
 _MODE_AT: Final = 4
 _UNNUMBERED: Final = frozenset(int(mode) for mode in CreateMode if not mode.is_sequential)
 
@@ -67,26 +69,23 @@ class Footprint:
         self._numbered: Marks[str] = Marks()
         """The parents of sequential znodes, whose names are not known yet."""
 
-    def add(self, index: int, operations: Sequence[Operation]) -> None:
-        """Include the operations of an entry, whether or not they will succeed."""
-        paths: set[str] = set()
-        directories: set[str] = set()
-        numbered: set[str] = set()
-        for operation in operations:
-            kind = operation[0]
-            if kind in CHANGING:
-                parent = parent_of(operation[1])
-                paths.add(operation[1])
-                directories.add(parent)
-                if kind in STRUCTURAL:
-                    paths.add(parent)
-                if kind == requests.CREATE and (
-                    len(operation) <= _MODE_AT or operation[_MODE_AT] not in _UNNUMBERED
-                ):
-                    numbered.add(parent)
+    def add(self, index: int, operations: Sequence[Operation]) -> bool:
+        """Include the operations of an entry, whether or not they will succeed. Returns whether
+        they can change /zookeeper or a znode below it."""
+        paths = {it[1] for it in operations if it[0] in _IN_PLACE}
+        linked = {it[1] for it in operations if it[0] in STRUCTURAL}
+        numbered = {
+            it[1]
+            for it in operations
+            if it[0] == _CREATE and (len(it) <= _MODE_AT or it[_MODE_AT] not in _UNNUMBERED)
+        }
+        parents = _parents_of(linked)
+        directories = parents | _parents_of(paths)
+        paths.update(linked, parents)
         self.paths.add(index, paths)
         self._directories.add(index, directories)
-        self._numbered.add(index, numbered)
+        self._numbered.add(index, _parents_of(numbered))
+        return _SYSTEM in paths or any(map(is_system, directories))
 
     def expire(self, applied: int) -> None:
         """Forget the entries up to ``applied``."""
@@ -107,6 +106,15 @@ class Footprint:
         if len(directories) > directories_max:
             return True
         return path in directories or any(it.startswith(stem) for it in directories)
+
+
+def is_system(path: str) -> bool:
+    """Whether a path is /zookeeper or below it."""
+    return path.startswith(_SYSTEM) and path[len(_SYSTEM) : len(_SYSTEM) + 1] in ("", "/")
+
+
+def _parents_of(paths: set[str]) -> set[str]:
+    return {path.rpartition("/")[0] or ROOT for path in paths}  # A call each would double the time.
 
 
 class _Joined:

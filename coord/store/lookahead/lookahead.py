@@ -18,7 +18,7 @@ from coord.model import commands, requests
 from coord.model.commands import STAMP
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, WRITE_PART_BYTES
-from coord.model.paths import RESERVED, parent_of
+from coord.model.paths import parent_of
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.applied import Applied
 from coord.store.apply.dispatch import apply_command
@@ -28,13 +28,13 @@ from coord.store.apply.write_parts import stored_part
 from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import Environment
 from coord.store.lookahead.footprint import (
-    CHANGING,
     HEAD_FIELDS,
     STRUCTURAL,
     CommandReader,
     Footprint,
     Marks,
     Operation,
+    is_system,
 )
 from coord.store.query.reader import TreeReader
 from coord.store.tables.schema import U64, PathKeys, open_tables, successor
@@ -51,7 +51,6 @@ ENDING_SESSIONS_MAX: Final = 32
 """With more, every znode that has children is assumed to lose one."""
 DIRECTORIES_MAX: Final = 500
 
-_SYSTEM: Final = RESERVED[0]
 _WRITES: Final = frozenset(
     {requests.CREATE, requests.DELETE, requests.SET, requests.SET_ACL, requests.MULTI}
 )
@@ -154,7 +153,7 @@ class Lookahead:
 
     def is_readable(self, path: str) -> bool:
         """Whether ``reader`` shows the znode and the names of its children correctly and fast."""
-        if self._skipped.last_change(path) or _is_system(path):
+        if self._skipped.last_change(path) or is_system(path):
             return False
         record = self.reader.record(path)
         if record is None:
@@ -295,11 +294,5 @@ class Lookahead:
         return part
 
     def _skip(self, index: int, operations: list[Operation]) -> None:
-        for operation in operations:
-            if operation[0] in CHANGING and _is_system(operation[1]):
-                raise _UnknownEffectsError  # It can add a quota.
-        self._skipped.add(index, operations)
-
-
-def _is_system(path: str) -> bool:
-    return path.startswith(_SYSTEM) and path[len(_SYSTEM) : len(_SYSTEM) + 1] in ("", "/")
+        if self._skipped.add(index, operations):
+            raise _UnknownEffectsError  # It can add a quota.
