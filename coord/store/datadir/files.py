@@ -22,7 +22,7 @@ from typing import Final
 from coord.model.errors import CoordError, CorruptionError, StorageError
 from coord.raft.types import SnapshotMeta
 from coord.store.datadir import modes
-from coord.store.engine.durability import sync_all
+from coord.store.engine.durability import release_gradually, sync_all
 from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.lmdb_kv import (
     DATA_FILE,
@@ -63,12 +63,14 @@ def _remove_soon(file: Path) -> None:
     still for a fifth of a second for each GiB."""
     held = None
     with suppress(OSError):
-        held = os.open(file, os.O_RDONLY)
+        held = os.open(file, os.O_RDWR)
     try:
         file.unlink(missing_ok=True)
     finally:
         if held is not None:
-            Thread(target=os.close, args=(held,), name="store-remover", daemon=True).start()
+            Thread(
+                target=release_gradually, args=(held,), name="store-remover", daemon=True
+            ).start()
 
 
 class DirectoryTrees:

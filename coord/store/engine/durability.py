@@ -6,13 +6,20 @@ import ctypes
 import errno
 import fcntl
 import os
+import signal
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY})
-_SYNC_FILE_RANGE_WRITE: Final = 2
+_SYNC_FILE_RANGE_WRITE_AND_WAIT: Final = 2 | 4
+_WRITEBACK_PIECES_MAX: Final = 512
+_PAUSE_FACTOR: Final = 3
+_PAUSE_S_MIN: Final = 0.001
+_PAUSE_S_MAX: Final = 0.02
 _CHUNK_BYTES: Final = 1 << 20
+RELEASE_BYTES: Final = 8 << 20
 
 
 def sync_all(fd: int) -> None:
@@ -39,13 +46,57 @@ def sync_data(fd: int) -> None:
 
 
 def start_writeback(file: Path, offset: int, size: int) -> None:
-    """Have Linux start writing a part of a file. This makes nothing durable, so it ignores errors.
-    It may block while the disk's queue is full."""
+    """Have Linux write a part of a file, in pieces with pauses that leave the disk to log commits.
+    This makes nothing durable, so it ignores errors."""
     call = getattr(ctypes.CDLL(None), "sync_file_range", None)
     if call is not None:
         with suppress(OSError), file.open("rb", buffering=0) as opened:
-            span = ctypes.c_int64(offset), ctypes.c_int64(size)
-            call(opened.fileno(), *span, _SYNC_FILE_RANGE_WRITE)
+            piece = max(_CHUNK_BYTES, size // _WRITEBACK_PIECES_MAX)
+            for at in range(offset, offset + size, piece):
+                span = ctypes.c_int64(at), ctypes.c_int64(min(piece, offset + size - at))
+                began_s = time.monotonic()
+                call(opened.fileno(), *span, _SYNC_FILE_RANGE_WRITE_AND_WAIT)
+                _pause_after(began_s)
+
+
+def _pause_after(began_s: float) -> None:
+    """Leave the disk idle after a step of background work, unless the step did not use it."""
+    pause_s = _PAUSE_FACTOR * (time.monotonic() - began_s)
+    if pause_s >= _PAUSE_S_MIN:
+        time.sleep(min(pause_s, _PAUSE_S_MAX))
+
+
+def release_gradually(fd: int) -> None:
+    """Close a deleted file, after freeing its space in steps if nothing else uses it.
+
+    Freeing it at once can occupy the disk for a third of a second per GiB, above all with the
+    mount option ``discard``, and log commits would wait.
+    """
+    try:
+        with suppress(OSError):
+            found = os.fstat(fd)
+            if not found.st_nlink and _is_only_descriptor(fd):
+                for size in reversed(range(0, found.st_size, RELEASE_BYTES)):
+                    began_s = time.monotonic()
+                    os.ftruncate(fd, size)
+                    _pause_after(began_s)
+    finally:
+        os.close(fd)
+
+
+def _is_only_descriptor(fd: int) -> bool:
+    """Linux grants a write lease only if no other descriptor or mapping refers to the file."""
+    lease = getattr(fcntl, "F_SETLEASE", None)
+    if lease is None:
+        return False
+    try:
+        # A broken lease is signalled, and the default signal would end the process.
+        fcntl.fcntl(fd, getattr(fcntl, "F_SETSIG"), signal.SIGURG)  # noqa: B009 (Linux only)
+        fcntl.fcntl(fd, lease, fcntl.F_WRLCK)
+        fcntl.fcntl(fd, lease, fcntl.F_UNLCK)
+    except OSError:
+        return False
+    return True
 
 
 def allocate(fd: int, size: int) -> None:

@@ -209,7 +209,13 @@ class LmdbEnvironment:
         self._tables: dict[str, Any] = {}
         self._is_synced = env.flags()["sync"]
         self._written_back: int | None = None
+        self._rewritten = 0
         self._writer: Thread | None = None
+
+    def write_back(self, size: int) -> None:
+        """Note that ``size`` bytes were committed in whole pages. They may have reused free pages
+        anywhere in the file, so the next writeback covers all of it."""
+        self._rewritten += size
 
     def write_back_growth(self) -> None:
         """Send the pages by which an unsynced file has grown to the disk, in the background.
@@ -221,6 +227,8 @@ class LmdbEnvironment:
             return
         end = (self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"]
         start = self._written_back = self._written_back or end
+        if self._rewritten >= WRITEBACK_BYTES:
+            start = self._rewritten = 0
         if end - start >= WRITEBACK_BYTES:
             self._written_back = end
             span = (Path(self.name), start, end - start)

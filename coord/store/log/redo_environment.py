@@ -2,8 +2,8 @@
 
 An LMDB commit needs four page writes and two consecutive syncs; a redo record needs one write and
 one sync. Commits stay in memory, layered over LMDB. When one half of the file is full, a thread
-checkpoints it in one synced transaction while commits continue in the other. Opening replays the
-commits after the last checkpoint.
+checkpoints it in one synced transaction while commits continue in the other. A large commit is
+checkpointed sooner. Opening replays the commits after the last checkpoint.
 
 A crash leaves a prefix of whole commits that includes every commit reported as durable.
 
@@ -22,7 +22,7 @@ import msgpack
 
 from coord.model.decoding import checked_fields, unpack
 from coord.model.errors import CorruptionError, StorageError
-from coord.model.limits import REDO_HALF_BYTES
+from coord.model.limits import KIB, REDO_HALF_BYTES
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer
 from coord.store.engine.lmdb_kv import open_environment, open_reader, sync_directory
@@ -34,6 +34,9 @@ from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, 
 
 _META: Final = "meta"
 _CRC_BYTES: Final = 4
+EARLY_FOLD_BYTES: Final = 512 * KIB
+"""A record of this size is checkpointed without waiting for its half of the file to fill. Commits
+share the disk with a checkpoint, and wait less behind several small ones."""
 _BASE: Final = b"redo"
 """Record of the table ``meta`` that says what LMDB holds: a ``Base``, sealed."""
 
@@ -225,6 +228,10 @@ class RedoEnvironment:
         lay(self._dirty, staged.changes)
         self._newest = Newest(staged.number, staged.witness)
         self._floor.reached(staged.number, staged.witness)
+        is_large = len(staged.record) >= EARLY_FOLD_BYTES
+        if is_large and not self._folding and self._failure is None:
+            self._wait_folded()
+            self._begin_fold()
 
     def fail(self, error: BaseException) -> None:
         """A commit has failed: no other follows."""
@@ -235,12 +242,21 @@ class RedoEnvironment:
         assert self.file is not None
         self._wait_folded()
         self._raise_failure()
+        self.file.turn()
+        if self._dirty:
+            self._begin_fold()
+
+    def _begin_fold(self) -> None:
         self._folding = self._dirty
         self._dirty = {}
-        self.file.turn()
         arguments = (self._folding, self._newest)
-        self._folder = Thread(target=self._fold, args=arguments, name="log-folder", daemon=True)
-        self._folder.start()
+        folder = Thread(target=self._fold, args=arguments, name="log-folder", daemon=True)
+        try:
+            folder.start()
+        except RuntimeError:  # The process has reached its thread limit.
+            self._fold(*arguments)
+        else:
+            self._folder = folder
 
     def _through(self, staged: Staged) -> None:
         """A commit larger than half of the file goes into LMDB at once, behind all others."""

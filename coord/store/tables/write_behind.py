@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, cast
 from zlib import crc32
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.model.limits import MIB
+from coord.model.limits import KIB, MIB
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
 from coord.store.tables.digest import FACTOR
@@ -49,6 +49,9 @@ More would take memory."""
 FOLD_BYTES: Final = 8 * MIB
 """The same for their bytes, which the engine's commit writes in one step.
 As much again may gather while a fold is under way."""
+EARLY_FOLD_BYTES: Final = 2 * MIB
+"""A fold is also due at this size plus a KiB per changed record. Large values share no pages, so
+gathering them would only lengthen the commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A larger fold, which takes a very large command, is written by a thread if the engine can."""
 
@@ -61,8 +64,14 @@ SETTLED_RECORDS: Final = 8_192
 """Written records that one step removes from ``dirty``."""
 STEP_BYTES: Final = 1 * MIB
 """A step also ends once it has written or replaced this many bytes."""
+DENSE_BYTES: Final = 4 * KIB
+"""With this much per changed record, a fold writes mostly pages that will not be changed again."""
+LARGE_RECORD_BYTES: Final = 128 * KIB
+"""From this size, a record's checksum and length are kept in memory (``BehindTable.large``)."""
 
 Changed = list[tuple[bytes, bytes | None]]
+Large = dict[bytes, tuple[int, int]]
+"""Checksum and length of records, by key."""
 Steps = Generator[None, None, None]
 Finish = Callable[[WriteTxn, int, int], Callable[[], None]]
 """Called at the end of a fold with what it adds to digest and size of the replicated records;
@@ -87,6 +96,7 @@ class BehindTable:
         "fresh",
         "is_lazy",
         "is_remembered",
+        "large",
         "late",
         "name",
         "written",
@@ -105,6 +115,9 @@ class BehindTable:
         """Invariant: unless ``dirty`` hides it, a record is the engine's, but for the checksum."""
         self.clean_bytes = 0
         """Of the records in ``clean``."""
+        self.large: Large = {}
+        """Large records that this process has written to the engine. Replacing or deleting one
+        needs its checksum, and the engine would read all of it, a page at a time, from disk."""
         self.late: Callable[[], tuple[bytes, bytes] | None] | None = None
         """Gives a committed record that its owner puts together only when somebody reads the table
         or folds it, or None if there is nothing new."""
@@ -265,6 +278,8 @@ class WriteBehind:
     def is_fold_due(self) -> bool:
         """Enough has gathered, and nothing may be committed before a fold of it has begun; or the
         last fold has failed, and nothing before one has succeeded."""
+        if self._bytes >= EARLY_FOLD_BYTES + KIB * self._changes:
+            return True
         return self._changes >= FOLD_CHANGES or self._bytes >= FOLD_BYTES or self._has_failed
 
     def begin_fold(self) -> None:
@@ -327,6 +342,9 @@ class WriteBehind:
             if adopt is not None:
                 self._renew()
                 adopt()
+        write_back = getattr(self._engine, "write_back", None)
+        if write_back is not None and self._frozen_bytes >= DENSE_BYTES * self._frozen_changes:
+            write_back(self._frozen_bytes)
         # Until a record is settled, ``dirty`` repeats the engine and hides what ``clean`` has.
         settled = 0
         for table, keys, records in frozen:
@@ -341,18 +359,24 @@ class WriteBehind:
 
     def _write(self, frozen: Frozen, finish: Finish) -> Steps:
         digest = size = 0
+        large: dict[BehindTable, Large] = {table: {} for table, _, _ in frozen}
         with self._engine.write() as txn:
             for table, keys, records in frozen:
-                write = _fold_sealing if table.is_lazy else _fold_as_is
                 at = 0
                 while at < len(keys):
-                    terms = write(txn, table.base, _pairs(keys, records, at, STEP_RECORDS))
+                    changed = _pairs(keys, records, at, STEP_RECORDS)
+                    if table.is_lazy:
+                        terms = _fold_sealing(txn, table, changed, large[table])
+                    else:
+                        terms = _fold_as_is(txn, table.base, changed)
                     at += terms[0]
                     digest += terms[1]
                     size += terms[2]
                     yield
             adopt = finish(txn, digest, size)
             txn.commit()
+        for table, written in large.items():
+            table.large.update(written)
         self._adopt = adopt
 
     def folded(self) -> Environment:
@@ -436,17 +460,23 @@ def _fold_as_is(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int,
     return done, 0, 0
 
 
-def _fold_sealing(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int, int]:
+def _fold_sealing(
+    txn: WriteTxn, table: BehindTable, changed: Changed, written: Large
+) -> tuple[int, int, int]:
     """Seal and write up to STEP_BYTES. Returns the number of records done, and what they add to
-    the digest (any integer, mod 2⁶⁴) and to the size."""
+    the digest (any integer, mod 2⁶⁴) and to the size. Large records are noted in ``written``."""
+    base, large = table.base, table.large
     put, delete, get = txn.put, txn.delete, txn.get
     done = digest = removed = added = 0
     for key, record in changed:
-        old = get(key, None, base)
-        if old is not None:
-            crc = _crc_of(old)[0]
+        if key in large:
+            crc, length = large.pop(key)
+        else:
+            old = get(key, None, base)
+            crc, length = (0, 0) if old is None else (_crc_of(old)[0], len(old))
+        if length:
             digest -= (crc + FACTOR) * crc
-            removed += len(old) + len(key)
+            removed += length + len(key)
             if record is None:
                 delete(key, db=base)
         if record is not None:
@@ -456,6 +486,8 @@ def _fold_sealing(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, in
             put(key, _pack_crc(crc) + body, db=base)
             digest += (crc + FACTOR) * crc
             added += len(record) + len(key)
+            if not is_small and len(record) >= LARGE_RECORD_BYTES:
+                written[key] = crc, len(record)
         done += 1
         if added + removed >= STEP_BYTES:
             break

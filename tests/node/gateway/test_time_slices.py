@@ -321,6 +321,7 @@ def test_a_large_value_reaches_a_crowd_in_slices():
 
 def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
     """It was bounded by 128 records, which can be 128 MB."""
+    monkeypatch.setattr(write_behind, "EARLY_FOLD_BYTES", 8 * MIB)
     single = Single()
     writer = single.client()
     for number in range(5):

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
+import sys
+from contextlib import nullcontext
 from itertools import pairwise
 
 import pytest
 
 from coord.model.limits import MIB
-from coord.store.engine import lmdb_kv
+from coord.store.engine import durability, lmdb_kv
+from coord.store.tables.write_behind import WriteBehind
 
 
 @pytest.mark.parametrize("sync", [False, True])
@@ -52,3 +56,45 @@ def test_commits_succeed_when_no_thread_can_start(tmp_path, monkeypatch):
     with env.read() as txn:
         assert txn.count(table) == 2
     env.close()
+
+
+def test_large_values_in_reused_pages_are_written_back(tmp_path, monkeypatch):
+    """The file has stopped growing, and the kernel wrote all of it in one burst."""
+    spans = []
+    monkeypatch.setattr(lmdb_kv, "start_writeback", lambda *it: spans.append(it[1:]))
+    lmdb_kv.create_environment(tmp_path / "env")
+    engine = lmdb_kv.open_environment(tmp_path / "env", sync=False)
+    env = WriteBehind(engine)
+    table = env.table("blobs")
+
+    for _ in range(10):
+        with env.write() as txn:
+            txn.put(b"a", bytes(2 * MIB), db=table)
+            txn.commit()
+        env.fold()
+        if engine._writer is not None:
+            engine._writer.join()
+    env.close()
+
+    assert spans[-5:] == [(0, (tmp_path / "env" / lmdb_kv.DATA_FILE).stat().st_size)] * 5
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")
+@pytest.mark.parametrize("user", [None, "reader", "link"])
+def test_a_deleted_file_is_freed_in_steps_unless_it_is_in_use(tmp_path, monkeypatch, user):
+    """A backup may be reading the snapshot, or have made a hard link to it."""
+    sizes, file = [], tmp_path / "file"
+    file.touch()
+    os.truncate(file, 3 * durability.RELEASE_BYTES)
+    monkeypatch.setattr(os, "ftruncate", lambda _fd, size: sizes.append(size))
+    fd = os.open(file, os.O_RDWR)
+    if user == "link":
+        os.link(file, tmp_path / "backup")
+
+    with file.open("rb") if user == "reader" else nullcontext():
+        file.unlink()
+        durability.release_gradually(fd)
+
+    assert sizes == ([] if user else [n * durability.RELEASE_BYTES for n in (2, 1, 0)])
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(fd)

@@ -208,3 +208,20 @@ def test_a_turn_leaves_the_witness_of_what_it_holds(
     env = opened(tmp_path / "log")
     assert (numbers(env), env.witness) == ([1, 2, 3, 4], 4)
     env.close()
+
+
+def test_large_commits_are_checkpointed_before_their_half_is_full(tmp_path: Path) -> None:
+    """A checkpoint of a whole half delayed the commits that shared the disk with it."""
+    create_environment(tmp_path / "log", map_bytes=MAP_BYTES)
+    env = open_log(tmp_path / "log", map_bytes=MAP_BYTES)
+    for number in range(1, 21):
+        put(env, number, size=333_333 if number % 2 else 10)
+        env._wait_folded()
+        with env.look() as txn:
+            assert txn.count(env.table("t").base) >= number - 3
+    shutil.copytree(tmp_path / "log", tmp_path / "copy")
+    env.close()
+
+    env = open_log(tmp_path / "copy", map_bytes=MAP_BYTES)
+    assert (numbers(env), env.witness) == (list(range(1, 21)), 20)
+    env.close()

@@ -206,3 +206,49 @@ def test_what_it_remembers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert remembered.clean_bytes == sum(map(len, remembered.clean.values())) == 10
     with env.read() as view:
         assert len(shown(view, table, is_lazy=True)) == 4
+
+
+def test_large_records_make_a_fold_due_sooner() -> None:
+    """The commit of 8 MiB blocked the event loops of all servers at the same moment."""
+    for size, least, most in ((1 << 20, 2 << 20, 3 << 20), (1_000, 5 << 20, 8 << 20)):
+        env = WriteBehind(MemoryEnvironment())
+        table = env.table("blobs")
+        while not env.is_fold_due():
+            with env.write() as txn:
+                txn.put(b"a", bytes(size), db=table)
+                txn.commit()
+        assert least <= env.unflushed_bytes <= most
+
+
+@pytest.mark.parametrize("replacement", [None, NO_CRC + b"small"])
+@pytest.mark.parametrize("is_dropped_once", [False, True])
+def test_a_large_record_is_removed_without_reading_it(replacement, is_dropped_once) -> None:
+    """Once its pages had left the cache, that took the event loop 10 to 100 ms per MiB."""
+    engine, totals = MemoryEnvironment(), []
+    env = WriteBehind(engine)
+    env.freeze = lambda: lambda _txn, *terms: lambda: totals.append(terms)
+    table = cast("BehindTable", env.table("blobs"))
+
+    def store(record):
+        with env.write() as txn:
+            txn.put(b"a", record, db=table)
+            txn.commit()
+
+    store(bytes(write_behind.LARGE_RECORD_BYTES))
+    env.fold()
+    if is_dropped_once:
+        store(b"1" * write_behind.LARGE_RECORD_BYTES)
+        env.begin_fold()
+        env.fold_step()
+        env.drop_fold()
+    else:
+        with engine.write() as txn:  # Reading this instead would spoil the totals.
+            txn.put(b"a", b"not to be read", db=table.base)
+            txn.commit()
+    store(replacement)
+    env.fold()
+    store(None)
+    env.fold()
+
+    assert [sum(terms) for terms in zip(*totals, strict=True)] == [0, 0]
+    assert not table.large
