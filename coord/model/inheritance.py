@@ -41,14 +41,25 @@ def with_inherited_acl(
     return request if resolved == last else rq.Multi((*request.operations[:-2], *resolved))
 
 
+def inherits_from(request: Any) -> list[str]:
+    """The znodes whose ACLs ``with_inherited_acl`` may read for a write."""
+    last = request.operations[-2:] if type(request) is rq.Multi else (request,)
+    return [parent_of(each.path + "0") for each in last if _rule_of(each) is not None]
+
+
+def _rule_of(request: Any) -> Acl | None:
+    if type(request) is not rq.Create or isinstance(request.acl, str) or len(request.acl) != 1:
+        return None
+    rule: Acl = request.acl[0]
+    return rule if rule.scheme == SCHEME else None
+
+
 def _resolved(
     request: Any, tree: TreeView, identities: tuple[Identity, ...], *, in_multi: bool
 ) -> Any:
-    if type(request) is not rq.Create or isinstance(request.acl, str) or len(request.acl) != 1:
-        return request
-    (rule,) = request.acl
+    rule = _rule_of(request)
     # ADMIN on the copy would reveal the parent's password hashes.
-    if rule.scheme != SCHEME or rule.id not in (CREATORS, CALLER) or rule.perms & ADMIN:
+    if rule is None or rule.id not in (CREATORS, CALLER) or rule.perms & ADMIN:
         return request
     try:
         check_path(request.path, sequential=True)

@@ -185,7 +185,13 @@ class Node:
     def _make_gateway(self, scheduler: Scheduler, random_bytes: Callable[[int], bytes]) -> Gateway:
         turns, applier = self.turns, self.driver.applier
         early = EarlyReplies(
-            self.store, applier, self.reads, self.rounds, self.registry, self.clock
+            self.store,
+            applier,
+            self.reads,
+            self.rounds,
+            self.registry,
+            self.clock,
+            self.settings.ephemerals_per_session_max,
         )
         applier.on_behind = early.on_behind
         gateway = Gateway(

@@ -15,6 +15,8 @@ from tests.sim.drawing import draw
 from tests.sim.run import run_plan
 
 SEEDS = range(1, 1 + int(os.environ.get("COORD_SIM_STALLED_SEEDS", "4")))
+BACKLOG_MAX = 30
+"""Some plans apply one entry per step, and their servers would fall behind for good."""
 
 
 def _stall(applier, stream):
@@ -22,7 +24,8 @@ def _stall(applier, stream):
     step = applier._apply_step
 
     def stalling_step():
-        if stream.random() > 1 / 3:
+        backlog = applier.raft.commit - applier.raft.applied_index
+        if backlog > BACKLOG_MAX or stream.random() > 1 / 3:
             return step()
         applier._pause_apply(stream.choice((15, 40, 120)))
         return True

@@ -17,15 +17,18 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model import requests as rq
 from coord.model.errors import OK, CoordError
 from coord.model.features import LIMITS_LEVEL
+from coord.model.inheritance import inherits_from
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.node.gateway.confined import screened
 from coord.node.gateway.connection import Pause, Phase, Waiting
 from coord.node.gateway.listings import LISTED_BETWEEN
 from coord.node.gateway.reads import ReadServer
+from coord.protocol.zookeeper.operations import foreign_prefix
 from coord.store.lookahead.lookahead import Lookahead
 
 if TYPE_CHECKING:
+    from coord.model.acl import Acl
     from coord.node.core.applier import Applier
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Dispatcher
@@ -61,6 +64,7 @@ class EarlyReplies:
         rounds: ReadRounds,
         registry: WatchRegistry,
         clock: Clock,
+        ephemerals_max: int,
     ) -> None:
         self.gateway: Dispatcher
         self.lookahead: Lookahead | None = None
@@ -73,6 +77,7 @@ class EarlyReplies:
         self._rounds = rounds
         self._registry = registry
         self._clock = clock
+        self._ephemerals_max = ephemerals_max
         self._ahead: dict[Connection, int] = {}
         """The revision at which each connection's ``Pause.AHEAD`` ends."""
         self._results: dict[Connection, deque[Applied]] = {}
@@ -86,10 +91,29 @@ class EarlyReplies:
         self._is_poll_due = False
 
     def reader_of(self, conn: Connection) -> TreeReader:
-        """The tree that includes the connection's answered writes."""
+        """The tree that includes the connection's answered writes. It has no history."""
         if self.lookahead is not None and conn.pause_reasons & _AHEAD:
             return self.lookahead.reader
         return self._reads.reader
+
+    def must_wait(self, conn: Connection, write: Any) -> bool:
+        """Whether the gateway's checks of a write, which read the applied tree, could miss a change
+        that has been acknowledged. The write then waits as a linearizable read would."""
+        lookahead, tree = self.lookahead, self._reads.reader
+        if lookahead is None or self._shown <= tree.revision:
+            return False
+        operations = write.operations if type(write) is rq.Multi else (write,)
+        row = self._store.machine.sessions.get(conn.session)
+        owned = max(row.ephemerals if row else 0, lookahead.ephemerals_of(conn.session))
+        if owned + len(operations) > self._ephemerals_max:
+            return True
+        if conn.is_zookeeper:
+            paths = "".join([getattr(it, "path", "") for it in operations])
+            return not paths.isascii() and bool(foreign_prefix(paths))
+        return any(
+            not lookahead.is_readable(path) or _acl(lookahead.reader, path) != _acl(tree, path)
+            for path in inherits_from(write)
+        )
 
     # --- following apply ------------------------------------------------------------------------
 
@@ -282,13 +306,20 @@ class EarlyReplies:
         client. No guarantee requires that, but programs that use one server rely on it."""
         if self.lookahead is None or getattr(request, "level", None) != _SESSION:
             return False
-        revision = min(self._shown, self.lookahead.executed.last_change(request.path))
+        reads = request.reads if type(request) is rq.MultiRead else (request,)
+        changes = (self.lookahead.executed.last_change(getattr(it, "path", "")) for it in reads)
+        revision = min(self._shown, max(changes, default=0))
         if revision <= self._store.machine.applied_index or conn.phase is not Phase.ATTACHED:
             return False
         _put_back(conn, xid, request)
         self._pause_until(conn, revision)
         self._due[conn] = None
         return True
+
+
+def _acl(reader: TreeReader, path: str) -> tuple[Acl, ...] | None:
+    found = reader.acl(path)
+    return None if found is None else found[0]
 
 
 def _put_back(conn: Connection, xid: int, request: Any) -> None:

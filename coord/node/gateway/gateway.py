@@ -499,7 +499,7 @@ class Gateway(Dispatcher):
         if conn.needs_login and type(request) is not rq.Close:
             self._answer_in_order(conn, xid, NoAuthError(LOGIN_REQUIRED))
             return
-        if not is_checked and affects_quota(request):
+        if not is_checked and (affects_quota(request) or self.early.must_wait(conn, request)):
             self._defer_quota_write(conn, xid, QuotaWrite(request, seq, acked))
             return
         conn.acked = max(conn.acked, acked)
@@ -515,8 +515,7 @@ class Gateway(Dispatcher):
             kind = type(request)
             if kind not in _BARE_WRITES:
                 if not conn.is_zookeeper:
-                    reader = self.early.reader_of(conn)
-                    request = with_inherited_acl(request, reader, conn.identities_here)
+                    request = with_inherited_acl(request, self._reads.reader, conn.identities_here)
                 request = with_acls_resolved(request, conn)
             command = commands.encode_write(
                 request, conn.session, conn.generation, seq, acked, conn.identities
@@ -538,8 +537,7 @@ class Gateway(Dispatcher):
         self._parts.send(conn, seq, command)
 
     def _keep_lock_path(self, conn: Connection, seq: int, create: rq.Create) -> None:
-        reader = self.early.reader_of(conn)
-        if prerequisites := keep_lock_path(reader, create, conn.identities_here):
+        if prerequisites := keep_lock_path(self._reads.reader, create, conn.identities_here):
             conn.prerequisites[seq] = prerequisites
             self._forwarder.commands.extend(prerequisites)
 

@@ -54,6 +54,8 @@ class MultiReads:
 
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
         """Reply now, or pause the connection and reply later."""
+        if self._reads.hold is not None and self._reads.hold(conn, xid, request):
+            return
         if self._slices.left <= 0:
             self._turns.postpone(conn, xid, request)
         elif not self._advance(conn, xid, self._steps(self._reads.reader, conn, request)):

@@ -151,6 +151,11 @@ class Lookahead:
         is_skipped = session in self._skipped_sessions.last
         return not is_skipped and self._machine.sessions.get(session) is not None
 
+    def ephemerals_of(self, session: int) -> int:
+        """About how many ephemeral znodes a session has after its executed writes."""
+        row = self._rows.get(session)
+        return 0 if row is None else row.ephemerals
+
     def is_readable(self, path: str) -> bool:
         """Whether ``reader`` shows the znode and the names of its children correctly and fast."""
         if self._skipped.last_change(path) or is_system(path):

@@ -6,7 +6,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
-from coord.model.errors import BadVersionError
+from coord.model.errors import BadVersionError, NoNodeError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.inheritance import RECIPE_PATH
 from coord.model.znode import Stat
@@ -21,8 +21,8 @@ LINEARIZABLE = 0
 class Stalled(Single):
     """A server that applies nothing between ``stall`` and ``resume``."""
 
-    def __init__(self, feature_level=FEATURE_LEVEL):
-        super().__init__(feature_level=feature_level)
+    def __init__(self, feature_level=FEATURE_LEVEL, **settings):
+        super().__init__(feature_level=feature_level, **settings)
         self.other = self.client()
         for path in ("/big", "/app", "/app/key"):
             self.other.call(create(path))
@@ -126,11 +126,14 @@ def test_a_watch_does_not_fire_for_a_change_that_its_read_has_shown():
 def test_another_client_of_the_server_reads_an_acknowledged_write():
     """Without a sync, as it does when apply is not delayed."""
     single = Stalled()
-    writer, reader = single.client(), single.client()
+    writer, reader, zookeeper = single.client(), single.client(), zk.zoo(single)
     single.stall()
     assert single.ask(reader, get("/big"))[0].revision == single.applied
     single.ask(writer, put("/app/key", b"new"))
     assert single.ask(reader, get("/app/key"))[0].body[0] == b"new"
+    _, xid = single.ask(zookeeper, zk.multi_read(zk.get("/app/key")))
+    single.resume()
+    assert b"new" in zookeeper.reply(xid).body
 
 
 def test_revisions_never_go_back():
@@ -146,16 +149,67 @@ def test_revisions_never_go_back():
     assert revisions == sorted(revisions)
 
 
-def test_a_create_inherits_the_acl_that_was_just_set():
+@pytest.mark.parametrize("setter", ["same", "another", "long command"])
+def test_a_create_inherits_the_acl_that_was_just_set(setter):
     """The applied tree still has the open one."""
     single = Stalled()
-    peer = single.client()
+    peer, another = single.client(), single.client()
     private = (Acl(ALL, "ip", "198.51.100.7"), Acl(READ, "world", "anyone"))
-    single.stall()
-    single.ask(peer, rq.SetAcl("/app", private, -1))
-    assert single.ask(peer, rq.Create("/app/lock", b"", (RECIPE_PATH,), 0, 0))[0].code == 0
+    change = rq.SetAcl("/app", private, -1)
+    if setter == "long command":
+        single.stall(rq.Multi((change,) * 100))
+        assert single.ask(peer, put("/big", b""))[0].code == 0
+    else:
+        single.stall()
+        assert single.ask(peer if setter == "same" else another, change)[0].code == 0
+    _, xid = single.ask(peer, rq.Create("/app/lock", b"", (RECIPE_PATH,), 0, 0))
     single.resume()
+    assert peer.reply(xid).code == 0
     assert single.node.reader.acl("/app/lock")[0] == private
+
+
+def test_a_create_that_inherits_an_unchanged_acl_is_answered_early():
+    """As the contenders of a lock do."""
+    single = Stalled()
+    peer = single.client()
+    single.stall()
+    for _ in range(2):
+        assert single.ask(peer, rq.Create("/app/c-", b"", (RECIPE_PATH,), 3, 0))[0].code == 0
+
+
+def test_a_contender_for_a_deleted_lock_path_is_refused():
+    """The gateway looks that path up in history, which the lookahead does not have."""
+    single = Stalled()
+    peer = single.client()
+    single.stall()
+    assert single.ask(peer, rq.Delete("/app/key", -1))[0].code == 0
+    assert single.ask(peer, rq.Create("/app/key/c-", b"", OPEN, 3, 0))[0].code == NoNodeError.code
+
+
+def test_the_limit_on_ephemerals_counts_early_writes():
+    """Creates and deletes alike."""
+    single = Stalled(ephemerals_per_session_max=3)
+    peer = zk.zoo(single)
+    single.stall()
+    xids = [single.ask(peer, zk.create(f"/app/{n}", flags=1))[1] for n in range(4)]
+    single.resume()
+    assert [peer.reply(xid).code == 0 for xid in xids] == [True, True, True, False]
+    single.stall(rq.Multi((put("/big", b""),) * 100))
+    requests = (zk.delete("/app/0"), zk.create("/app/0", flags=1))
+    xids = [single.ask(peer, it)[1] for it in requests]
+    single.resume()
+    assert [peer.reply(xid).code for xid in xids] == [0, 0]
+
+
+def test_a_zookeeper_client_can_write_a_native_name_that_it_has_read():
+    """Such a name is refused unless the znode exists."""
+    single = Stalled()
+    native, peer = single.client(), zk.zoo(single)
+    single.stall()
+    single.ask(native, create("/app/\U0001f600"))
+    _, xid = single.ask(peer, zk.put("/app/\U0001f600", b""))
+    single.resume()
+    assert peer.reply(xid).code == 0
 
 
 def test_the_end_of_a_session_delays_only_its_own_directories():
