@@ -15,6 +15,7 @@ The layers, lowest first:
 - ``tables``: schema and record formats of the replicated state
 - ``apply``: the state machine; its request error messages are replicated and must not change
 - ``query``: reads of the tree and its history
+- ``lookahead``: results of short entries while a long one is being applied
 - ``recovery``: snapshots, tree recovery and disk space
 - ``store`` and ``memory_store``: ``MemberStore`` and the simulated disk
 - ``datadir``: opening, verifying, repairing and restoring a data directory

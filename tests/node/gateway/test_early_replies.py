@@ -193,12 +193,12 @@ def test_the_limit_on_ephemerals_counts_early_writes():
     single.stall()
     xids = [single.ask(peer, zk.create(f"/app/{n}", flags=1))[1] for n in range(4)]
     single.resume()
-    assert [peer.reply(xid).code == 0 for xid in xids] == [True, True, True, False]
+    assert [peer.reply(xid).err == 0 for xid in xids] == [True, True, True, False]
     single.stall(rq.Multi((put("/big", b""),) * 100))
     requests = (zk.delete("/app/0"), zk.create("/app/0", flags=1))
     xids = [single.ask(peer, it)[1] for it in requests]
     single.resume()
-    assert [peer.reply(xid).code for xid in xids] == [0, 0]
+    assert [peer.reply(xid).err for xid in xids] == [0, 0]
 
 
 def test_a_zookeeper_client_can_write_a_native_name_that_it_has_read():
@@ -209,7 +209,7 @@ def test_a_zookeeper_client_can_write_a_native_name_that_it_has_read():
     single.ask(native, create("/app/\U0001f600"))
     _, xid = single.ask(peer, zk.put("/app/\U0001f600", b""))
     single.resume()
-    assert peer.reply(xid).code == 0
+    assert peer.reply(xid).err == 0
 
 
 def test_the_end_of_a_session_delays_only_its_own_directories():
