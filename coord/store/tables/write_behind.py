@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
+from itertools import islice
 from struct import Struct
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
@@ -85,7 +86,7 @@ _pack_crc: Final = _CRC.pack
 
 
 class BehindTable:
-    """Handle of one table. The layers are the same objects as long as the environment lives."""
+    """Handle of one table. A commit can replace the objects ``dirty`` and ``committed``."""
 
     __slots__ = (
         "base",
@@ -98,6 +99,7 @@ class BehindTable:
         "is_remembered",
         "large",
         "late",
+        "merged",
         "name",
         "written",
     )
@@ -111,6 +113,8 @@ class BehindTable:
         self.fresh: Layer = {}
         self.committed, self.written = SortedLayer(self.dirty), SortedLayer(self.fresh)
         """The same two, for scans."""
+        self.merged: tuple[Layer, int] | None = None
+        """From ``merge_ahead``: the next ``dirty``, and the bytes of ``fresh``."""
         self.clean: dict[bytes, bytes] = {}
         """Invariant: unless ``dirty`` hides it, a record is the engine's, but for the checksum."""
         self.clean_bytes = 0
@@ -137,6 +141,19 @@ class BehindTable:
         self.fresh.clear()
         self.fresh.update(records)
         self.written.forget()
+
+    def merge_ahead(self) -> Steps:
+        """Prepare ``dirty`` as it will be after the commit. ``fresh`` must not change any more.
+        A record that is settled meanwhile only becomes dirty again."""
+        merged: Layer = {}
+        size = 0
+        for layer in (self.dirty.copy(), self.fresh):
+            records, size = iter(layer.items()), 0
+            while some := dict(islice(records, SETTLED_RECORDS)):
+                merged.update(some)
+                size += sum(map(len, filter(None, some.values())))
+                yield
+        self.merged = (merged, size)
 
     def settle(self, folded: Changed) -> None:
         """These records are in the engine now; what has changed since stays dirty."""
@@ -411,6 +428,12 @@ class WriteBehind:
         """The engine as of the last fold."""
         return self._txn
 
+    def prepare_commit(self) -> Steps:
+        """Do most of a large commit's work in steps. Only ``commit`` or ``abort`` may follow."""
+        for table in self._tables.values():
+            if len(table.fresh) > SETTLED_RECORDS and table.late is None:
+                yield from table.merge_ahead()
+
     def commit(self) -> None:
         """What the writer left in ``fresh`` is committed, and ``head`` with it."""
         self._changes += 1
@@ -418,8 +441,13 @@ class WriteBehind:
             fresh = table.fresh
             if fresh:
                 self._changes += len(fresh)
-                self._bytes += sum(map(len, filter(None, fresh.values())))
-                table.dirty.update(fresh)
+                if table.merged is None:
+                    self._bytes += sum(map(len, filter(None, fresh.values())))
+                    table.dirty.update(fresh)
+                else:
+                    table.dirty, size = table.merged
+                    table.committed, table.merged = SortedLayer(table.dirty), None
+                    self._bytes += size
                 fresh.clear()
                 table.written.forget()
 
@@ -427,6 +455,7 @@ class WriteBehind:
         """Drop what is in ``fresh``."""
         for table in self._tables.values():
             if table.fresh:
+                table.merged = None
                 table.fresh.clear()
                 table.written.forget()
 
