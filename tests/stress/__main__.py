@@ -14,17 +14,16 @@ import asyncio
 import contextlib
 import dataclasses
 import json
-import os
 import resource
 import signal
 import sys
-import tempfile
 import traceback
 from pathlib import Path
 
 from coord_client.errors import CoordError
 from tests.stress import watch_cases  # noqa: F401 (registers its cases)
 from tests.stress.cases import CASES
+from tests.stress.quiet_disk import data_directory
 from tests.stress.world import Result, World, running_cluster
 
 SIZES = ("usual", "tenfold", "limit")
@@ -94,10 +93,9 @@ def main():
         print(ROW.format(*head, ""), flush=True)
     failed = 0
     for name in options.cases or CASES:
-        os.sync()  # Freeing the previous case's gigabytes would delay this one's log writes.
         with (
-            tempfile.TemporaryDirectory(prefix="coord-stress-", dir=options.dir) as directory,
-            running_cluster(Path(directory), options.nodes, profile=options.profile) as cluster,
+            data_directory(options.dir) as directory,
+            running_cluster(directory, options.nodes, profile=options.profile) as cluster,
         ):
             for label, size in zip(SIZES, CASES[name][1], strict=True):
                 if label in (options.size or SIZES):
