@@ -13,8 +13,9 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-THRESHOLDS: Final = (10_000, 2, 2**31 - 1)
-"""A young collection visits about 40,000 objects at most. A full one never starts by itself."""
+THRESHOLDS: Final = (5_000, 1, 2**31 - 1)
+"""A young collection visits about 15,000 objects at most. A full one never starts by itself."""
+YOUNG_CHECK_S: Final = 0.1
 CHECK_S: Final = 60.0
 CHEAP_OBJECTS_MAX: Final = 100_000
 """Objects in the oldest generation that a collection visits in about 20 ms."""
@@ -40,6 +41,14 @@ class Collector:
         gc.freeze()
         gc.set_threshold(*THRESHOLDS)
         self._call_later(CHECK_S, self.check)
+        self.check_young()
+
+    def check_young(self) -> None:
+        """Python subtracts freed objects from its count of new ones. While old objects are
+        replaced, as when clients reconnect, the youngest generation would grow without a bound."""
+        if len(gc.get_objects(0)) > THRESHOLDS[0]:
+            gc.collect(1)
+        self._call_later(YOUNG_CHECK_S, self.check_young)
 
     def check(self) -> None:
         """Collect everything if that is cheap, or if a leak has become likely."""

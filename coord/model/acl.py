@@ -55,6 +55,7 @@ def _identities_of_host(host: str) -> tuple[Identity, ...]:
     return () if found is None else (("ip", found),)
 
 
+_new: Final = tuple.__new__
 _SMALL_BYTES_MAX: Final = 1_024
 _UNPACKED_KEPT: Final = 1_024
 _LARGE_KEPT: Final = 8
@@ -73,12 +74,14 @@ def unpack(packed: bytes) -> tuple[Acl, ...]:
 
 
 def _unpack(packed: bytes) -> tuple[Acl, ...]:
-    return tuple(Acl(*entry) for entry in msgpack.unpackb(packed))
+    return tuple([_new(Acl, entry) for entry in msgpack.unpackb(packed, use_list=False)])
 
 
 _unpack_small: Final = lru_cache(_UNPACKED_KEPT)(_unpack)
 _unpack_large: Final = lru_cache(_LARGE_KEPT)(_unpack)
-_indexes: Final[dict[int, tuple[tuple[Acl, ...], dict[object, int]]]] = {}
+_Index = dict[str, dict[object, int]]
+"""Permissions by scheme, then by id, by network, or under None for everyone."""
+_indexes: Final[dict[int, tuple[tuple[Acl, ...], _Index]]] = {}
 """By ``id`` of the ACL, since hashing it takes as long as a scan. Holding it keeps the id taken."""
 
 
@@ -96,25 +99,25 @@ def permits(acl: tuple[Acl, ...], wanted: int, identities: tuple[Identity, ...])
         return True
     if len(acl) <= _SCANNED_MAX:
         return any(entry.perms & wanted and _names(entry, identities) for entry in acl)
-    keys: list[object] = ["world", *identities]
+    keys: list[tuple[str, object]] = [("world", None), *identities]
     for scheme, name in identities:
         if scheme == "ip":
-            keys.extend(networks_around(name))
+            keys.extend([(scheme, network) for network in networks_around(name)])
     index = _index(acl)
-    return any(index.get(key, 0) & wanted for key in keys)
+    return any(kind in index and index[kind].get(key, 0) & wanted for kind, key in keys)
 
 
-def _index(acl: tuple[Acl, ...]) -> dict[object, int]:
-    """Permissions by identity, network or "world"."""
+def _index(acl: tuple[Acl, ...]) -> _Index:
     known = _indexes.get(id(acl))
     if known is not None:
         return known[1]
-    index: dict[object, int] = {}
+    index: _Index = {}
     for perms, scheme, name in acl:
-        key = (
-            scheme if scheme == "world" else network_of(name) if scheme == "ip" else (scheme, name)
-        )
-        index[key] = index.get(key, 0) | perms
+        by_id = index.get(scheme)
+        if by_id is None:
+            by_id = index[scheme] = {}
+        key = None if scheme == "world" else network_of(name) if scheme == "ip" else name
+        by_id[key] = by_id.get(key, 0) | perms
     if len(_indexes) >= _LARGE_KEPT:
         _indexes.clear()
     _indexes[id(acl)] = acl, index

@@ -11,13 +11,14 @@ without a session have session = generation = seq = 0. Null data is encoded as N
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Any, Final
 
 import msgpack
 
 from coord.model import requests
 from coord.model.acl import Identity
+from coord.model.copying import joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.limits import COMMAND_BYTES_MAX, WRITE_PART_BYTES
 from coord.model.null_data import NULL_DATA
@@ -40,6 +41,13 @@ COUNT_SUBTREE: Final = 320
 
 KIND_OF: Final = requests.KIND_OF
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
+ENCODED_AT_ONCE: Final = 4_000
+"""Operations of a transaction in one step: about 3 ms."""
+_COPIED_BYTES_MAX: Final = 65_535
+"""A longer value has the header ``_BIN32``."""
+_BIN32: Final = struct.Struct(">BI")
+_BIN32_TYPE: Final = 0xC6
+_array_head: Final[Callable[[int], bytes]] = msgpack.Packer(autoreset=True).pack_array_header
 
 
 def encode_write(
@@ -59,6 +67,51 @@ def encode_write(
     elif arguments[1] is NULL_DATA:
         arguments = _fields(request)
     return _pack((kind, session, generation, seq, acked, who, *arguments))
+
+
+def encode_in_steps(
+    request: requests.Write,
+    session: int,
+    generation: int,
+    seq: int,
+    acked: int,
+    who: tuple[Identity, ...] | None,
+) -> Generator[None, None, bytes]:
+    """``encode_write`` for a long write."""
+    head = (KIND_OF[type(request)], session, generation, seq, acked, who)
+    pieces: list[bytes] = []
+    if isinstance(request, requests.Multi):
+        operations = request.operations
+        pieces += (_array_head(len(head) + 1), _pack(head)[1:], _array_head(len(operations)))
+        for at in range(0, len(operations), ENCODED_AT_ONCE):
+            pieces += _operation_pieces(operations[at : at + ENCODED_AT_ONCE])
+            yield
+    else:
+        pieces += _pieces((*head, *_fields(request)))
+    return (yield from joined_in_steps(pieces))
+
+
+def _operation_pieces(operations: tuple[Any, ...]) -> list[bytes]:
+    rows: list[Any] = [(KIND_OF[type(op)], *_fields(op)) for op in operations]
+    if any([_is_large(row[2]) for row in rows]):  # noqa: C419
+        return [piece for row in rows for piece in _pieces(row)]
+    return [_pack(rows)[len(_array_head(len(rows))) :]]
+
+
+def _is_large(field: object) -> bool:
+    return isinstance(field, bytes) and len(field) > _COPIED_BYTES_MAX
+
+
+def _pieces(fields: tuple[Any, ...]) -> list[bytes]:
+    if not any([_is_large(field) for field in fields]):  # noqa: C419
+        return [_pack(fields)]
+    pieces = [_array_head(len(fields))]
+    for field in fields:
+        if _is_large(field):
+            pieces += (_BIN32.pack(_BIN32_TYPE, len(field)), field)
+        else:
+            pieces.append(_pack(field))
+    return pieces
 
 
 def _fields(operation: Any) -> Any:

@@ -111,6 +111,10 @@ class Codec(Protocol):
         """Success."""
         ...
 
+    def value_reply(self, xid: int, revision: int, body: tuple[Any, ...]) -> tuple[bytes, ...]:
+        """``reply`` to a get, in pieces, so that a large value is not copied."""
+        ...
+
     def error(
         self,
         xid: int,

@@ -44,6 +44,7 @@ class ClientConnection(asyncio.Protocol):
         "_longest",
         "_newcomers",
         "_on_closed",
+        "_partial",
         "_request_bytes_max",
         "_serves_zookeeper",
         "_timer",
@@ -73,6 +74,8 @@ class ClientConnection(asyncio.Protocol):
         self._codec: NativeCodec | ZooKeeperCodec | None = None
         self._head = b""
         self._address = ""
+        self._partial = 0
+        """Bytes received since the last complete request."""
         self._unsent = 0
         """An upper bound for the bytes in the transport's buffer, as of the last write."""
         self._longest = 0
@@ -107,8 +110,10 @@ class ClientConnection(asyncio.Protocol):
         if items:
             self._gateway.receive(conn, items)
             if conn.waiting:
-                conn.weigh(len(data))
+                conn.weigh(self._partial + len(data))
+            self._partial = 0
         else:
+            self._partial += len(data)
             self._input_waits()
 
     def _input_waits(self) -> None:
@@ -190,7 +195,7 @@ class ClientConnection(asyncio.Protocol):
                 pass
             case Front.NATIVE:
                 self._newcomers.discard(self)
-                self._open(NativeCodec())
+                self._open(self._native_codec())
             case Front.ZOOKEEPER if self._serves_zookeeper:
                 self._open(self._zookeeper_codec())
             case Front.WORD:
@@ -204,6 +209,9 @@ class ClientConnection(asyncio.Protocol):
         """Answer in plaintext, from which a TLS client can tell what is wrong."""
         self.write(TLS_NOT_ENABLED)
         self.close()
+
+    def _native_codec(self) -> NativeCodec:
+        return NativeCodec()
 
     def _zookeeper_codec(self) -> ZooKeeperCodec:
         return ZooKeeperCodec(self._request_bytes_max)

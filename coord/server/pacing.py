@@ -19,6 +19,7 @@ from coord.model.limits import (
 from coord.model.types import NO_SESSION
 from coord.node.gateway.time_slices import describe
 from coord.node.time_slices import CROWD_RESERVE_WORK, INLINE_WORK, RENEWAL_WORK, TimeSlices
+from coord.protocol.native.server import NativeCodec
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.buffers import UNCOUNTED_BYTES, Buffers
 from coord.server.connection import ClientConnection, Words
@@ -118,11 +119,14 @@ class PacedConnection(ClientConnection):
             self._hold(rest)
             slices.defer(self._feed_rest, self._describe)
 
+    def _native_codec(self) -> NativeCodec:
+        return NativeCodec(in_slices=True)
+
     def _zookeeper_codec(self) -> ZooKeeperCodec:
         return ZooKeeperCodec(self._request_bytes_max, in_slices=True)
 
     def _is_decoding(self) -> bool:
-        """Whether a long multi has arrived and is decoded only in part."""
+        """Whether a long request has arrived and is decoded only in part."""
         codec = self._codec
         return codec is not None and codec.is_busy and self._is_open()
 
@@ -162,7 +166,10 @@ class PacedConnection(ClientConnection):
             received = -1 if conn is None else conn.traffic.received
             ClientConnection.data_received(self, piece)
             self._undecoded += len(piece)
-            if conn is not None and conn.traffic.received == received:
+            if self._is_decoding():
+                slices.charge(INLINE_WORK)
+                self._undecoded = 0
+            elif conn is not None and conn.traffic.received == received:
                 slices.charge(len(piece) >> 10)
             else:
                 slices.charge(READ_WORK + min(self._undecoded >> 2, INLINE_WORK))

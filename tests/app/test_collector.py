@@ -35,3 +35,16 @@ def test_a_small_oldest_generation_is_collected_at_every_check(monkeypatch):
     policy.check()
 
     assert collected == [collector.CHEAP_OBJECTS_MAX]
+
+
+def test_the_youngest_generation_stays_small_while_old_objects_are_replaced():
+    """Python's own count stays at zero then. With 10,000 reconnects, a collection took 25 ms."""
+    objects = [[] for _ in range(2 * collector.THRESHOLDS[0])]
+    collector.gc.collect(1)
+    for at in range(len(objects)):
+        objects[at] = []
+    assert len(collector.gc.get_objects(0)) > collector.THRESHOLDS[0]
+
+    collector.Collector(lambda _delay_s, _check: None).check_young()
+
+    assert len(collector.gc.get_objects(0)) < collector.THRESHOLDS[0]

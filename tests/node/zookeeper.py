@@ -82,6 +82,8 @@ class ZooLink:
         self._rest += data
         while len(self._rest) >= 4:
             end = 4 + int.from_bytes(self._rest[:4], "big")
+            if end > len(self._rest):
+                break
             payload, self._rest = self._rest[4:end], self._rest[end:]
             self._take(jute.Reader(payload))
 

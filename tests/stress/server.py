@@ -52,11 +52,11 @@ class Probe:
 
     def _look(self):
         cpu_ms = 1_000 * (time.thread_time() - self._cpu_s)
+        samples, self._samples = self._samples, Counter()  # A signal can add one at any time.
         if cpu_ms >= RECORDED_MS:
-            line = [time.monotonic(), cpu_ms, self._samples.most_common(6)]
+            line = [time.monotonic(), cpu_ms, samples.most_common(6)]
             with self._file.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(line) + "\n")
-        self._samples.clear()
         self._cpu_s = time.thread_time()
         asyncio.get_running_loop().call_later(INTERVAL_S, self._look)
 

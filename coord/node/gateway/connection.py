@@ -76,13 +76,17 @@ class Waiting(NamedTuple):
 
 _NOTHING: Final[deque[Any]] = deque(maxlen=0)
 """An empty deque takes 760 bytes: idle connections share one that cannot be filled."""
+_WEIGHED_ITEMS_MAX: Final = 2_000
+"""A longer transaction or ACL counts as the limit, because weighing it would take too long."""
 
 
 def _bytes_of(value: Any) -> int:
     """About what a request, or a part of one, takes."""
     if isinstance(value, str | bytes):
         return len(value)
-    return sum(map(_bytes_of, value)) if isinstance(value, tuple) else 8
+    if not isinstance(value, tuple):
+        return 8
+    return sum(map(_bytes_of, value)) if len(value) <= _WEIGHED_ITEMS_MAX else WAITING_BYTES_MAX
 
 
 class Connection:

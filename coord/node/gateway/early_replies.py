@@ -196,7 +196,7 @@ class EarlyReplies:
         self.lookahead = lookahead = Lookahead(self._store.machine, self._store.tree)
         self._ahead_reads = reads = ReadServer(lookahead.reader, self._registry, self._clock)
         reads.slices, reads.limit_hits = self._reads.slices, self._reads.limit_hits
-        reads.list_in_turns = _put_back
+        reads.serve_in_turns = _put_back
         self._reads.hold = self._hold
         self._round = 0
         return lookahead

@@ -21,7 +21,6 @@ from coord.model.errors import (
     NotReadyError,
     SequenceGapError,
 )
-from coord.model.inheritance import with_inherited_acl
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
     CONNECTION_REQUESTS_MAX,
@@ -35,7 +34,6 @@ from coord.model.types import NO_SESSION, ReadLevel
 from coord.node.core.lock_paths import keep_lock_path
 from coord.node.gateway import read_only
 from coord.node.gateway.admission import Admission, result_bytes
-from coord.node.gateway.auth import with_acls_resolved
 from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
@@ -45,6 +43,7 @@ from coord.node.gateway.part_sender import PartSender
 from coord.node.gateway.quota_counts import QuotaCounts
 from coord.node.gateway.quota_writes import QuotaWrite, affects_quota, authorize
 from coord.node.gateway.repeats import answer_to, result_frame
+from coord.node.gateway.write_encoding import LongWrite, WriteEncoder, is_long
 from coord.node.gateway.write_limits import WriteLimits
 
 if TYPE_CHECKING:
@@ -78,8 +77,6 @@ LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
 _AHEAD: Final = int(Pause.AHEAD)
 _BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS) | _AHEAD
-_BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
-"""Carry no ACL."""
 _DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})
 """What comes after them depends on them."""
 
@@ -125,6 +122,7 @@ class Gateway(Dispatcher):
         self.traffic = traffic
         self._store = store
         self._limits = WriteLimits(store, traffic.limits, ephemerals_max, multi_bytes_max)
+        self._encoder = WriteEncoder(self._limits, reads, turns)
         reads.limit_hits = traffic.limits
         self._reads = reads
         self._rounds = rounds
@@ -144,6 +142,7 @@ class Gateway(Dispatcher):
             rq.Admin: self._call_admin,
             rq.Connect: self._connect,
             QuotaWrite: self._check_quota_write,
+            LongWrite: self._encoder.start,
         }
         """What neither reads one node nor writes."""
         for service in (streams, *services, logins):
@@ -169,6 +168,7 @@ class Gateway(Dispatcher):
         self.admission.forget(conn)
         if conn.waiting and conn.phase is Phase.ATTACHED and not conn.is_logging_in:
             self._hand_on(conn)
+        self._encoder.ready.pop(conn, None)
         self.logins.lost(conn)
         if self.audit is not None:
             self.audit.lost(conn)
@@ -190,6 +190,7 @@ class Gateway(Dispatcher):
         for xid, request, seq, acked, _ in waiting:
             if type(request) in WRITES:
                 self._write(conn, xid, request, seq, acked)
+                self._parts.finish(conn)
             if conn.waiting or type(request) in _DECIDES:
                 break
         self._forwarder.wake()
@@ -499,9 +500,13 @@ class Gateway(Dispatcher):
         if conn.needs_login and type(request) is not rq.Close:
             self._answer_in_order(conn, xid, NoAuthError(LOGIN_REQUIRED))
             return
-        if not is_checked and (affects_quota(request) or self.early.must_wait(conn, request)):
-            self._defer_quota_write(conn, xid, QuotaWrite(request, seq, acked))
-            return
+        if not is_checked and not (self._encoder.ready and self._encoder.has(conn, request)):
+            if affects_quota(request) or self.early.must_wait(conn, request):
+                self._defer_quota_write(conn, xid, QuotaWrite(request, seq, acked))
+                return
+            if is_long(request) and conn in self.connections:
+                self._defer_long_write(conn, xid, LongWrite(request, seq, acked))
+                return
         conn.acked = max(conn.acked, acked)
         refusal = self.admission.refusal(conn, request, seq)
         if refusal is not None:
@@ -511,16 +516,8 @@ class Gateway(Dispatcher):
         if kind is rq.Close:
             command = commands.close_session(conn.session, conn.generation, seq, acked)
         else:
-            request = self._limits.checked(conn, request)
+            request, command = self._encoder.encode(conn, request, seq, acked)
             kind = type(request)
-            if kind not in _BARE_WRITES:
-                if not conn.is_zookeeper:
-                    request = with_inherited_acl(request, self._reads.reader, conn.identities_here)
-                request = with_acls_resolved(request, conn)
-            command = commands.encode_write(
-                request, conn.session, conn.generation, seq, acked, conn.identities
-            )
-            command = self._limits.with_setting(command) if kind is rq.Multi else command
             if len(command) > COMMAND_BYTES_MAX:
                 refusal = self._limits.size_refusal(request, len(command))
                 if refusal is not None:
@@ -541,6 +538,13 @@ class Gateway(Dispatcher):
             conn.prerequisites[seq] = prerequisites
             self._forwarder.commands.extend(prerequisites)
 
+    def _defer_long_write(self, conn: Connection, xid: int, write: LongWrite) -> None:
+        conn.wait_first(Waiting(xid, write.request, write.seq, write.acked, 0))
+        if conn.in_flight or conn.pause_reasons:
+            conn.wait_first(Waiting(xid, write, 0, 0, 0))
+        else:
+            self._encoder.start(conn, xid, write)
+
     def _defer_quota_write(self, conn: Connection, xid: int, write: QuotaWrite) -> None:
         self.waiting_reads[conn] = None
         conn.wait_first(Waiting(xid, write, 0, 0, self._rounds.join()))
@@ -549,7 +553,8 @@ class Gateway(Dispatcher):
     def _check_quota_write(self, conn: Connection, xid: int, write: QuotaWrite) -> None:
         if self._quota_counts.holds(conn, xid, write):
             return
-        steps = authorize(lambda: self._reads.reader, write.request, conn.identities_here)
+        checks = authorize(lambda: self._reads.reader, write.request, conn.identities_here)
+        steps = self._encoder.after(checks, conn, write.seq, write.acked)
 
         def step() -> bool:
             request = next(steps)
@@ -574,6 +579,7 @@ class Gateway(Dispatcher):
             conn.wait_first(Waiting(xid, request, conn.next_seq, conn.acked, 0))
             self.admission.line_up(conn)
         else:
+            self._encoder.ready.pop(conn, None)
             self._answer_in_order(conn, xid, refusal)
 
     def _out_of_order(self, conn: Connection, xid: int, seq: int) -> None:
@@ -730,6 +736,16 @@ class Gateway(Dispatcher):
             self._outboxes.put(conn, frame)
             if len(frame) > LARGE_FRAME_BYTES:
                 self.flush()
+
+    def send_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
+        """Send a frame with a large value. It is copied only if it must wait behind events."""
+        self.flush()
+        if self._delivery.revision_of(conn) is not None:
+            self.send(conn, b"".join(pieces))
+        elif conn.phase is not Phase.CLOSED:
+            self._outboxes.write(conn, [pieces[0]])
+            for piece in pieces[1:]:
+                conn.link.write(piece)
 
     def _resume(self, conn: Connection) -> None:
         if not conn.paused or conn.pause_reasons & ~_AHEAD:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from typing import Final
 
 from coord.model.acl import OPEN, PERSONAL, PROOF, SCOPE, SUPER, Acl, Identity
@@ -19,6 +19,7 @@ from coord.model.networks import is_network
 
 USER_BYTES_MAX: Final = 512
 """A proven identity travels with every write of its connection."""
+ACL_ENTRIES_AT_ONCE: Final = 2_000
 
 
 def digest_of(credential: str) -> str:
@@ -54,12 +55,27 @@ def resolve_acl(
 
     Returns a text, the reason, if it is not valid: what ``Create.acl`` carries to its refusal.
     """
+    steps = resolve_acl_in_steps(acl, identities, is_zookeeper=is_zookeeper)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            resolved: tuple[Acl, ...] | str = end.value
+            return resolved
+
+
+def resolve_acl_in_steps(
+    acl: tuple[Acl, ...], identities: Sequence[Identity], *, is_zookeeper: bool
+) -> Generator[None, None, tuple[Acl, ...] | str]:
+    """``resolve_acl``, with a pause after every ACL_ENTRIES_AT_ONCE entries."""
     if acl == OPEN:
         return OPEN
     if not acl:
         return "an ACL must have at least one entry"
     kept: list[Acl] = []
-    for entry in dict.fromkeys(acl):
+    for number, entry in enumerate(dict.fromkeys(acl), 1):
+        if not number % ACL_ENTRIES_AT_ONCE:
+            yield
         if entry.scheme == "auth":
             proven = [one for one in identities if one[0] in PERSONAL]
             if not proven:

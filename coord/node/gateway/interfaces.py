@@ -30,6 +30,10 @@ class Responder(ABC):
         """Queue a frame."""
 
     @abstractmethod
+    def send_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
+        """Send a frame with a large value. It is copied only if it must wait behind events."""
+
+    @abstractmethod
     def answer_ping(self, conn: Connection, xid: int) -> None:
         """Reply to a heartbeat, ahead of undelivered events."""
 

@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 from coord.model.events import ChangeKind
 from coord.model.limits import MIB
 from coord.model.znode import Stat
+from coord.protocol.native.server import packed_items
 from coord.protocol.zookeeper.jute import INT, packed_string
 from coord.store.query.reader import check_count
 from coord.store.tables.schema import listing_order
@@ -43,13 +44,14 @@ _DELETED: Final = int(ChangeKind.DELETED)
 
 
 class _Chunk:
-    """Consecutive names, also in ZooKeeper's encoding, which is too slow to do per reply."""
+    """Consecutive names, also in both protocols' encodings, which are too slow to do per reply."""
 
-    __slots__ = ("names", "packed")
+    __slots__ = ("names", "native", "packed")
 
     def __init__(self, names: list[str]) -> None:
         self.names = names
         self.packed = bytearray().join(map(packed_string, names))
+        self.native = packed_items(names)
 
     def offset(self, at: int) -> int:
         return INT.size * at + len("".join(self.names[:at]).encode())
@@ -80,7 +82,7 @@ class Listing:
     @property
     def size(self) -> int:
         """About the memory that it takes."""
-        return 2 * self.wire_bytes + _STR_BYTES * self.count
+        return 3 * self.wire_bytes + _STR_BYTES * self.count
 
     def is_of(self, stat: bytes) -> bool:
         """Whether it lists the znode with this packed Stat."""
@@ -109,10 +111,8 @@ class Listing:
         return NAME_WORK * (LISTED_AT_ONCE if more else len(names) + 5)
 
     def names(self, limit: int) -> list[str]:
-        """The first ``limit`` names, fewer if they are long; or with 0 all."""
+        """The first ``limit`` names, fewer if they are long."""
         names = chain.from_iterable(chunk.names for chunk in self._chunks)
-        if not limit:
-            return list(names)
         page = list(islice(names, limit))
         if self.wire_bytes > PAGE_BYTES_MAX:
             sizes = list(accumulate(len(name.encode()) for name in page))
@@ -122,6 +122,10 @@ class Listing:
     def packed(self) -> bytes:
         """All names as a vector of ZooKeeper's protocol."""
         return b"".join([INT.pack(self.count), *(chunk.packed for chunk in self._chunks)])
+
+    def native(self) -> list[bytes]:
+        """All names as the items of an array of the native protocol."""
+        return [chunk.native for chunk in self._chunks]
 
     def update(self, name: str, change: Change) -> None:
         """A child was created or deleted."""
@@ -143,6 +147,7 @@ class Listing:
         else:
             assert chunk.names[at] == name, "a deleted child was listed"
             del chunk.names[at], chunk.packed[offset : offset + len(packed)]
+        chunk.native = packed_items(chunk.names)
         sign = 1 if change.kind == _CREATED else -1
         self.count += sign
         self.wire_bytes += sign * len(packed)

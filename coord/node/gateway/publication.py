@@ -14,7 +14,7 @@ from coord.watch.matching import in_order
 from coord.watch.notify import Encodings, pushes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from coord.model.acl import Acl
     from coord.model.events import Change, WatchEvent
@@ -53,7 +53,7 @@ class Publication:
         self._access = HistoryAccess(reader())
         self._parent_acls: dict[str, tuple[Acl, ...]] = {}
         self._values = _OldValues(batch.unread, reader, slices)
-        self._encodings = Encodings(self._values.added, push_in_pieces)
+        self._encodings = Encodings(self._values.added, push_in_pieces, self._values.preload)
         self._one_shots: tuple[dict[int, bytes], dict[int, bytes]] = ({}, {})
         """By position, for each protocol."""
 
@@ -139,6 +139,8 @@ class _OldValues:
         self._slices = slices
         self._last = (b"", b"")
         """The key and value that were read last: a crowd needs the same one."""
+        self._loading: dict[bytes, Generator[None, None, bytes]] = {}
+        """By key. Every stream that needs the value advances the same read."""
         self._keys = keys
         self._reader = reader
         self._kept: dict[bytes, bytes] = {}
@@ -150,16 +152,37 @@ class _OldValues:
             self._kept[key] = self._reader().flushed_blob(key)
             self._room -= len(self._kept[key])
 
+    def preload(self, event: WatchEvent) -> Iterator[None]:
+        key = self._key(event)
+        if key is None or key == self._last[0] or key in self._kept:
+            return
+        steps = self._loading.get(key)
+        if steps is None:
+            steps = self._loading[key] = self._reader_for(event).blob_in_steps(key)
+        while self._loading.get(key) is steps:
+            try:
+                next(steps)
+            except StopIteration as end:
+                del self._loading[key]
+                self._last = (key, end.value)
+                self._slices.left -= len(end.value) >> 9
+            else:
+                self._slices.left = 0
+                yield
+
+    def _reader_for(self, event: WatchEvent) -> TreeReader:
+        reader = self._reader()
+        if event.revision <= reader.floor:
+            raise CompactedError(f"history starts after revision {reader.floor}")
+        return reader
+
     def added(self, event: WatchEvent) -> WatchEvent:
         key = self._key(event)
         if key is None:
             return event
         value = self._last[1] if self._last[0] == key else self._kept.get(key)
         if value is None:
-            reader = self._reader()
-            if event.revision <= reader.floor:
-                raise CompactedError(f"history starts after revision {reader.floor}")
-            value = reader.blob(key)
+            value = self._reader_for(event).blob(key)
             self._last = (key, value)
             self._slices.left -= len(value) >> 9
         return event._replace(change=event.change._replace(prev_data=value))

@@ -1,10 +1,11 @@
-"""Serves ephemeral lists, descendant counts, long child lists and whoAmI.
+"""Serves ephemeral lists, descendant counts, long child lists, large values and whoAmI.
 
 Long requests run in time slices.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
@@ -15,14 +16,17 @@ from coord.model.errors import (
     StorageError,
     TooLargeError,
 )
+from coord.node.gateway.connection import Pause, Phase
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import page_size
 from coord.node.gateway.time_slices import Found
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
+from coord.protocol.native.server import PackedArray
+from coord.protocol.zookeeper.jute import INT, packed_string
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
@@ -52,7 +56,9 @@ class Questions:
         self._reads = reads
         self._turns = turns
         self._listings = turns.listings
-        reads.list_in_turns = self._list
+        self._large_gets: deque[tuple[Connection, int, rq.Get]] = deque()
+        """They are served one after another, so that only one large value is in memory."""
+        reads.serve_in_turns = self._read
         reads.slices, reads.postpone = turns.slices, turns.postpone
 
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
@@ -92,19 +98,63 @@ class Questions:
                 self._turns.found[conn] = found
                 page, cursor = self._reads.reader.owned_page(conn.session, cursor, OWNED_AT_ONCE)
                 found.paths.update(
-                    {it: None for it in sorted(page) if it.startswith(request.prefix)}
+                    {it: packed_string(it) for it in sorted(page) if it.startswith(request.prefix)}
                 )
                 self._turns.slices.charge(2 * len(page))
                 is_read = not cursor
                 if cursor or len(found.paths) > OWNED_AT_ONCE:
                     return None
             self._turns.slices.charge(len(found.paths))
-            return (sorted(found.paths),)
+            if not conn.is_zookeeper:
+                return (sorted(found.paths),)
+            packed = bytearray(INT.pack(len(found.paths)))
+            for path in sorted(found.paths):
+                packed += found.paths[path]
+            return (bytes(packed),)
 
         return read_on
 
-    def _list(self, conn: Connection, xid: int, request: rq.Children) -> None:
-        self._in_turns(conn, xid, request, self._listing())
+    def _read(self, conn: Connection, xid: int, request: Any) -> None:
+        if type(request) is rq.Children:
+            self._in_turns(conn, xid, request, self._listing())
+            return
+        conn.pause(Pause.TIME_SLICES)
+        if not self._large_gets:
+            steps = self._serve_large_gets()
+            self._turns.slices.add(lambda: next(steps, True) is True, lambda: {"request": "Get"})
+        self._large_gets.append((conn, xid, request))
+
+    def _serve_large_gets(self) -> Iterator[None]:
+        """Loads each value in steps, and then serves the request from the current tree."""
+        loaded = (b"", b"")
+        while self._large_gets:
+            conn, xid, request = self._large_gets[0]
+            if conn.phase is not Phase.CLOSED:
+                key = self._reads.reader.large_blob_key(request.path)
+                if key and key != loaded[0]:
+                    value = yield from self._reads.reader.blob_in_steps(key)
+                    loaded = (key, value)
+            if conn.phase is not Phase.CLOSED:
+                self._get(conn, xid, request, loaded)
+            yield  # The connection's next request can be large too.
+            self.gateway.release(conn, Pause.TIME_SLICES)
+            self._large_gets.popleft()
+
+    def _get(
+        self, conn: Connection, xid: int, request: rq.Get, loaded: tuple[bytes, bytes]
+    ) -> None:
+        reader = self._reads.reader
+        reader.loaded = loaded
+        try:
+            body = self._reads.get(conn, request, False)
+        except StorageError:
+            raise
+        except CoordError as error:
+            self.gateway.refuse(conn, xid, error)
+        else:
+            self.gateway.send_pieces(conn, conn.codec.value_reply(xid, reader.revision, body))
+        finally:
+            reader.loaded = (b"", b"")
 
     def _listing(self) -> _Answer:
         """Reads one slice each time it is called."""
@@ -135,13 +185,16 @@ class Questions:
         self, conn: Connection, request: rq.Children, listing: Listing, stat: bytes
     ) -> tuple[Any, ...]:
         limit = page_size(request)
-        names: list[str] | bytes
+        names: Any
         if conn.is_zookeeper:
             names, count = listing.packed(), limit
             self._turns.slices.charge(len(names) >> 9)
+        elif not limit:
+            names, count = PackedArray(listing.count, listing.native()), 0
+            self._turns.slices.charge(listing.wire_bytes >> 9)
         else:
             names = listing.names(limit)
-            count = len(names) if limit else 0
+            count = len(names)
             self._turns.slices.charge(len(names) >> 3)
         return self._reads.listed(conn, request, names, stat, more=0 < count < listing.count)
 

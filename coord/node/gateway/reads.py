@@ -132,8 +132,8 @@ class ReadServer:
     def __init__(self, reader: TreeReader, watches: WatchRegistry, clock: Clock) -> None:
         self.reader = reader
         self.pages = Pages(clock)
-        self.list_in_turns: Callable[[Connection, int, rq.Children], None]
-        """Answers for a large directory, in a while."""
+        self.serve_in_turns: Callable[[Connection, int, Any], None]
+        """Answers for a large directory or value, in a while."""
         self.slices: TimeSlices
         self.limit_hits: LimitHits
         self.postpone: Callable[[Connection, int, Any], None]
@@ -174,7 +174,7 @@ class ReadServer:
         kind = type(request)
         try:
             if kind is rq.Get:
-                body = self._get(conn, request)
+                body = self.get(conn, request, True)
             elif kind is rq.Children:
                 body = self._list_at_once(conn, request)
             else:
@@ -185,7 +185,7 @@ class ReadServer:
             self.limit_hits.refused(conn, error)
             return conn.codec.error(xid, self.reader.revision, error)
         if not body:
-            self.list_in_turns(conn, xid, request)
+            self.serve_in_turns(conn, xid, request)
             return None
         return conn.codec.reply(xid, self.reader.revision, body)
 
@@ -211,14 +211,17 @@ class ReadServer:
         names = listing.packed if conn.is_zookeeper else list(listing.names)
         return names, stat, False, reader.revision
 
-    def _get(self, conn: Connection, request: rq.Get) -> tuple[Any, ...]:
+    def get(self, conn: Connection, request: rq.Get, skips_large: bool) -> tuple[Any, ...]:
+        """The body of a get's reply; empty for a skipped large value. Raises CoordError."""
         path, watch, _ = request
         reader = self.reader
-        found = reader.get(path)
+        found = reader.get(path, skips_large)
         if found is None:
             raise NoNodeError(f"znode {path} does not exist")
         if reader.is_restricted:
             self.check(conn, reader, path, READ)
+        if not found[1]:
+            return ()
         if watch:
             self._watches.add_once(conn, path, "data")
         self.slices.left -= len(found[0]) >> 10
@@ -262,7 +265,7 @@ class ReadServer:
         self,
         conn: Connection,
         request: rq.Children,
-        names: list[str] | bytes,
+        names: object,
         stat: bytes,
         *,
         more: bool,

@@ -141,6 +141,8 @@ class Subtree:
             self._work += ENTRY_WORK // 2
             found = self._reader.get(path)
             assert found is not None, "the znode was listed at this revision"
+            if self._reader.is_restricted:  # Its record contains the ACL, which can be long.
+                self._work += len(self._reader.record(path) or b"") >> 8
             self.entries[at] = (path, found[0], stat)
 
     def _enters(self, path: str) -> bool:

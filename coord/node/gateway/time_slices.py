@@ -22,7 +22,8 @@ class Found:
     """The znodes that a job has found so far, less those that were deleted between its slices."""
 
     def __init__(self) -> None:
-        self.paths: dict[str, None] = {}
+        self.paths: dict[str, bytes] = {}
+        """With each path in ZooKeeper's encoding."""
 
     def update(self, changes: list[Change]) -> None:
         """Take note of applied changes."""

@@ -9,7 +9,7 @@ Check a value's type before formatting it: formatting a deeply nested value rais
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from coord.model import requests
@@ -49,6 +49,8 @@ SCHEMES: Final = frozenset({"world", "auth", "digest", "ip", "sasl", "x509", "in
 """``auth`` stands for whatever the connection has proven; the gateway expands it."""
 SEQUENCE_SUFFIX_BYTES_MAX: Final = 11
 """Ten digits and, after the counter has wrapped, a sign."""
+ACL_ENTRIES_AT_ONCE: Final = 4_000
+_WITH_ACL: Final = (requests.CREATE, requests.SET_ACL)
 WATCH_MODES: Final = 3
 ADMIN_ARGUMENTS_MAX: Final = 16
 ARGUMENT_DEPTH_MAX: Final = 2
@@ -132,6 +134,8 @@ def _level(value: Any) -> int:
 def _acl(value: Any) -> tuple[Acl, ...]:
     if value is None or value == _OPEN_ON_WIRE:
         return OPEN
+    if type(value) is tuple:  # From ``decode_long_acls``: msgpack returns lists.
+        return value
     if type(value) is not list or not value:
         raise InvalidAclError("an ACL must be a non-empty list of [perms, scheme, id]")
     if len(value) > ACL_ENTRIES_MAX:
@@ -151,7 +155,7 @@ def _acl_entry(entry: Any) -> Acl:
         raise InvalidAclError(f"an ACL id must be a string of at most {ACL_ID_BYTES_MAX} bytes")
     if scheme == "world" and who != "anyone":
         raise InvalidAclError("ACL scheme world requires the id anyone")
-    return Acl(perms, scheme, who)
+    return tuple.__new__(Acl, entry)
 
 
 # --- operations that may stand inside a transaction ---------------------------------------------
@@ -437,6 +441,27 @@ OTHERS: Final[dict[int, Callable[[Arguments], requests.Request]]] = {
     requests.CONNECT: _connect,
     **{op: _admin(op) for op in ADMIN_OPERATIONS},
 }
+
+
+def decode_long_acls(fields: Arguments) -> Iterator[bool]:
+    """Replace the long ACLs in a write's frame by their decoded form. Yields True between steps.
+    It leaves an invalid one for ``decode_request`` to report."""
+    holders: list[tuple[Any, Any, int]] = [(fields[1], fields, 4)]
+    if fields[1] == requests.MULTI and type(fields[-1]) is list:
+        operations = fields[-1][:TXN_OPERATIONS_MAX]
+        holders = [(it[0], it, 1) for it in operations if type(it) is list and it]
+    for op, holder, start in holders:
+        at = start + (2 if op == requests.CREATE else 1)
+        acl = holder[at] if op in _WITH_ACL and at < len(holder) else None
+        if type(acl) is list and ACL_ENTRIES_AT_ONCE < len(acl) <= ACL_ENTRIES_MAX:
+            entries: list[Acl] = []
+            for first in range(0, len(acl), ACL_ENTRIES_AT_ONCE):
+                try:
+                    entries += map(_acl_entry, acl[first : first + ACL_ENTRIES_AT_ONCE])
+                except InvalidAclError:
+                    return
+                yield True
+            holder[at] = tuple(entries)
 
 
 def decode_request(fields: Arguments) -> tuple[requests.Request, int, int]:

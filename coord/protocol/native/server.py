@@ -8,7 +8,7 @@ are decoded inline, other operations by ``requests``. The specification is
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, Final
 
 import msgpack
@@ -24,7 +24,7 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind, WatchEvent
 from coord.model.limits import ACL_ENTRIES_MAX, DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB
-from coord.model.requests import GET, SET, Get, Request, Set
+from coord.model.requests import CREATE, GET, MULTI, SET, SET_ACL, Get, Request, Set
 from coord.protocol.framing import (
     LENGTH,
     LENGTH_BYTES,
@@ -37,6 +37,7 @@ from coord.protocol.native.requests import (
     LEVEL_MAX,
     SEQ_MAX,
     XID_MAX,
+    decode_long_acls,
     decode_request,
 )
 from coord.protocol.sniff import HELLO, HELLO_BYTES, VERSION
@@ -54,10 +55,13 @@ _SIX: Final = b"\x96"
 _FIVE: Final = b"\x95"
 _ONE: Final = b"\x91"
 _BIN32: Final = b"\xc6"
+_LISTING_FIELDS: Final = 4
 LARGE_VALUE_BYTES: Final = 256 * KIB
 
 _SMALL_FRAME_BYTES: Final = 4 * KIB
 assert _SMALL_FRAME_BYTES <= DATA_BYTES_MAX
+_SLICED_BYTES: Final = 64 * KIB
+_WITH_ACLS: Final = (CREATE, SET_ACL, MULTI)
 _ARRAY_ITEMS_MAX: Final = 2 * ACL_ENTRIES_MAX
 """An ACL that is too long gets an error reply instead of a closed connection."""
 _MAP_ITEMS_MAX: Final = 1_024
@@ -67,6 +71,7 @@ Decoded = tuple[int, Request | CoordError, int, int]
 
 _unpack: Final = msgpack.unpackb
 _pack: Final = msgpack.Packer(autoreset=True).pack
+_array_head: Final = msgpack.Packer(autoreset=True).pack_array_header
 _length_at: Final = LENGTH.unpack_from
 _new: Final = tuple.__new__
 _KNOWN_PATHS_MAX: Final = 65_536
@@ -82,21 +87,44 @@ def _framed(payload: bytes) -> bytes:
     return (_LENGTHS[size] if size < len(_LENGTHS) else LENGTH.pack(size)) + payload
 
 
+class PackedArray:
+    """The first field of a reply, already encoded: ``pieces`` come from ``packed_items``."""
+
+    __slots__ = ("count", "pieces")
+
+    def __init__(self, count: int, pieces: list[bytes]) -> None:
+        self.count = count
+        self.pieces = pieces
+
+
+def packed_items(items: list[str]) -> bytes:
+    """Consecutive items of an array."""
+    packed: bytes = _pack(items)
+    return packed[len(_array_head(len(items))) :]
+
+
 class NativeCodec:
     """One connection's codec. Not shared; holds only bytes that are not yet a frame.
 
+    With ``in_slices``, a long frame that can hold ACLs is decoded over several calls of ``feed``,
+    which the caller must repeat while ``is_busy``.
+
     Invariants:
-      * ``len(_rest) < _needed`` between calls, once the hello is read: bytes trickling in are
-        copied once per frame.
+      * Unless busy, ``len(_rest) < _needed`` between calls, once the hello is read: bytes trickling
+        in are copied once per frame.
       * ``_last_xid`` is the greatest xid seen; xids only grow, so a reply names one request.
     """
 
-    __slots__ = ("_last_xid", "_needed", "_rest", "is_busy")
+    __slots__ = ("_in_slices", "_last_xid", "_needed", "_rest", "_steps", "_unpacked", "is_busy")
     is_zookeeper: ClassVar[bool] = False
 
-    def __init__(self) -> None:
+    def __init__(self, *, in_slices: bool = False) -> None:
         self.is_busy = False
-        """A frame is always decoded in one step."""
+        """Whether ``feed`` has work left without further input."""
+        self._in_slices = in_slices
+        self._unpacked: list[Any] = []
+        """The fields of the frame that keeps it busy."""
+        self._steps: Iterator[bool] | None = None
         self._rest = bytearray()
         self._needed = LENGTH_BYTES
         self._last_xid = -1
@@ -116,6 +144,8 @@ class NativeCodec:
         """
         if self._last_xid < 0:
             return self._hello(data)
+        if self.is_busy:
+            return self._finish(data)
         if self._rest:
             self._rest += data
             if len(self._rest) < self._needed:
@@ -123,6 +153,18 @@ class NativeCodec:
             data = bytes(self._rest)
             self._rest.clear()
         return self._frames(data, 0)
+
+    def _finish(self, data: bytes) -> list[Decoded]:
+        """Check the unpacked frame. Later frames wait for the next call."""
+        self._rest += data
+        if self._steps is not None and next(self._steps, False):
+            return []
+        fields, self._unpacked, self._steps = self._unpacked, [], None
+        if fields:
+            self.is_busy = bool(self._rest)
+            return [_decode(fields[0], fields[1], fields)]
+        self.is_busy = False
+        return self.feed(b"")
 
     def _hello(self, data: bytes) -> list[Decoded]:
         """The connection's first bytes, judged as early as they can be."""
@@ -192,12 +234,15 @@ class NativeCodec:
                 ):
                     append((xid, _new(Get, (path, watch, level)), 0, 0))
                     continue
+            elif length > _SLICED_BYTES and self._in_slices and op in _WITH_ACLS:
+                self._unpacked, self._steps, self.is_busy = fields, decode_long_acls(fields), True
+                break
             append(_decode(xid, op, fields))
         self._last_xid = last_xid
         self._needed = needed
         if at < end:
             self._rest += data[at:] if at else data
-        assert len(self._rest) < needed
+        assert len(self._rest) < needed or self.is_busy
         return decoded
 
     # --- what the server sends -------------------------------------------------------------------
@@ -215,15 +260,21 @@ class NativeCodec:
         A reply that no client would accept for its length becomes the refusal TooLarge.
         """
         if len(body) == 2 and type(body[0]) is bytes and len(body[0]) > LARGE_VALUE_BYTES:
-            return b"".join(_in_pieces(_FIVE, (xid, 0, revision, *body)))  # One copy, not three.
+            return b"".join(NativeCodec.value_reply(xid, revision, body))  # One copy, not three.
+        if len(body) == _LISTING_FIELDS and type(body[0]) is PackedArray:
+            return _listing_reply(xid, revision, body[0], body[1:])
         payload: bytes = _pack((xid, 0, revision, *body))
         size = len(payload)
         if size < len(_LENGTHS):
             return _LENGTHS[size] + payload
         if size > (REPLY_FRAME_BYTES_MAX if _has_value(body) else LISTING_FRAME_BYTES_MAX):
-            message = f"reply of {size} bytes is too large; request it in pages"
-            return NativeCodec.error(xid, revision, TooLargeError(message))
+            return _too_large(xid, revision, size)
         return LENGTH.pack(size) + payload
+
+    @staticmethod
+    def value_reply(xid: int, revision: int, body: tuple[Any, ...]) -> tuple[bytes, ...]:
+        """``reply`` to a get, in pieces."""
+        return _in_pieces(_FIVE, (xid, 0, revision, *body))
 
     @staticmethod
     def error(
@@ -280,6 +331,21 @@ class NativeCodec:
     def cancelled(watch_id: int, revision: int, error: CoordError) -> bytes:
         """Frame of a stream ended by the server: [−4, watch_id, revision, code, message]."""
         return _framed(_pack((CANCELLED, watch_id, revision, error.code, str(error))))
+
+
+def _listing_reply(xid: int, revision: int, names: PackedArray, rest: tuple[Any, ...]) -> bytes:
+    head = _array_head(3 + _LISTING_FIELDS) + _pack((xid, 0, revision))[1:]
+    pieces: list[bytes] = [head + _array_head(names.count), *names.pieces, _pack(rest)[1:]]
+    size = sum(map(len, pieces))
+    if size > LISTING_FRAME_BYTES_MAX:
+        return _too_large(xid, revision, size)
+    pieces.insert(0, LENGTH.pack(size))
+    return b"".join(pieces)
+
+
+def _too_large(xid: int, revision: int, size: int) -> bytes:
+    message = f"reply of {size} bytes is too large; request it in pages"
+    return NativeCodec.error(xid, revision, TooLargeError(message))
 
 
 def push_in_pieces(

@@ -67,6 +67,7 @@ PING_XID: Final = 0xFFFF_FFFE
 _NO_ZXID: Final = 0
 _GET: Final = rq.GET
 _SET: Final = rq.SET
+_CREATE: Final = rq.CREATE
 _NAMES: Final = int(Shape.NAMES)
 _MULTI: Final = int(Shape.MULTI)
 _PING: Final = int(Shape.PING)
@@ -196,30 +197,29 @@ def failed_multi(token: int, revision: int, codes: Sequence[int]) -> bytes:
 # --- results of a multi ---------------------------------------------------------------------------
 
 
-_RESULTS: Final[dict[int, Callable[[Body], bytes]]] = {
-    rq.CREATE: lambda body: packed_string(body[0]),
-    rq.DELETE: lambda _body: b"",
-    GET_CHILDREN: lambda body: packed_strings(body[0]),
-    rq.CHECK: lambda _body: b"",
-    CREATE2: _path_stat,
-}
-assert _RESULTS.keys() | {_GET, _SET} == _PLAIN_HEADS.keys()
-
-
 def _results(kinds: bytes, body: Body) -> list[bytes]:
+    """Each result is one part, unless it has a value: joining takes time for every part."""
     parts: list[bytes] = []
+    add = parts.append
     assert len(kinds) == len(body), "every operation has a result"
     for at, result in enumerate(body):
-        kind, code = kinds[at], result[0]
-        if code != OK:
-            refused = zookeeper_code(code)
-            parts.append(_FAILED.pack(_ERROR_KIND, False, refused, refused))
+        kind = kinds[at]
+        head = _PLAIN_HEADS[kind]
+        if result[0] != OK:
+            refused = zookeeper_code(result[0])
+            add(_FAILED.pack(_ERROR_KIND, False, refused, refused))
+        elif kind == _SET:
+            add(head + result[1])
+        elif kind == _CREATE:
+            add(head + packed_buffer(result[1].encode()))
         elif kind == _GET:
             data: bytes = result[1]
-            size = INT.pack(NULL if data is NULL_DATA else len(data))
-            parts += (_PLAIN_HEADS[kind], size, data, result[2])
+            parts += (head + INT.pack(NULL if data is NULL_DATA else len(data)), data, result[2])
+        elif kind == CREATE2:
+            add(head + packed_buffer(result[1].encode()) + result[2])
+        elif kind == GET_CHILDREN:
+            parts += (head, packed_strings(result[1]))
         else:
-            parts.append(_PLAIN_HEADS[kind])
-            parts.append(result[1] if kind == _SET else _RESULTS[kind](result[1:]))
-    parts.append(_END_OF_RESULTS)
+            add(head)
+    add(_END_OF_RESULTS)
     return parts

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar, Final
 
 from coord.model.acl import OPEN
+from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import (
     BY_CODE,
     AuthFailedError,
@@ -45,7 +46,7 @@ from coord.model.requests import (
 from coord.model.types import ReadLevel
 from coord.protocol.zookeeper.jute import HEADER_BYTES as REQUEST_HEADER_BYTES
 from coord.protocol.zookeeper.jute import INT, NULL, OPEN_ON_WIRE, Body, packed_string
-from coord.protocol.zookeeper.operations import CREATE2, GET_CHILDREN
+from coord.protocol.zookeeper.operations import CREATE2, CREATE_CONTAINER, CREATE_TTL, GET_CHILDREN
 from coord.protocol.zookeeper.replies import (
     DATA_TOKENS_END,
     HANDSHAKE,
@@ -108,6 +109,10 @@ _CLOSING: Final = frozenset({ConnectionLostError.zookeeper_code, SessionMovedErr
 _NO_SESSION: Final = frozenset({
     SessionExpiredError.zookeeper_code, AuthFailedError.zookeeper_code,
 })  # fmt: skip
+_WITH_VALUE: Final = frozenset({SET, CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL})
+"""Their records begin with a path and a value."""
+_STAND_IN: Final = memoryview(INT.pack(1) + b"x")
+"""Takes the place of a large value while the rest of its request is decoded."""
 _new: Final = tuple.__new__
 
 
@@ -119,8 +124,8 @@ class ZooKeeperCodec:
     and for clients that know nothing of it. ``is_read_only``: set by the node before it answers
     the handshake.
 
-    With ``in_slices``, a long multi is decoded over several calls of ``feed``, which the caller
-    must repeat while ``is_busy``.
+    With ``in_slices``, a long multi or a large value is decoded over several calls of ``feed``,
+    which the caller must repeat while ``is_busy``.
 
     Invariant: unless busy, ``len(_rest) < _needed`` between calls, so that bytes trickling in are
     copied once a frame.
@@ -129,8 +134,8 @@ class ZooKeeperCodec:
     __slots__ = (
         "_in_slices",
         "_is_greeted",
+        "_long",
         "_max",
-        "_multi",
         "_needed",
         "_rest",
         "is_busy",
@@ -141,7 +146,7 @@ class ZooKeeperCodec:
 
     def __init__(self, request_bytes_max: int = DATA_BYTES_MAX, *, in_slices: bool = False) -> None:
         self._in_slices = in_slices
-        self._multi: Iterator[Item | None] | None = None
+        self._long: Iterator[Item | None] | None = None
         self.is_busy = False
         """Whether ``feed`` has work left without further input."""
         self.read_only_allowed: bool | None = None
@@ -164,16 +169,20 @@ class ZooKeeperCodec:
         connection. Requests of the same read go with it, unanswered as the whole connection is.
         """
         decoded: list[Decoded] = []
-        if self._multi is not None:
-            item = next(self._multi)
+        if self._long is not None:
+            item = next(self._long)
             if item is None:
                 self._rest += data
                 return decoded
             decoded.append((*item, 0, 0))
-            self._multi, self._needed, self.is_busy = None, _LENGTH_BYTES, False
+            self._long, self._needed, self.is_busy = None, _LENGTH_BYTES, False
         if self._rest:
             self._rest += data
             if len(self._rest) < self._needed:
+                return decoded
+            if self._needed > COPIED_AT_ONCE and self._in_slices:
+                frame, self._rest = self._rest, self._rest[self._needed :]
+                self._long, self.is_busy = _decode_large(memoryview(frame)[: self._needed]), True
                 return decoded
             data = bytes(self._rest)
             self._rest.clear()
@@ -241,7 +250,7 @@ class ZooKeeperCodec:
             if length < REQUEST_HEADER_BYTES:
                 raise ProtocolError(f"a request of {length} bytes has no header")
             if length > _SLICED_BYTES and self._in_slices and operation in MULTIS:
-                self._multi = decode_in_slices(xid, operation, Body(data, start - _INT_BYTES, stop))
+                self._long = decode_in_slices(xid, operation, Body(data, start - _INT_BYTES, stop))
                 self.is_busy = True
                 self._rest += data[stop:]
                 return
@@ -298,6 +307,14 @@ class ZooKeeperCodec:
                 read_only=self.is_read_only,
             )
         return success(token, revision, body)
+
+    @staticmethod
+    def value_reply(token: int, revision: int, body: tuple[Any, ...]) -> tuple[bytes, ...]:
+        """``reply`` to a get, in pieces."""
+        data: bytes = body[0]
+        length = NULL if data is NULL_DATA else len(data)
+        head = _pack_data_head(_DATA_BODY_BYTES + len(data), token, revision, 0, length)
+        return head, data, body[1]
 
     def error(
         self,
@@ -363,6 +380,29 @@ class ZooKeeperCodec:
         """Nothing: this wire closes without a word."""
         del revision, reason, message
         return b""
+
+
+def _decode_large(frame: memoryview) -> Iterator[Item | None]:
+    """As ``decode_in_slices``, for any frame that is too large to copy in one step."""
+    _, xid, operation, path_size = _head_at(frame)
+    value_at = _HEAD_BYTES + path_size + _INT_BYTES
+    size = 0
+    if operation in _WITH_VALUE and value_at <= len(frame):
+        size = _int_at(frame, value_at - _INT_BYTES)[0]
+    value, pieces = b"", [frame]
+    if 0 < size <= len(frame) - value_at:
+        value = yield from joined_in_steps([frame[value_at : value_at + size]])
+        pieces = [frame[: value_at - _INT_BYTES], _STAND_IN, frame[value_at + size :]]
+    data = yield from joined_in_steps(pieces)
+    start = _HEAD_BYTES - _INT_BYTES
+    if operation in MULTIS:
+        yield from decode_in_slices(xid, operation, Body(data, start, len(data)))
+        return
+    token, request = decode(xid, operation, data, start, len(data))
+    if isinstance(request, (Set, Create)) and value and request.data:
+        yield token, request._replace(data=value)
+    else:
+        yield token, request
 
 
 def _kind_of(error: CoordError | int) -> type[CoordError]:

@@ -12,8 +12,10 @@ from coord.model.features import ACCOUNTS_LEVEL, bounds_at
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, Steps, obstacle
+from coord.store.apply.long_acls import may_have_long_acl, split_off_acl
 from coord.store.apply.long_commands import decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
+from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.reaping import apply_reap
 from coord.store.apply.session_commands import (
     attach_session,
@@ -30,16 +32,19 @@ from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
 def apply_command(run: Run, index: int, payload: bytes) -> Steps:
     """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
     a newer member may have known it, so that skipping it would make the members differ."""
+    payload, packed_acl = (
+        (yield from split_off_acl(payload, run.tree.bounds))
+        if may_have_long_acl(payload)
+        else (payload, b"")
+    )
     wall_ms, log_ms, fields = yield from decode_in_steps(payload)
     kind, session, generation, seq, acked, who, *arguments = fields
     run.enter(index, wall_ms, log_ms, session, who)
     match kind:
         case requests.MULTI:
             yield from _transaction(run, fields, is_short=len(payload) <= SHORT_BYTES)
-        case requests.CREATE:
-            yield from run.counts.measure(run.tree, arguments[0])
-            apply_writes(run, LogSlice(Index(index), Term(0), EntryKind.NORMAL, [payload]), 0, 1)
-            run.tree.measured = None
+        case requests.CREATE | requests.SET_ACL:
+            yield from _single_write(run, fields, payload, packed_acl)
         case commands.OPEN_SESSION:
             open_session(run, *arguments)
         case commands.ATTACH_SESSION:
@@ -67,6 +72,14 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
                 f"entry {index} is of kind {kind}, which this version does not support: upgrade "
                 "coord"
             )
+
+
+def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes) -> Steps:
+    if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
+        yield from run.counts.measure(run.tree, fields[6])
+    run.tree.packed_acl = packed_acl
+    apply_writes(run, LogSlice(Index(run.index), Term(0), EntryKind.NORMAL, [payload]), 0, 1)
+    run.tree.measured, run.tree.packed_acl = None, b""
 
 
 def _joined_write(run: Run, session: int, generation: int, seq: int, count: int) -> Steps:

@@ -10,6 +10,7 @@ import msgpack
 
 from coord.model import commands, requests
 from coord.model.commands import STAMP, decode
+from coord.model.copying import joined_in_steps, unpacker_of
 from coord.model.errors import CorruptionError
 from coord.model.limits import KIB, MIB
 from coord.store.apply.batch import STEP_OPERATIONS, Run
@@ -20,6 +21,9 @@ _STEP_BYTES: Final = 32 * STEP_OPERATIONS
 DECODED_AT_ONCE: Final = 2_000
 """Operations of a transaction in one step."""
 _OPERATIONS_AT: Final = 6
+_VALUE_AT: Final = 7
+_BIN32: Final = b"\xc6"
+_NIL: Final = b"\xc0"
 _MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
 """The array header and the kind, without and with a history limit."""
 
@@ -37,7 +41,7 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
     """The fields of a command without its stamp. Raises CorruptionError."""
     try:
         if not command.startswith(_MULTI_HEADS):
-            fields: list[Any] = msgpack.unpackb(command)
+            fields = yield from _single_fields(command)
             yield
             return fields
         unpacker = msgpack.Unpacker(read_size=len(command), max_buffer_size=len(command))
@@ -57,6 +61,24 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
         raise CorruptionError(f"a committed entry does not decode: {error}") from error
     if len(operations) != count:
         raise CorruptionError(f"a committed entry has {len(operations)} of {count} operations")
+    return fields
+
+
+def _single_fields(command: bytes) -> Generator[None, None, list[Any]]:
+    """Of a command that is no transaction. A large value is copied in steps."""
+    unpacker = unpacker_of(command)
+    for _ in range(min(unpacker.read_array_header(), _VALUE_AT)):
+        unpacker.skip()
+    at, view = unpacker.tell(), memoryview(command)
+    if not command.startswith(_BIN32, at):
+        whole: list[Any] = msgpack.unpackb(command)
+        return whole
+    start = at + len(_BIN32) + 4
+    end = start + int.from_bytes(command[start - 4 : start], "big")
+    if end > len(command):
+        raise ValueError("its value is truncated")
+    fields: list[Any] = msgpack.unpackb(b"".join((view[:at], _NIL, view[end:])))
+    fields[_VALUE_AT] = yield from joined_in_steps([view[start:end]])
     return fields
 
 

@@ -144,6 +144,9 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
         tree.remove(path, key, record_of)
         if not done % STEP_OPERATIONS:
             yield
+    paths = [path for path, _ in owned]
+    if len(paths) > 10 * STEP_OPERATIONS:
+        yield
     facts, details = row.facts, row.facts.details
     due_ms = run.log_ms + run.limits.results_after_end_ms
     packed: bytes = msgpack.packb(
@@ -161,7 +164,7 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
             "ended_revision": run.index,
             "ended_wall_ms": run.wall_ms,
             "ended_log_ms": run.log_ms,
-            "ephemerals": [path for path, _ in owned],
+            "ephemerals": paths,
             "last_seq": row.last_seq,
             "acked": row.acked,
             "results": row.results,

@@ -30,6 +30,7 @@ from coord.store.apply.applied import AppliedBatch, ApplyLimits
 from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Run, Steps
 from coord.store.apply.dispatch import apply_command
 from coord.store.apply.empty_tree import initialise
+from coord.store.apply.long_acls import may_have_long_acl
 from coord.store.apply.long_commands import is_transaction, takes_long
 from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
@@ -382,7 +383,8 @@ class StateMachine:
                 run.work = 0
                 yield
             start, stop = at, min(count, block_end(block_of(first + at)) - first + 1)
-            if not is_transaction(piece.payloads[at]):  # Or it would be decoded twice.
+            payload = piece.payloads[at]
+            if not is_transaction(payload) and not may_have_long_acl(payload):  # Decoded in steps.
                 at = apply_writes(run, piece, at, stop)
             run.work += at - start
             if at < stop and run.tree.acl_bytes <= STEP_ACL_BYTES:

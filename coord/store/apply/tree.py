@@ -149,6 +149,7 @@ class Tree:
         "measured",
         "nodes",
         "over_quota",
+        "packed_acl",
         "reap",
         "row",
         "session",
@@ -181,6 +182,8 @@ class Tree:
         self.over_quota: dict[str, str] = {}
         self.measured: tuple[bytes, int, int] | None = None
         """(root, znodes, bytes) of the subtree that the next create will ask for."""
+        self.packed_acl = b""
+        """The next write's ACL, if ``long_acls`` has taken it out of the command."""
         self.keys = keys
         self.sessions = sessions
         self.ephemerals_max = ephemerals_max
@@ -270,7 +273,7 @@ class Tree:
         length = len(data)
         if length > self.bounds.value_bytes:
             raise self._too_large(path, length)
-        acl_packed = pack_acl(acl, self.bounds)
+        acl_packed = self.packed_acl or pack_acl(acl, self.bounds)
         if path == ROOT and not form.sequential:
             raise NodeExistsError(path)
         raw = path.encode()
@@ -320,7 +323,7 @@ class Tree:
 
     def set_acl(self, path: str, acl: Any, version: int) -> tuple[bytes]:
         """ACL −114, −101, ADMIN −102, aversion −103."""
-        packed = pack_acl(acl, self.bounds)
+        packed = self.packed_acl or pack_acl(acl, self.bounds)
         key, record = self.find(path)
         node = Node.of(record)
         self.require(path, record, ADMIN)

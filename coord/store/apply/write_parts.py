@@ -12,6 +12,7 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from coord.model import requests
+from coord.model.copying import joined_in_steps
 from coord.model.errors import SequenceGapError
 from coord.store.apply.batch import Run, obstacle
 from coord.store.apply.long_commands import fields_in_steps
@@ -56,7 +57,8 @@ def join_parts(
         parts.append(part)
         run.drop("facts", _key(session, number))
         yield
-    whole = b"".join(parts)
+    whole = yield from joined_in_steps(parts)
+    parts.clear()
     yield
     return (yield from fields_in_steps(whole))
 

@@ -79,13 +79,15 @@ class JournalReader:
 
     def rows_after(self, index: int) -> Iterator[Row]:
         """Rows of the entries after ``index``, ascending."""
-        first = block_key(block_of(index + 1))
-        for key, record in self._txn.scan(self._tables.journal, first):
-            if len(key) != U64.size:
-                continue
-            for row in rows_of(unseal("journal", key, record)):
-                if row.revision > index:
-                    yield row
+        block = block_of(index + 1)
+        # One seek per block: the records in between hold spilled changes, and can be large.
+        while found := next(self._txn.scan(self._tables.journal, block_key(block)), None):
+            key, record = found
+            if len(key) == U64.size:
+                for row in rows_of(unseal("journal", key, record)):
+                    if row.revision > index:
+                        yield row
+            block = U64.unpack_from(key)[0] + 1
 
     def changes(self, row: Row) -> list[ChangeRow]:
         """The row's changes, wherever they lie."""

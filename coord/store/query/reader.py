@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from zlib import crc32
 
 from coord.model import acl as acls
 from coord.model.acl import Acl
+from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
 from coord.model.limits import MIB, SHORT_NAME_BYTES_MAX
@@ -17,8 +18,7 @@ from coord.model.null_data import NULL_DATA
 from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
 from coord.store.apply.retention import floor_of
-from coord.store.engine.kv import Environment, ReadTxn
-from coord.store.engine.layers import Layer
+from coord.store.engine.kv import Environment, ReadTxn, Table
 from coord.store.query.history import (
     JournalReader,
     LastAcls,
@@ -44,7 +44,7 @@ from coord.store.tables.schema import (
     verify,
 )
 from coord.store.tables.state import load_state
-from coord.store.tables.write_behind import LiveView, PinnedView, WriteBehind
+from coord.store.tables.write_behind import BehindTable, LiveView, PinnedView, WriteBehind
 from coord.store.tables.znode_record import (
     BLOB,
     FLAGS_AT,
@@ -63,8 +63,10 @@ from coord.store.tables.znode_record import (
 )
 
 _USUAL_RECORD_BYTES: Final = 4_096
+_length_of: Final = struct.Struct(">56xi").unpack_from
 _shape_of: Final = struct.Struct(">BHH").unpack_from
 _head_of: Final = struct.Struct(">I76xBHH").unpack_from
+_NO_CHANGES: Final = BehindTable("nodes", cast("Table", None))
 
 
 class _Pinned(NamedTuple):
@@ -100,6 +102,7 @@ class TreeReader:
         "decoded_rows",
         "floor",
         "is_restricted",
+        "loaded",
         "revision",
     )
 
@@ -114,6 +117,8 @@ class TreeReader:
         self._left: LastAcls | None = None
         self.decoded_rows: dict[int, Any] = {}
         """The large journal rows that ``BudgetedHistory`` keeps between requests."""
+        self.loaded = (b"", b"")
+        """The key and value of a blob that the caller has already read in steps."""
         self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:
@@ -131,9 +136,10 @@ class TreeReader:
 
     # -- nodes ------------------------------------------------------------------------------------
 
-    def get(self, path: str) -> tuple[bytes, bytes] | None:
+    def get(self, path: str, skips_large: bool = False) -> tuple[bytes, bytes] | None:
         """(data, packed Stat); None if there is no such node. Raises CorruptionError.
 
+        With ``skips_large``, both are empty if the data is longer than COPIED_AT_ONCE.
         Hot path: the body of ``_find`` is repeated here.
         """
         raw = path.encode()
@@ -141,10 +147,11 @@ class TreeReader:
         if len(name) > SHORT_NAME_BYTES_MAX:
             name = name_key(name)
         key = (self._prefixes.get(parent) or self._keys.prefix(parent)) + name
-        record = self._recent.get(key)
+        recent = self._recent.dirty
+        record = recent.get(key)
         is_recent = record is not None
         if record is None:
-            if key not in self._recent:
+            if key not in recent:
                 record = self._source.engine_get(key, None, self._base)
             if record is None:
                 return None
@@ -156,6 +163,8 @@ class TreeReader:
             return None
         self.is_restricted = acl_length > 0
         if flags:
+            if skips_large and _length_of(record)[0] > COPIED_AT_ONCE:
+                return b"", b""
             return self._data(record), record[STAT_AT:STAT_END]
         return record[PATH_AT + length + acl_length :], record[STAT_AT:STAT_END]
 
@@ -311,7 +320,38 @@ class TreeReader:
 
     def blob(self, key: bytes) -> bytes:
         """A value that ``changes_after`` left out, of a revision above ``floor``."""
+        if key == self.loaded[0]:
+            return self.loaded[1]
+        record = self._unflushed_blob(key)
+        if record is not None:
+            return record[CRC_BYTES:]
         return self._blob(key, self._get(key, None, self._tables.blobs))
+
+    def blob_in_steps(self, key: bytes) -> Generator[None, None, bytes]:
+        """``blob``, with pauses if it is large. Only the first step reads the tree."""
+        record = self._unflushed_blob(key)
+        if record is None:
+            record = self._get(key, None, self._tables.blobs)
+            if record is None or len(record) <= COPIED_AT_ONCE:
+                return self._blob(key, record)
+            yield
+            verify("blobs", key, record)
+            yield
+        return (yield from joined_in_steps([memoryview(record)[CRC_BYTES:]]))
+
+    def large_blob_key(self, path: str) -> bytes:
+        """The key of a znode's value if that is longer than COPIED_AT_ONCE, otherwise b""."""
+        record = self._find(path)
+        if record is None:
+            return b""
+        node = Node.of(record)
+        return record[node.data_at :] if node.data_length > COPIED_AT_ONCE else b""
+
+    def _unflushed_blob(self, key: bytes) -> bytes | None:
+        """Such a record has no checksum yet, and computing one would verify nothing."""
+        if type(self._txn) is not LiveView:
+            return None
+        return cast("BehindTable", self._tables.blobs).dirty.get(key)
 
     def flushed_blob(self, key: bytes) -> bytes:
         """A value that the batch just applied left out. History may have dropped it already, but
@@ -338,13 +378,13 @@ class TreeReader:
         self._txn = txn
         self._get = txn.get
         self._base: Any = self._nodes
-        self._recent: Layer = {}
+        self._recent = _NO_CHANGES
         if isinstance(txn, PinnedView):
             self._source: Any = _Pinned(txn.get)
             state = txn.head
         elif isinstance(txn, LiveView):
             self._source = txn.env
-            self._base, self._recent = self._nodes.base, self._nodes.dirty
+            self._base, self._recent = self._nodes.base, self._nodes
             state = txn.env.head
         else:
             self._source = _Pinned(txn.get)
@@ -356,9 +396,10 @@ class TreeReader:
     def _find(self, path: str) -> bytes | None:
         raw = path.encode()
         key = self._keys.key(raw)
-        record = self._recent.get(key)
+        recent = self._recent.dirty
+        record = recent.get(key)
         if record is None:
-            if key not in self._recent:
+            if key not in recent:
                 record = self._source.engine_get(key, None, self._base)
             if record is None:
                 return None

@@ -178,25 +178,22 @@ def pack_acl(entries: Any, bounds: Bounds = LEVEL_2) -> bytes:
         raise InvalidAclError(entries)
     if not isinstance(entries, list | tuple) or not 0 < len(entries) <= bounds.acl_entries:
         raise InvalidAclError(f"an ACL has 1 to {bounds.acl_entries} entries")
-    kept: list[tuple[int, str, str]] = []
     for entry in entries:
-        if not _is_entry(entry, bounds):
+        if not _is_entry(entry, bounds.permissions):
             raise InvalidAclError(f"not an ACL entry (permissions, scheme, id): {entry!r}")
-        kept.append((entry[0], entry[1], entry[2]))
-    if not bounds.acl_repeats:
-        kept = list(dict.fromkeys(kept))
+    kept = entries if bounds.acl_repeats else list(dict.fromkeys(map(tuple, entries)))
     packed: bytes = msgpack.packb(kept)
     if len(packed) > bounds.acl_bytes:
         raise InvalidAclError(f"the ACL is longer than {bounds.acl_bytes} bytes")
-    return b"" if kept == [tuple(_OPEN_WIRE[0])] else packed
+    return b"" if len(kept) == 1 and list(kept[0]) == _OPEN_WIRE[0] else packed
 
 
-def _is_entry(entry: Any, bounds: Bounds) -> bool:
+def _is_entry(entry: Any, permissions: range) -> bool:
     return (
-        isinstance(entry, list | tuple)
+        isinstance(entry, (list, tuple))
         and len(entry) == 3
         and isinstance(entry[0], int)
-        and entry[0] in bounds.permissions
+        and entry[0] in permissions
         and isinstance(entry[1], str)
         and isinstance(entry[2], str)
         and bool(entry[1])

@@ -29,12 +29,19 @@ def roomy_client(single):
     return peer
 
 
+def wait_proposed(peer):
+    """Run until a long write is encoded, and its first entries are queued."""
+    while not peer.conn.in_flight:
+        peer.single.hands.soon.popleft()()
+
+
 def test_a_small_write_passes_the_parts_of_a_large_one():
     """All parts entered the log at once, and every other write waited for them."""
     single = Single(feature_level=2)
     large, small = roomy_client(single), single.client()
     start = small.call(create("/a")).revision
     first, second = large.send(zk.put("/a", VALUE), zk.put("/a", b"last"))
+    wait_proposed(large)
 
     (xid,) = small.send(create("/b"))
     steps = growth(single, single.store.log.written_bytes)
@@ -51,6 +58,7 @@ def test_the_largest_value_does_not_get_small_writes_refused():
     single = Single(feature_level=2)
     large, small = roomy_client(single), single.client()
     large.send(zk.put("/missing", bytes(VALUE_BYTES_MAX)))
+    wait_proposed(large)
 
     assert small.call(create("/a")).code == 0
 
@@ -61,6 +69,8 @@ def test_lost_parts_are_sent_again():
     peer = roomy_client(single)
     peer.ok(zk.create("/a"))
     (xid,) = peer.send(zk.put("/a", VALUE))
+    wait_proposed(peer)
+    assert single.node.forwarder.commands
     single.node.forwarder.commands.clear()
 
     single.pass_ms(3_000)
@@ -69,13 +79,16 @@ def test_lost_parts_are_sent_again():
     assert single.store.reader().get("/a")[0] == VALUE
 
 
-def test_a_client_may_hang_up_behind_a_large_write_and_a_close():
+@pytest.mark.parametrize("is_proposed", [False, True])
+def test_a_client_may_hang_up_behind_a_large_write_and_a_close(is_proposed):
     """Both take effect, so its ephemeral znodes do not wait for the session to expire."""
     single = Single(feature_level=2)
     peer = roomy_client(single)
     peer.ok(zk.create("/a"))
     peer.ok(zk.multi(*(zk.create(f"/a/{n}", flags=1) for n in range(100))))
     peer.send(zk.put("/a", VALUE), CLOSE)
+    if is_proposed:
+        wait_proposed(peer)
 
     single.node.gateway.lost(peer.conn)
     single.run()

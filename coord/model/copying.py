@@ -1,0 +1,38 @@
+"""Copies large values in steps.
+
+The allocator maps new pages for a large object, and the kernel fills each on its first use. One
+copy of 16 MiB can therefore take 15 to 50 ms.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from io import BytesIO
+from typing import Final
+
+import msgpack
+
+from coord.model.limits import KIB, MIB
+
+COPIED_AT_ONCE: Final = 2 * MIB
+
+
+def joined_in_steps(pieces: Sequence[bytes | memoryview]) -> Generator[None, None, bytes]:
+    """``b"".join(pieces)``, with a pause after every COPIED_AT_ONCE bytes."""
+    # BytesIO writes into an unshared bytes object in place, and returns that same object.
+    joined, room = BytesIO(bytes(sum(map(len, pieces)))), COPIED_AT_ONCE
+    for piece in pieces:
+        rest = memoryview(piece)
+        while len(rest) > room:
+            joined.write(rest[:room])
+            rest, room = rest[room:], COPIED_AT_ONCE
+            yield
+        room -= joined.write(rest)
+    return joined.getvalue()
+
+
+def unpacker_of(data: bytes, start: int = 0) -> msgpack.Unpacker:
+    """An Unpacker that copies ``data`` only as far as it is read. Offsets count from ``start``."""
+    stream = BytesIO(data)
+    stream.seek(start)
+    return msgpack.Unpacker(stream, read_size=64 * KIB)

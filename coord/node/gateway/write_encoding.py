@@ -1,0 +1,128 @@
+"""Turns a client's write into a command: checks its limits, resolves its ACLs and encodes it.
+
+A long write is encoded in time slices. It stays first in its connection's queue meanwhile, so it
+keeps its place in the session's order even if the connection ends.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import commands
+from coord.model import requests as rq
+from coord.model.acl import OPEN
+from coord.model.inheritance import with_inherited_acl
+from coord.model.limits import COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX
+from coord.node.gateway.auth import Resolved, with_acls_resolved
+from coord.node.gateway.identity import ACL_ENTRIES_AT_ONCE, resolve_acl_in_steps
+from coord.node.time_slices import TURN_WORK
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.reads import ReadServer
+    from coord.node.gateway.time_slices import Turns
+    from coord.node.gateway.write_limits import WriteLimits
+
+_BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
+"""Carry no ACL."""
+
+
+class LongWrite(NamedTuple):
+    """Waits ahead of a long write. It is served once the session's earlier writes are applied."""
+
+    request: Any
+    seq: int
+    acked: int
+
+
+class WriteEncoder:
+    """The encoder of one gateway."""
+
+    def __init__(self, limits: WriteLimits, reads: ReadServer, turns: Turns) -> None:
+        self.ready: dict[Connection, tuple[Any, Any, bytes]] = {}
+        """(write as sent, write as checked, command) of long writes that are not proposed yet."""
+        self._limits = limits
+        self._reads = reads
+        self._turns = turns
+
+    def has(self, conn: Connection, request: Any) -> bool:
+        """Whether this very write is ``ready``."""
+        return conn in self.ready and self.ready[conn][0] is request
+
+    def encode(self, conn: Connection, request: Any, seq: int, acked: int) -> tuple[Any, bytes]:
+        """The write to propose in place of ``request``, and its command."""
+        if self.ready and self.has(conn, request):
+            return self.ready.pop(conn)[1:]
+        request = self._limits.checked(conn, request)
+        kind = type(request)
+        if kind not in _BARE_WRITES:
+            request = self._resolved(conn, request)
+        command = commands.encode_write(
+            request, conn.session, conn.generation, seq, acked, conn.identities
+        )
+        return request, self._limits.with_setting(command) if kind is rq.Multi else command
+
+    def _resolved(self, conn: Connection, request: Any, known: Resolved | None = None) -> Any:
+        if not conn.is_zookeeper:
+            request = with_inherited_acl(request, self._reads.reader, conn.identities_here)
+        return with_acls_resolved(request, conn, known)
+
+    def start(self, conn: Connection, _xid: int, write: LongWrite) -> None:
+        """Pause the connection until the write is ``ready``."""
+        self._turns.add(conn, partial(self._step, self._steps(conn, write)), write.request)
+
+    def after(self, checks: Iterator[Any], conn: Connection, seq: int, acked: int) -> Iterator[Any]:
+        """Like ``checks``, which yields None and finally a write. A long one is then ``ready``."""
+        for request in checks:
+            if request is not None and is_long(request):
+                yield None
+                yield from self._steps(conn, LongWrite(request, seq, acked))
+            yield request
+
+    def _step(self, steps: Iterator[None]) -> bool:
+        self._turns.slices.charge(TURN_WORK)
+        return next(steps, True) is True
+
+    def _steps(self, conn: Connection, write: LongWrite) -> Iterator[None]:
+        request = self._limits.checked(conn, write.request)
+        yield
+        known: Resolved = {}
+        for operation in request.operations if type(request) is rq.Multi else (request,):
+            acl = getattr(operation, "acl", OPEN)
+            if len(acl) > ACL_ENTRIES_AT_ONCE:
+                known[id(acl)] = yield from resolve_acl_in_steps(
+                    acl, conn.identities or (), is_zookeeper=conn.is_zookeeper
+                )
+        yield
+        request = self._resolved(conn, request, known)
+        command = yield from commands.encode_in_steps(
+            request, conn.session, conn.generation, write.seq, write.acked, conn.identities
+        )
+        if type(request) is rq.Multi:
+            command = self._limits.with_setting(command)
+        self.ready[conn] = (write.request, request, command)
+        yield  # Proposing it copies it again.
+
+
+def is_long(request: Any) -> bool:
+    """Whether encoding a write takes more than a few milliseconds. Runs for every write."""
+    kind = type(request)
+    if kind is rq.Set:
+        return len(request.data) > COMMAND_BYTES_MAX
+    if kind is rq.Create:
+        return len(request.data) > COMMAND_BYTES_MAX or len(request.acl) > ACL_ENTRIES_AT_ONCE
+    if kind is not rq.Multi:
+        return kind is rq.SetAcl and len(request.acl) > ACL_ENTRIES_AT_ONCE
+    if len(request.operations) > TXN_OPERATIONS_MAX:
+        return True
+    size = entries = 0
+    for operation in request.operations:
+        kind = type(operation)
+        if kind is rq.Set or kind is rq.Create:
+            size += len(operation.data)
+        if (kind is rq.Create or kind is rq.SetAcl) and operation.acl is not OPEN:
+            entries += len(operation.acl)
+    return size > COMMAND_BYTES_MAX or entries > ACL_ENTRIES_AT_ONCE

@@ -1,0 +1,61 @@
+"""Checks and packs the long ACL of a create or setACL in steps, ahead of the write itself."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from itertools import islice
+from typing import Final
+
+import msgpack
+
+from coord.model import requests
+from coord.model.commands import STAMP
+from coord.model.copying import unpacker_of
+from coord.model.errors import InvalidAclError
+from coord.model.features import Bounds
+from coord.store.apply.long_commands import LONG_COMMAND_BYTES
+from coord.store.tables.znode_record import pack_acl
+
+ENTRIES_AT_ONCE: Final = 2_000
+_ACL_AT: Final = {
+    bytes(msgpack.packb([kind] * fields))[:2]: at
+    for kind, fields, at in ((requests.CREATE, 11, 8), (requests.SET_ACL, 9, 7))
+}
+"""The ACL's position among the fields, by array header and kind."""
+_NIL: Final = b"\xc0"
+
+
+def may_have_long_acl(payload: bytes) -> bool:
+    """Whether an entry is a long create or setACL, found without decoding it."""
+    return len(payload) > LONG_COMMAND_BYTES and payload[STAMP.size : STAMP.size + 2] in _ACL_AT
+
+
+def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple[bytes, bytes]]:
+    """(the entry with nil for its ACL, the result of ``pack_acl``).
+
+    Returns (payload, b"") unless the ACL is long and valid, so that errors keep their usual path.
+    """
+    unpacker = unpacker_of(payload, STAMP.size)
+    try:
+        unpacker.read_array_header()
+        for _ in range(_ACL_AT[payload[STAMP.size : STAMP.size + 2]]):
+            unpacker.skip()
+        start = STAMP.size + unpacker.tell()
+        count = unpacker.read_array_header()
+        if not bounds.acl_repeats or not ENTRIES_AT_ONCE < count <= bounds.acl_entries:
+            return payload, b""
+        head = msgpack.Packer().pack_array_header
+        pieces: list[bytes] = [head(count)]
+        for at in range(0, count, ENTRIES_AT_ONCE):
+            size = min(ENTRIES_AT_ONCE, count - at)
+            entries = list(islice(unpacker, size))
+            if len(entries) < size:
+                return payload, b""
+            packed = pack_acl(entries, bounds) or msgpack.packb(entries)  # Open, if alone.
+            pieces.append(packed[len(head(size)) :])
+            yield
+    except (ValueError, msgpack.UnpackException, InvalidAclError):
+        return payload, b""
+    if sum(map(len, pieces)) > bounds.acl_bytes:
+        return payload, b""
+    return payload[:start] + _NIL + payload[STAMP.size + unpacker.tell() :], b"".join(pieces)

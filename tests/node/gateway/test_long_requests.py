@@ -1,0 +1,246 @@
+"""Long ACLs, long multis and large values are decoded, encoded, applied and read in steps."""
+
+from __future__ import annotations
+
+from io import BytesIO
+
+import pytest
+
+from coord.model import commands, copying
+from coord.model import requests as rq
+from coord.model.acl import ALL, OPEN, Acl
+from coord.model.copying import COPIED_AT_ONCE
+from coord.model.errors import InvalidAclError, NoAuthError
+from coord.model.limits import MIB
+from coord.model.null_data import NULL_DATA
+from coord.node.gateway import identity
+from coord.protocol.native import requests as native
+from coord.protocol.native.client import StreamPush, encode_request
+from coord.protocol.native.server import NativeCodec
+from coord.protocol.sniff import HELLO, VERSION
+from coord.protocol.zookeeper.server import ZooKeeperCodec
+from coord.store.apply import long_acls, state_machine
+from coord.store.tables import znode_record
+from tests.node import zookeeper as zk
+from tests.node.gateway.test_large_writes import VALUE, roomy_client
+from tests.node.gateway.test_time_slices import changes, growth, iterate
+from tests.node.single import Single, create, get, put
+from tests.protocol import jute
+from tests.store.tree_fixtures import Log, contents, make_memory
+
+pytestmark = pytest.mark.uncompiled
+ACL = (*(Acl(ALL, "digest", f"user-{n}:x") for n in range(8_000)), *OPEN)
+
+
+def count_calls(monkeypatch, module, name):
+    """A function that returns how often ``module.name`` has been called."""
+    calls, function = [], getattr(module, name)
+    monkeypatch.setattr(module, name, lambda *it: calls.append(None) or function(*it))
+    return calls.__len__
+
+
+@pytest.fixture
+def copied(monkeypatch):
+    """A function that returns the bytes that were copied in steps."""
+    sizes = []
+
+    class Counted(BytesIO):
+        def write(self, data):
+            sizes.append(len(data))
+            return super().write(data)
+
+    monkeypatch.setattr(copying, "BytesIO", Counted)
+    return lambda: sum(sizes)
+
+
+def in_slices(codec, data, measure):
+    """The decoded items, and the most that ``measure()`` grew in one call."""
+    items, most = [], 0
+    while data or codec.is_busy:
+        before = measure()
+        items += codec.feed(data[: 256 * 1024])
+        data, most = data[256 * 1024 :], max(most, measure() - before)
+    return [(*it[:1], str(it[1]) if isinstance(it[1], Exception) else it[1:]) for it in items], most
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        rq.SetAcl("/a", ACL, -1),
+        rq.Create("/a", b"", ACL, 0, 0),
+        rq.Multi((put("/a", b""), rq.Create("/a", b"", ACL, 0, 0), rq.SetAcl("/a", ACL, -1))),
+        rq.SetAcl("/a", (*ACL[:5], Acl(0, "digest", ""), *ACL), -1),
+    ],
+    ids=["set", "create", "multi", "invalid"],
+)
+def test_a_long_native_acl_is_decoded_in_steps(monkeypatch, write):
+    """Requests before and after it keep their places."""
+    frames = [encode_request(n, it, n, 0) for n, it in enumerate((get("/"), write, write), 1)]
+    data = b"".join((HELLO, bytes([VERSION]), *frames, encode_request(4, get("/"), 0, 0)))
+    checked = count_calls(monkeypatch, native, "_acl_entry")
+
+    items, most = in_slices(NativeCodec(in_slices=True), data, checked)
+
+    assert items == in_slices(NativeCodec(), data, checked)[0]
+    assert len(items) == 4
+    assert most <= native.ACL_ENTRIES_AT_ONCE
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        zk.put("/a", VALUE),
+        zk.create("/a", VALUE),
+        zk.create("/a/.", VALUE),
+        zk.put("no path", VALUE),
+        zk.multi(zk.put("/a", VALUE), zk.delete("/a")),
+        zk.Request(5, zk.put("/a", VALUE)[1][:-5]),
+    ],
+    ids=["set", "create", "bad name", "bad path", "multi", "truncated"],
+)
+def test_a_large_zookeeper_frame_is_copied_in_steps(copied, request_):
+    """It was copied twice in one iteration."""
+    data = jute.handshake() + jute.request(1, *request_[:2]) + jute.request(2, *zk.get("/")[:2])
+
+    items, most = in_slices(ZooKeeperCodec(20 * MIB, in_slices=True), data, copied)
+
+    assert items == in_slices(ZooKeeperCodec(20 * MIB), data, copied)[0]
+    assert 0 < most <= COPIED_AT_ONCE
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        put("/a", VALUE),
+        rq.Create("/a", NULL_DATA, ACL, 0, 0),
+        rq.Multi((put("/a", NULL_DATA), put("/b", bytes(65_536)), put("/c", bytes(65_535)))),
+        rq.Multi((rq.Delete("/a", -1), rq.Refuse(-8, "")) * 4_001),
+    ],
+    ids=["value", "acl", "values", "operations"],
+)
+def test_a_write_is_encoded_alike_in_steps(write):
+    """The log format does not depend on the size of a write."""
+    head = (7, 1, 300, 299, (("digest", "user:x"),))
+
+    def steps():
+        yield (yield from commands.encode_in_steps(write, *head))
+
+    assert list(steps())[-1] == commands.encode_write(write, *head)
+
+
+def test_a_long_multi_is_encoded_in_steps_and_keeps_its_place(monkeypatch):
+    """Encoding 20,000 operations took 30 ms."""
+    monkeypatch.setattr(commands, "ENCODED_AT_ONCE", 400)
+    single, encoded = Single(feature_level=2), count_calls(monkeypatch, commands, "_fields")
+    peer = zk.zoo(single)
+    peer.send(zk.create("/a"), zk.multi(*[zk.put("/a", b"1")] * 1_200), zk.put("/a", b"2", 1_200))
+
+    assert not encoded()
+    assert max(growth(single, encoded)) == 400
+    assert [it.err for it in peer.replies()] == [0, 0, 0]
+
+
+@pytest.mark.parametrize(("module", "name"), [(identity, "_is_valid"), (znode_record, "_is_entry")])
+def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
+    """Each took 20 ms for an ACL of 1 MiB."""
+    single = Single(feature_level=2)
+    peer, checked = single.client(), count_calls(monkeypatch, module, name)
+    monkeypatch.setattr(single.hands, "monotonic_ms", lambda: single.hands.now_ms + checked() // 99)
+    peer.send(rq.Create("/a", b"", (*ACL, ACL[0]), 0, 0))
+
+    steps = []
+    for _ in range(10):
+        steps += growth(single, checked)
+        single.pass_ms(20)
+
+    assert 0 < max(steps) <= 2_000
+    assert single.store.reader().acl("/a")[0] == ACL
+
+
+def test_a_long_write_to_a_quota_is_still_authorized():
+    """Only the write that was encoded in steps skips the check the second time."""
+    single = Single(feature_level=2)
+    peer = zk.zoo(single)
+    peer.ok(zk.create("/locked", acl=[(1, "world", "anyone")]))
+    quota = [zk.create("/zookeeper/quota/locked", acl=[(1, "world", "anyone")])]
+
+    peer.call(zk.multi(*quota, *[zk.put("/", b"")] * 1_200))
+
+    assert single.store.reader().stat("/zookeeper/quota/locked") is None
+    assert peer.call(quota[0]).err == NoAuthError.zookeeper_code
+
+
+@pytest.mark.parametrize(
+    ("acl", "code"), [(ACL, 0), ((*ACL, Acl(1, "", "")), InvalidAclError.code), (ACL * 9, -114)]
+)
+def test_a_long_acl_is_applied_alike_in_steps(tmp_path, monkeypatch, acl, code):
+    """Replicas may batch differently, so both paths must store the same records."""
+    found = []
+    for is_long in (long_acls.may_have_long_acl, lambda _payload: False):
+        monkeypatch.setattr(state_machine, "may_have_long_acl", is_long)
+        log = Log(make_memory(tmp_path))
+        log.apply(commands.raise_feature_level(2))
+        session = log.open_session()
+        writes = (rq.Create("/a", b"", acl, 0, 0), rq.SetAcl("/a", acl[1:], -1), create("/b"))
+        results = [log.apply(log.command(session, it)) for it in writes]
+        found.append((results, log.machine.digest, contents(log.env)))
+
+    assert found[0] == found[1]
+    assert found[0][0][0].code == code
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_a_large_value_is_written_and_read_in_steps(copied, is_flushed):
+    """Clients that ask for the same value share one read."""
+    single = Single(feature_level=2)
+    peers, reader = [roomy_client(single) for _ in range(3)], single.client()
+    peers[0].ok(zk.create("/a", VALUE))
+    assert copied() > 3 * len(VALUE)
+    if is_flushed:
+        single.store.machine.fold()
+
+    sent = [peer.send(zk.get("/a"), zk.exists("/a")) for peer in peers]
+    (xid,) = reader.send(get("/a"))
+    steps = growth(single, copied)
+
+    assert (max(steps), sum(steps)) == (COPIED_AT_ONCE, len(VALUE))
+    assert reader.reply(xid).body[0] == VALUE
+    for peer, xids in zip(peers, sent, strict=True):
+        assert [it.xid for it in peer.replies()[-2:]] == xids
+        assert peer.reply(xids[0]).reader().buffer() == VALUE
+
+
+def test_a_large_value_that_changes_while_it_is_read_is_served_as_it_is_then(monkeypatch):
+    """The watch is set together with the reply, so the client misses no change."""
+    monkeypatch.setattr(copying, "COPIED_AT_ONCE", 100_000)
+    single = Single(feature_level=2)
+    reader, writer = single.client(), roomy_client(single)
+    writer.ok(zk.create("/a", VALUE))
+    (xid,) = reader.send(get("/a", watch=True))
+    iterate(single)
+
+    writer.send(zk.put("/a", b"new"))
+    growth(single, int)
+
+    assert reader.link.received[-1].xid == xid
+    assert reader.reply(xid).body[0] == b"new"
+
+
+def test_streams_receive_large_values_that_are_read_in_steps(copied):
+    """Live, the old value is read once for all streams. Replay reads both values."""
+    single = Single(feature_level=2)
+    writer, live, late = roomy_client(single), [single.client(), single.client()], single.client()
+    start = writer.ok(zk.create("/a", VALUE)).zxid
+    single.store.machine.fold()
+    for peer in live:
+        peer.call(rq.Watch("/a", 1, True, None))
+    before = copied()
+
+    writer.ok(zk.put("/a", b"new"))
+    assert copied() - before == len(VALUE)
+    late.send(rq.Watch("/a", 1, True, (single.store.machine.history_id, start)))
+    assert max(growth(single, copied)) == COPIED_AT_ONCE
+
+    for peer in (*live, late):
+        assert [(it.data, it.prev_data) for it in changes(peer)] == [(b"new", VALUE)]
+        assert all(it.complete for it in peer.link.received if isinstance(it, StreamPush))
