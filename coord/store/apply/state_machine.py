@@ -260,6 +260,8 @@ class StateMachine:
                 state = run.state(self._state, term)
                 assert cut_batch(slices)[1] == [], "a sampled index ends its batch"
                 facts = dict(cast("BehindTable", self._tables.facts).fresh)
+                if len(run.tree.changes) > STEP_OPERATIONS:
+                    yield from self._env.prepare_commit()
                 txn.commit()
             return self._adopt(run, state, facts)
         finally:

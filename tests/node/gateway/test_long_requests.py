@@ -20,7 +20,7 @@ from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import HELLO, VERSION
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.store.apply import long_acls, state_machine
-from coord.store.tables import znode_record
+from coord.store.tables import write_behind, znode_record
 from tests.node import zookeeper as zk
 from tests.node.gateway.test_large_writes import VALUE, roomy_client
 from tests.node.gateway.test_time_slices import changes, growth, iterate
@@ -187,6 +187,23 @@ def test_a_long_acl_is_applied_alike_in_steps(tmp_path, monkeypatch, acl, code):
 
     assert found[0] == found[1]
     assert found[0][0][0].code == code
+
+
+def test_a_large_commit_is_merged_in_steps(tmp_path, monkeypatch):
+    """Publishing the end of a session with 50,000 ephemeral znodes took 55 ms."""
+    found = []
+    for records in (100, write_behind.SETTLED_RECORDS):
+        monkeypatch.setattr(write_behind, "SETTLED_RECORDS", records)
+        merges = count_calls(monkeypatch, write_behind.BehindTable, "merge_ahead")
+        log = Log(make_memory(tmp_path))
+        log.create("/old", b"1")
+        reader = log.reader
+        log.multi(put("/old", b"2"), *(create(f"/{n}") for n in range(300)))
+        assert merges() == (records == 100)
+        assert (reader.get("/old")[0], len(reader.children("/")[0])) == (b"2", 302)
+        found.append((log.env.unflushed_bytes, log.machine.digest, contents(log.env)))
+
+    assert found[0] == found[1]
 
 
 @pytest.mark.parametrize("is_flushed", [False, True])
