@@ -219,6 +219,7 @@ class Node:
             NodeTraffic(self.clock),
             turns,
             self.logins,
+            self.clock,
             early,
             offers_read_only=self.settings.read_only,
             multi_bytes_max=self.settings.multi_bytes_max,

@@ -3,7 +3,7 @@
 The log is first in, first out, so a small write waits for all that were accepted before it. Large
 writes and long pipelines therefore take turns at a window that is much smaller than the limits.
 Large writes also wait here for a flush of the tree. Otherwise apply would have to stop for it, and
-with it every write.
+with it every write. Writes of large values are also spaced out (``bulk_pacer``).
 
 At the limits a native client gets an error and retries. ZooKeeper's protocol has no such error, so
 those connections wait in the same line.
@@ -24,6 +24,7 @@ from coord.model.limits import (
     RESULT_BYTES_KEPT_MAX,
     WRITES_IN_FLIGHT_MAX,
 )
+from coord.node.gateway.bulk_pacer import BULK_BYTES, BulkPacer
 from coord.node.gateway.connection import Pause
 
 if TYPE_CHECKING:
@@ -31,12 +32,13 @@ if TYPE_CHECKING:
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.part_sender import PartSender
-    from coord.node.ports import Scheduler
+    from coord.node.ports import Clock, Scheduler
     from coord.store.store import MemberStore
 
 _DELETES: Final = frozenset({rq.Delete, rq.Close})
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
 """What a transaction may consist of where space is short: a hold is released by such a one."""
+_NOBODY: Final[set[Connection]] = set()
 _STAT_BYTES: Final = 100
 _ACL_ENTRY_BYTES: Final = 32
 
@@ -64,11 +66,13 @@ class Admission:
         self,
         store: MemberStore,
         scheduler: Scheduler,
+        clock: Clock,
         parts: PartSender,
         release: Callable[[Connection, Pause], None],
     ) -> None:
         self._store = store
         self._scheduler = scheduler
+        self.pacer = BulkPacer(scheduler, clock, self._request_turn)
         self._parts = parts
         self._release = release
         self._flushes = -1
@@ -84,6 +88,8 @@ class Admission:
         """As the leader said last: what this node takes on, all members must write."""
         self._line: dict[Connection, bool] = {}
         """With whether the connection's next write is large."""
+        self._bulk: set[Connection] = set()
+        """Those in line whose next write is a bulk write."""
         self._transactions: list[tuple[Connection, int, int]] = []
         """(connection, seq, operations) of the transactions in flight."""
         self._operations = 0
@@ -130,7 +136,7 @@ class Admission:
                 " others; delete znodes or free disk space, and writes resume automatically"
             )
         if _is_large(request):
-            if not self._accepts_large():
+            if not self._accepts_large(conn, _data_bytes(request)):
                 return _WINDOW_FULL
         elif len(conn.in_flight) >= LIGHT_IN_FLIGHT_MAX and self._is_window_full():
             return _WINDOW_FULL
@@ -144,14 +150,18 @@ class Admission:
         row = self._store.machine.sessions.get(conn.session)
         operations = EPHEMERAL_OPERATIONS * row.ephemerals if row else 0
         if OPERATION_BYTES * operations > LIGHT_BYTES_MAX and conn is not self._ended:
-            if not self._accepts_large():
+            if not self._accepts_large(conn, 0):
                 return _WINDOW_FULL
             self._count(conn, seq, operations)
         return None
 
-    def _accepts_large(self) -> bool:
+    def _accepts_large(self, conn: Connection, data_bytes: int) -> bool:
         if self._is_window_full() or self._awaits_flush():
             return False
+        if data_bytes >= BULK_BYTES:
+            if self.pacer.is_paused:
+                return False
+            self.pacer.on_accepted(conn.session, data_bytes)
         self._flushes = self._store.machine.folds
         return True
 
@@ -174,6 +184,7 @@ class Admission:
         self.bytes_in_flight -= sum(len(command) for _, _, command in conn.in_flight)
         conn.in_flight.clear()
         self._line.pop(conn, None)
+        self._bulk.discard(conn)
 
     # --- the line -------------------------------------------------------------------------------
 
@@ -185,6 +196,8 @@ class Admission:
             conn.stop_reading()
         request = conn.waiting[0].request
         self._line[conn] = type(request) is rq.Close or _is_large(request)
+        if _data_bytes(request) >= BULK_BYTES:
+            self._bulk.add(conn)
         self._store.machine.on_flushed = self._request_turn
 
     def let_pass(self, conn: Connection) -> bool:
@@ -204,7 +217,10 @@ class Admission:
 
     def _admit(self, release: Callable[[Connection, Pause], None], *, is_own_turn: bool) -> None:
         while self._line and not self.is_full() and not self._is_window_full():
-            conn, is_large = next(iter(self._line.items()))
+            paused = self._bulk if self.pacer.is_paused else _NOBODY
+            if len(paused) == len(self._line):
+                return
+            conn, is_large = next(it for it in self._line.items() if it[0] not in paused)
             if is_large and self._awaits_flush():
                 return
             if is_large and not is_own_turn:
@@ -212,6 +228,7 @@ class Admission:
                 self._request_turn()
                 return
             del self._line[conn]
+            self._bulk.discard(conn)
             release(conn, Pause.ADMISSION)
 
     def _request_turn(self) -> None:
@@ -246,6 +263,11 @@ def _is_large(request: Any) -> bool:
     if size <= LIGHT_BYTES_MAX:
         size += sum([_size_of(operation) for operation in request.operations])
     return size > LIGHT_BYTES_MAX
+
+
+def _data_bytes(request: Any) -> int:
+    operations = request.operations if type(request) is rq.Multi else (request,)
+    return sum([len(it.data) for it in operations if type(it) is rq.Set or type(it) is rq.Create])
 
 
 def _size_of(operation: Any) -> int:

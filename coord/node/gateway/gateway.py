@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.streams import Streams
     from coord.node.gateway.time_slices import Turns
     from coord.node.gateway.traffic import NodeTraffic
-    from coord.node.ports import ClientLink, Codec
+    from coord.node.ports import ClientLink, Clock, Codec
     from coord.store.apply.applied import Applied, AppliedBatch
     from coord.store.store import MemberStore
 
@@ -97,6 +97,7 @@ class Gateway(Dispatcher):
         traffic: NodeTraffic,
         turns: Turns,
         logins: Logins,
+        clock: Clock,
         early: EarlyReplies,
         *,
         offers_read_only: bool,
@@ -113,7 +114,7 @@ class Gateway(Dispatcher):
         self.audit: Audit | None = None
         self._quota_counts = QuotaCounts(store, forwarder, turns)
         self._parts = PartSender(forwarder)
-        self.admission = Admission(store, turns.slices.scheduler, self._parts, self.release)
+        self.admission = Admission(store, turns.slices.scheduler, clock, self._parts, self.release)
         self.draining = False
         self.is_cut_off = False
         """The leader has not confirmed this node's contacts for too long: what ZooKeeper's clients
@@ -630,6 +631,7 @@ class Gateway(Dispatcher):
     def on_applied(self, batch: AppliedBatch) -> None:
         """Events first, then results, then the reads that waited for them; one write a client."""
         self._reads.reader.refresh()
+        self.admission.pacer.on_applied(batch)
         reached = [] if self.early.lookahead is None else self.early.on_applied(batch)
         revoked = self.logins.reauthorize()
         if batch.changes:

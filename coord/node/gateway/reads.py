@@ -224,7 +224,7 @@ class ReadServer:
             return ()
         if watch:
             self._watches.add_once(conn, path, "data")
-        self.slices.left -= len(found[0]) >> 10
+        self.slices.left -= len(found[0]) >> 8
         return found
 
     def _exists(self, conn: Connection, request: rq.Exists) -> tuple[Any, ...]:

@@ -1,0 +1,82 @@
+"""Spaces out writes of large values while other sessions make small writes.
+
+A stream of such writes saturates the disks and processors of all servers, and a small write then
+queues at every step. Pausing for as long as the writes take leaves about half of that capacity
+free. Nothing is delayed while there are no small writes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from coord.model.commands import OPEN_SESSION
+from coord.model.limits import KIB, MIB
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.ports import Clock, Scheduler
+    from coord.store.apply.applied import AppliedBatch
+
+BULK_BYTES: Final = 128 * KIB
+"""A bulk write carries at least this much data."""
+PAUSE_MS_PER_MIB_MAX: Final = 250
+"""Latency may come from distance and not from load, so it must not set the pause alone."""
+PAUSE_MS_MAX: Final = 500
+RECENT_MS: Final = 1_000
+
+
+class BulkPacer:
+    """Decides when this server may accept its next bulk write."""
+
+    def __init__(self, scheduler: Scheduler, clock: Clock, on_resumed: Callable[[], None]) -> None:
+        self._scheduler = scheduler
+        self._clock = clock
+        self._on_resumed = on_resumed
+        self.is_paused = False
+        self._is_active = False
+        """A bulk write was accepted recently. Otherwise batches are not examined."""
+        self._session = 0
+        self._accepted_ms = 0
+        self._bytes = 0
+        """Of the bulk writes accepted since the last one was applied."""
+        self._others = 0
+        """Bulk writes of other sessions that were applied since then."""
+        self._small_until_ms = 0
+
+    def on_accepted(self, session: int, size: int) -> None:
+        """Note a bulk write that this server has accepted."""
+        self._is_active = True
+        self._session, self._accepted_ms = session, self._clock.monotonic_ms()
+        self._bytes += size
+
+    def on_applied(self, batch: AppliedBatch) -> None:
+        """Start a pause if the batch completes the newest bulk write."""
+        if not self._is_active:
+            return
+        now_ms = self._clock.monotonic_ms()
+        sessions = {it.session for it in batch.results if it.kind < OPEN_SESSION}
+        if sum([len(it.data or b"") for it in batch.changes]) < BULK_BYTES:
+            if sessions - {self._session}:
+                self._small_until_ms = now_ms + RECENT_MS
+        elif self._session not in sessions:
+            self._others += 1
+        else:
+            if self._bytes and now_ms < self._small_until_ms and not self.is_paused:
+                self._pause(now_ms - self._accepted_ms)
+            self._bytes = self._others = 0
+        if now_ms - self._accepted_ms > RECENT_MS + PAUSE_MS_MAX:
+            self._is_active = False
+            self._bytes = self._others = 0
+
+    def _pause(self, took_ms: int) -> None:
+        # Every other writer gets the time for a write and a pause of its own.
+        wanted_ms = took_ms * (1 + 2 * self._others)
+        pause_ms = min(wanted_ms, PAUSE_MS_MAX, PAUSE_MS_PER_MIB_MAX * self._bytes // MIB)
+        if pause_ms > 0:
+            self.is_paused = True
+            self._scheduler.call_later(pause_ms, self._resume)
+
+    def _resume(self) -> None:
+        self.is_paused = False
+        self._on_resumed()

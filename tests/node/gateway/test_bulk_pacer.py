@@ -1,0 +1,57 @@
+"""Writes of large values are spaced out while another session makes small writes."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model.limits import MIB
+from coord.node.gateway.bulk_pacer import PAUSE_MS_PER_MIB_MAX
+from tests.node.single import Single, create, put
+
+VALUE = bytes(MIB // 2)
+
+
+def slow_bulk_write(took_ms, *, is_alone=False):
+    """A server that has just applied such a write, its client and another client."""
+    single = Single()
+    bulk, other = single.client(), single.client()
+    bulk.call(create("/a", VALUE))
+    (bulk if is_alone else other).call(create("/b"))
+    single.hands.disk_works = False
+    (xid,) = bulk.send(put("/a", VALUE))
+    single.pass_ms(took_ms)
+    single.hands.disk_works = True
+    single.run()
+    assert bulk.reply(xid).code == 0
+    return single, bulk, other
+
+
+@pytest.mark.parametrize(("took_ms", "pause_ms"), [(40, 40), (300, PAUSE_MS_PER_MIB_MAX // 2)])
+def test_the_next_one_waits_as_long_as_the_last_took(took_ms, pause_ms):
+    """Up to a limit that depends on its size, since a distant server is slow without load."""
+    single, bulk, _ = slow_bulk_write(took_ms)
+
+    (xid,) = bulk.send(put("/a", VALUE))
+    single.pass_ms(pause_ms - 15)
+    assert bulk.reply(xid) is None
+    single.pass_ms(20)
+    assert bulk.reply(xid).code == 0
+
+
+def test_a_lone_writer_is_not_delayed():
+    """Not even by its own small writes, as in an import."""
+    _, bulk, _ = slow_bulk_write(40, is_alone=True)
+
+    assert bulk.call(put("/a", VALUE)).code == 0
+
+
+def test_other_writes_pass_a_paused_one():
+    """Those that fill the window and join the line behind it, too."""
+    single, bulk, other = slow_bulk_write(40)
+
+    (paused,) = bulk.send(put("/a", VALUE))
+    xids = other.send(*[put("/b", bytes(100_000))] * 10)
+    single.run()
+
+    assert [other.reply(xid).code for xid in xids] == [0] * 10
+    assert bulk.reply(paused) is None
