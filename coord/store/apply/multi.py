@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Generator
 from typing import Any, Final, cast
 
@@ -60,7 +61,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         too_large = yield from _excess(operations, tree.bounds)
         if too_large is not None:
             return TooLargeError.code, too_large, (too_large,)
-    undo = Undo()
+    undo: Undo = defaultdict(dict)
     changes, limited, buried = len(tree.changes), tree.limited, tree.buried
     tree.counted = []
     copies = _copies(tree, len(operations)) if len(operations) >= _COPIED_FROM else []
@@ -68,7 +69,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         _watch(tree, undo)
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
-    row, changed, kept = tree.row, 0, 0
+    row, kept = tree.row, 0
     kept_max = history_bytes or tree.bounds.txn_history_bytes
     for operation in operations:
         kind = operation[0]
@@ -81,11 +82,12 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             result: tuple[Any, ...]
             if kind == _SET:
                 result = (OK, tree.set(operation[1], operation[2], operation[3])[0])
+                kept += len(row[-1])
             else:
+                changed = len(row)
                 result = (OK, *(_FUNCTIONS.get(kind) or _unknown)(tree, *operation[1:]))
-            while changed < len(row):
-                kept += len(row[changed])
-                changed += 1
+                if changed < len(row):
+                    kept += len(row[-1])
             if kept > kept_max:
                 raise _too_much_history(kept, kept_max)
             results.append(result)

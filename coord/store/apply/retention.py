@@ -28,6 +28,7 @@ EARLY_TRIM_LEVEL: Final = 2
 """From this feature level, history that is an eighth over its size limit is trimmed at once."""
 _OPERATION_BYTES: Final = 4_096
 """Reading this much of the journal takes about as long as one operation."""
+_PAGE_BYTES: Final = 32 * _OPERATION_BYTES
 
 
 def last_fold(index: int) -> int:
@@ -82,17 +83,27 @@ def _trim(run: Run) -> Steps:
 def _drop_block(run: Run) -> Steps:
     """Delete the oldest block. Its checksums were verified on becoming the oldest, and a wrong one
     would show in the digest."""
-    txn, table, block = run.txn, run.tables.journal, run.first_block
+    block = run.first_block
     start, stop = block_key(block), block_key(block + 1)
-    # One record at a time: a block of 64 transactions can hold 256 MiB.
-    while (found := next(txn.scan(table, start, stop), None)) is not None:
-        key, record = found
-        run.journal.forget(key, record)
-        start = key + b"\0"
-        yield from _worked(run, 1 + len(record) // _OPERATION_BYTES)
+    while page := _journal_page(run, start, stop):
+        for key, record in page:
+            run.journal.forget(key, record)
+        start = page[-1][0] + b"\0"
+        yield from _worked(run, sum([1 + len(record) // _OPERATION_BYTES for _, record in page]))
     yield from _empty_graves(run, floor_of(block), floor_of(block + 1))
     run.first_block = block + 1
     run.oldest_ms = _oldest_ms(run)
+
+
+def _journal_page(run: Run, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
+    """The first records of a range. A block of 64 transactions can hold 256 MiB."""
+    page, room = [], _PAGE_BYTES
+    for found in run.txn.scan(run.tables.journal, start, stop):
+        page.append(found)
+        room -= len(found[1])
+        if room <= 0:
+            break
+    return page
 
 
 def _worked(run: Run, operations: int) -> Steps:

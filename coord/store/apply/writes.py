@@ -92,7 +92,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
             code, detail, change = error.code, str(error), b""
             body = (detail,)
         if acked > known:
-            acked = min(acked, last)
+            acked = acked if acked < last else last  # Faster than min().
             results = results[acked - known :]
         else:
             acked = known

@@ -8,6 +8,7 @@ memory in pieces, because joining them for each batch would copy about 15 KB per
 from __future__ import annotations
 
 from collections.abc import Generator
+from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -29,6 +30,7 @@ _SPILLS_MAX: Final = 250
 """A row counts them in one byte."""
 _HEAD_BYTES: Final = U64.size + CRC_BYTES
 """Of a block's record, besides its rows: key and checksum."""
+_crc_of: Final = Struct(">I").unpack_from
 
 
 class JournalTail(NamedTuple):
@@ -95,7 +97,7 @@ class JournalWriter:
     def _put_changes(self, key: bytes, changes: list[bytes]) -> None:
         record = seal(key, b"".join(changes))
         self._txn.put(key, record, db=self._db)
-        self._account(len(key) + len(record), int.from_bytes(record[:CRC_BYTES], "big"), 1)
+        self._account(len(key) + len(record), _crc_of(record)[0], 1)
 
     def write(self) -> None:
         """Append the rows to the block that they belong to."""
@@ -123,9 +125,8 @@ class JournalWriter:
 
     def forget(self, key: bytes, record: bytes) -> None:
         """Delete a record of the journal."""
-        self._txn.delete(key, db=self._db)
-        crc = int.from_bytes(record[:CRC_BYTES], "big")
-        self._account(len(key) + len(record), crc, -1)
+        self._txn.discard(key, db=self._db)
+        self._account(len(key) + len(record), _crc_of(record)[0], -1)
 
     def _account(self, size: int, crc: int, sign: int) -> None:
         """A record came (+1) or went (−1)."""

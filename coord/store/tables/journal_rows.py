@@ -53,6 +53,7 @@ CHANGE_INLINE_BYTES_MAX: Final = 256 * 1_024
 ADDRESS_CHARS_MAX: Final = 63
 """Its UTF-8 form fits the byte that holds the length."""
 
+_SPILL_KEY: Final = struct.Struct(">QQ")
 _SHIFT: Final = JOURNAL_BLOCK_ENTRIES.bit_length() - 1
 assert 1 << _SHIFT == JOURNAL_BLOCK_ENTRIES
 
@@ -118,7 +119,8 @@ def block_key(block: int) -> bytes:
 
 def spill_key(index: int, number: int = 0) -> bytes:
     """Key of a record with changes of an entry that has many."""
-    return U64.pack(block_of(index)) + U64.pack(index) + (bytes([number]) if number else b"")
+    key = _SPILL_KEY.pack((index - 1) >> _SHIFT, index)
+    return key + bytes([number]) if number else key
 
 
 def pack_extra(who: Any, detail: Any) -> bytes:

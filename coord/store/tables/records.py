@@ -7,14 +7,18 @@ match the stored form, and a record that changes often is checksummed once per f
 
 from __future__ import annotations
 
-from typing import cast
+from collections import defaultdict
+from typing import Final, cast
 
 from coord.store.engine.kv import Table
+from coord.store.engine.layers import Layer
 from coord.store.tables.schema import verify
 from coord.store.tables.write_behind import BehindTable, BehindWriter
 
-Undo = dict[tuple[BehindTable, bytes], tuple[bool, "bytes | None"]]
-"""By table and key, before the first write: whether ``fresh`` had the key, and its record there."""
+Undo = defaultdict[BehindTable, Layer]
+"""By table and key: what ``fresh`` had before the first write."""
+_UNWRITTEN: Final = b""
+"""In ``Undo``: the key was not in ``fresh``. No record is empty."""
 
 
 class Records:
@@ -33,34 +37,31 @@ class Records:
 
     def load(self, key: bytes) -> bytes | None:
         """The record as this transaction sees it. Raises CorruptionError."""
-        record = self._fresh.get(key)
-        if record is not None:
-            return record
-        if key not in self._fresh:
-            record = self._dirty.get(key)
-            if record is None and key not in self._dirty:
-                return self._clean.get(key) or self._folded(key)
-        return record
-
-    def _folded(self, key: bytes) -> bytes | None:
-        record: bytes | None = self._env.engine_get(key, None, self._table.base)
-        if record is not None:
-            verify(self._table.name, key, record)
+        if key in self._fresh:
+            return self._fresh[key]
+        if key in self._dirty:
+            return self._dirty[key]
+        record = self._clean.get(key)
+        if record is None:
+            record = self._env.engine_get(key, None, self._table.base)
+            if record is not None:
+                verify(self._table.name, key, record)
         return record
 
     def store(self, key: bytes, record: bytes | None) -> None:
         """Replace (None: delete) a record."""
         fresh = self._fresh
         if self.undo is not None:
-            self.undo.setdefault((self._table, key), (key in fresh, fresh.get(key)))
+            self.undo[self._table].setdefault(key, fresh.get(key, _UNWRITTEN))
         fresh[key] = record
 
 
 def roll_back(undo: Undo) -> None:
     """Give every record named in ``undo`` the value it had."""
-    for (table, key), (was_written, record) in undo.items():
-        if was_written:
-            table.fresh[key] = record
-        else:
-            del table.fresh[key]
-            table.written.forget()
+    for table, replaced in undo.items():
+        for key, record in replaced.items():
+            if record != _UNWRITTEN:
+                table.fresh[key] = record
+            else:
+                del table.fresh[key]
+                table.written.forget()

@@ -128,7 +128,7 @@ class SessionRow(NamedTuple):
         facts, generation, last_seq, known, results, ephemerals, _ = self
         assert seq == last_seq + 1, "a session's writes are applied in order"
         if acked > known:
-            acked = min(acked, last_seq)
+            acked = acked if acked < last_seq else last_seq  # Faster than min().
             results = results[acked - known :]
         else:
             acked = known
