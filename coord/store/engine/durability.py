@@ -7,6 +7,7 @@ import errno
 import fcntl
 import os
 import signal
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -57,6 +58,13 @@ def start_writeback(file: Path, offset: int, size: int) -> None:
                 began_s = time.monotonic()
                 call(opened.fileno(), *span, _SYNC_FILE_RANGE_WRITE_AND_WAIT)
                 _pause_after(began_s)
+
+
+def drop_cache(file: Path) -> None:
+    """Remove a file's clean, unmapped pages from the page cache, where the system can."""
+    if sys.platform == "linux":
+        with suppress(OSError), file.open("rb", buffering=0) as opened:
+            os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _pause_after(began_s: float) -> None:

@@ -509,7 +509,7 @@ def _open(
         metasync=sync,
         sync=sync,
         lock=lock,
-        readahead=False,
+        readahead=True,  # Otherwise an uncached value of 1 MiB takes 256 reads in a row.
         meminit=True,  # Otherwise unused parts of pages carry heap memory, such as passwords.
         lib_version=_LIB_VERSION,
     )

@@ -22,7 +22,8 @@ import msgpack
 
 from coord.model.decoding import checked_fields, unpack
 from coord.model.errors import CorruptionError, StorageError
-from coord.model.limits import KIB, REDO_HALF_BYTES
+from coord.model.limits import KIB, MIB, REDO_HALF_BYTES
+from coord.store.engine.durability import drop_cache
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer
 from coord.store.engine.lmdb_kv import open_environment, open_reader, sync_directory
@@ -37,6 +38,9 @@ _CRC_BYTES: Final = 4
 EARLY_FOLD_BYTES: Final = 512 * KIB
 """A record of this size is checkpointed without waiting for its half of the file to fill. Commits
 share the disk with a checkpoint, and wait less behind several small ones."""
+CACHED_BYTES_MAX: Final = 16 * MIB
+"""After this much in large records, the log leaves the page cache. It is rarely read again, and
+gigabytes of it would displace the tree."""
 _BASE: Final = b"redo"
 """Record of the table ``meta`` that says what LMDB holds: a ``Base``, sealed."""
 
@@ -80,6 +84,7 @@ class RedoEnvironment:
         self._folding: Layers = {}
         """Being written into LMDB: under ``_dirty``, over what LMDB holds."""
         self._folder: Thread | None = None
+        self._cached_bytes = 0
         self._failure: BaseException | None = None
         self._path = directory / REDO_FILE
         self._floor = CommitFloor(directory, read_only=read_only)
@@ -231,6 +236,7 @@ class RedoEnvironment:
         is_large = len(staged.record) >= EARLY_FOLD_BYTES
         if is_large and not self._folding and self._failure is None:
             self._wait_folded()
+            self._cached_bytes += len(staged.record)
             self._begin_fold()
 
     def fail(self, error: BaseException) -> None:
@@ -294,6 +300,9 @@ class RedoEnvironment:
         except BaseException as error:  # noqa: BLE001 - raised by whoever commits next
             self.fail(error)
             return
+        if self._cached_bytes >= CACHED_BYTES_MAX:
+            self._cached_bytes = 0
+            drop_cache(Path(self.name))
         self._folding = {}
 
 

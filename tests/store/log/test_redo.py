@@ -11,6 +11,7 @@ import pytest
 from coord.model.errors import CorruptionError, StorageError
 from coord.store.engine.kv import Environment, Table
 from coord.store.engine.lmdb_kv import DATA_FILE, create_environment
+from coord.store.log import redo_environment
 from coord.store.log.commit_floor import FLOOR_FILE
 from coord.store.log.redo_environment import RedoEnvironment, open_log, open_log_reader
 from coord.store.log.redo_file import REDO_FILE
@@ -224,4 +225,20 @@ def test_large_commits_are_checkpointed_before_their_half_is_full(tmp_path: Path
 
     env = open_log(tmp_path / "copy", map_bytes=MAP_BYTES)
     assert (numbers(env), env.witness) == (list(range(1, 21)), 20)
+    env.close()
+
+
+@pytest.mark.uncompiled
+def test_large_commits_do_not_fill_the_page_cache(tmp_path, monkeypatch) -> None:
+    """Small ones stay there, for followers that have fallen behind."""
+    dropped, drop = [], redo_environment.drop_cache
+    monkeypatch.setattr(redo_environment, "drop_cache", lambda it: (drop(it), dropped.append(it)))
+    create_environment(tmp_path / "log", map_bytes=MAP_BYTES)
+    env = open_log(tmp_path / "log", map_bytes=MAP_BYTES)
+    for size, expected in ((100_000, []), (333_333, [tmp_path / "log" / DATA_FILE])):
+        for number in range(1, 31):
+            put(env, number, size)
+            env._wait_folded()
+        assert dropped == expected
+    assert numbers(env) == list(range(1, 31))
     env.close()
