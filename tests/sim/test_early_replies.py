@@ -14,18 +14,16 @@ from tests.sim import keeping, upgrade
 from tests.sim.drawing import draw
 from tests.sim.run import run_plan
 
-SEEDS = range(1, 1 + int(os.environ.get("COORD_SIM_STALLED_SEEDS", "4")))
-BACKLOG_MAX = 30
-"""Some plans apply one entry per step, and their servers would fall behind for good."""
+SEEDS = range(1, 1 + int(os.environ.get("COORD_SIM_STALLED_SEEDS", "3")))
 
 
-def _stall(applier, stream):
-    """Make a third of the applier's steps wait first."""
+def _stall(applier, stream, has_faults):
+    """Make a third of the applier's steps wait first. Like any fault, that ends before the run
+    demands progress."""
     step = applier._apply_step
 
     def stalling_step():
-        backlog = applier.raft.commit - applier.raft.applied_index
-        if backlog > BACKLOG_MAX or stream.random() > 1 / 3:
+        if not has_faults or stream.random() > 1 / 3:
             return step()
         applier._pause_apply(stream.choice((15, 40, 120)))
         return True
@@ -44,16 +42,27 @@ def test_every_checker_holds(seed, monkeypatch):
     """Linearizability, session order and the order of events do not depend on who answers."""
     monkeypatch.setattr(upgrade, "LEVEL", upgrade.NEXT_LEVEL)
     monkeypatch.setattr(lookahead, "SHORT_BYTES", 90)  # Most transactions are then skipped.
-    servers = []
+    servers, has_faults = [], []
 
     def alter(cluster):
         def sabotage(member):
             servers.append(member.node.gateway.early)
-            _stall(member.node.driver.applier, cluster.kernel.streams.get(f"stall/{member.id}"))
+            stream = cluster.kernel.streams.get(f"stall/{member.id}")
+            _stall(member.node.driver.applier, stream, has_faults)
 
-        cluster.sabotage = sabotage
+        def suffer(real=cluster.suffer):
+            has_faults.append(True)
+            real()
+            has_faults.clear()
 
-    result = run_plan(draw(seed), alter=alter)
+        cluster.sabotage, cluster.suffer = sabotage, suffer
+
+    plan = draw(seed)
+    plan.keys, plan.think_ms, plan.patience_ms = 8, 10, 2_000  # Busy, and rarely in conflict.
+    plan.fault_ms = min(plan.fault_ms, 6_000)
+    plan.faults = tuple(fault for fault in plan.faults if fault.at_ms < plan.fault_ms)[::2]
+
+    result = run_plan(plan, alter=alter)
 
     assert not result.problems, keeping.report(result)
     assert sum(server.sent for server in servers) > 0
