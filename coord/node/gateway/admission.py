@@ -156,10 +156,12 @@ class Admission:
         return None
 
     def _accepts_large(self, conn: Connection, data_bytes: int) -> bool:
-        if self._is_window_full() or self._awaits_flush():
+        # The write of an ended connection cannot wait: it would be dropped, with a close behind it.
+        can_wait = conn is not self._ended
+        if self._is_window_full() or (can_wait and self._awaits_flush()):
             return False
         if data_bytes >= BULK_BYTES:
-            if self.pacer.is_paused:
+            if can_wait and self.pacer.is_paused:
                 return False
             self.pacer.on_accepted(conn.session, data_bytes)
         self._flushes = self._store.machine.folds

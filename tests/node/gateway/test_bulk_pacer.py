@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from coord.model import requests as rq
 from coord.model.limits import MIB
 from coord.node.gateway.bulk_pacer import PAUSE_MS_PER_MIB_MAX
-from tests.node.single import Single, create, put
+from tests.node.single import Single, create, get, put
 
 VALUE = bytes(MIB // 2)
 
@@ -55,3 +56,16 @@ def test_other_writes_pass_a_paused_one():
 
     assert [other.reply(xid).code for xid in xids] == [0] * 10
     assert bulk.reply(paused) is None
+
+
+def test_a_paused_write_and_a_close_survive_a_hang_up():
+    """Both were dropped, so the session kept its locks until it expired."""
+    single, bulk, other = slow_bulk_write(40)
+    session = bulk.conn.session
+    bulk.send(put("/b", bytes(200_000)), rq.Close())
+
+    single.node.gateway.lost(bulk.conn)
+    single.run()
+
+    assert len(other.call(get("/b")).body[0]) == 200_000
+    assert single.store.machine.sessions.get(session) is None
