@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import ProtocolError
 from coord.model.null_data import NULL_DATA
+from coord.model.requests import SET
 
 NULL: Final = -1
 """Length of a null string, buffer or vector."""
@@ -25,6 +26,9 @@ INT: Final = struct.Struct(">i")
 _LONG: Final = struct.Struct(">q")
 _int_at: Final = INT.unpack_from
 _long_at: Final = _LONG.unpack_from
+_SET_NOT_DONE: Final = INT.pack(SET) + b"\0"
+_SET_HEAD_BYTES: Final = _MULTI_HEADER_BYTES + 4
+_set_head_at: Final = struct.Struct(">5s4xI").unpack_from
 _LENGTHS: Final = tuple(INT.pack(length) for length in range(1_024))
 
 _Item = TypeVar("_Item")
@@ -103,12 +107,14 @@ class Body:
         return None if self._data[at + 4] else operation
 
     def plain_set(self) -> tuple[str, bytes, int] | None:
-        """A whole SetDataRequest without null fields. Otherwise None, and nothing is consumed."""
-        data, path_at, end = self._data, self._at + 4, self._end - 8
+        """A MultiHeader and a whole SetDataRequest without null fields. Otherwise None, and nothing
+        is consumed."""
+        data, path_at, end = self._data, self._at + _SET_HEAD_BYTES, self._end - 8
         if path_at > end:
             return None
-        size_at: int = path_at + _int_at(data, path_at - 4)[0]
-        if not path_at <= size_at <= end:
+        head, path_size = _set_head_at(data, self._at)
+        size_at: int = path_at + path_size
+        if head != _SET_NOT_DONE or size_at > end:
             return None
         size, value_at = _int_at(data, size_at)[0], size_at + 4
         if not 0 <= size <= end - size_at:

@@ -8,7 +8,7 @@ Each decoder also returns the result formats, one byte per operation.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from coord.model import requests as rq
 from coord.model.errors import ProtocolError, RequestError
@@ -34,7 +34,6 @@ from coord.protocol.zookeeper.operations import (
 DECODED_AT_ONCE: Final = 500
 """Operations in one slice: a few milliseconds."""
 
-_Result = TypeVar("_Result")
 _SET: Final = rq.SET
 _new: Final = tuple.__new__
 _CREATES: Final = frozenset({rq.CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL})
@@ -47,39 +46,44 @@ _OTHERS: Final[dict[int, Callable[[Body], rq.Operation]]] = {
 
 def decode_multi(body: Body) -> Generator[None, None, tuple[rq.Multi | rq.MultiRead, bytes]]:
     """Yield between slices, and return (request, kind of each result). Raises ProtocolError."""
-    operations, kinds = yield from _decode(body, _operation)
+    operations, kinds = yield from _decode(body, _operation, has_sets=True)
     return rq.Multi(tuple(operations)), kinds
 
 
 def decode_multi_read(body: Body) -> Generator[None, None, tuple[rq.Multi | rq.MultiRead, bytes]]:
     """As ``decode_multi``."""
-    reads, kinds = yield from _decode(body, _read)
+    reads, kinds = yield from _decode(body, _read, has_sets=False)
     return rq.MultiRead(tuple(reads), SESSION), kinds
 
 
 def _decode(
-    body: Body, read: Callable[[int, Body], tuple[_Result, int]]
-) -> Generator[None, None, tuple[list[_Result], bytes]]:
-    found: list[_Result] = []
+    body: Body, read: Callable[[int, Body], tuple[Any, int]], *, has_sets: bool
+) -> Generator[None, None, tuple[list[Any], bytes]]:
+    found: list[Any] = []
     kinds = bytearray()
     while True:
-        kind = body.multi_header()
-        if kind is None:
+        request: Any
+        if has_sets and (fields := body.plain_set()) is not None:
+            request, result_kind = _checked_set(fields), _SET
+        elif (kind := body.multi_header()) is not None:
+            request, result_kind = read(kind, body)
+        else:
             return found, bytes(kinds)
-        request, result_kind = read(kind, body)
         found.append(request)
         kinds.append(result_kind)
         if not len(found) % DECODED_AT_ONCE:
             yield
 
 
+def _checked_set(fields: tuple[str, bytes, int]) -> rq.Set | rq.Refuse:
+    try:
+        check_path(fields[0])
+    except RequestError as error:
+        return rq.Refuse(error.code, str(error))
+    return _new(rq.Set, fields)
+
+
 def _operation(kind: int, body: Body) -> tuple[rq.Operation | rq.Refuse, int]:
-    if kind == _SET and (fields := body.plain_set()) is not None:
-        try:
-            check_path(fields[0])
-        except RequestError as error:
-            return rq.Refuse(error.code, str(error)), kind
-        return _new(rq.Set, fields), kind
     if kind in _CREATES:
         return _create(kind, body)
     read = _OTHERS.get(kind)

@@ -49,11 +49,11 @@ from coord.store.tables.znode_record import (
     CHILDREN_AT,
     CONTAINER,
     FLAGS_AT,
+    INITIAL,
     INT32_MAX,
     NULL,
     PATH_AT,
     REWRITTEN,
-    STAMPED,
     STAT_AT,
     STAT_END,
     TTL,
@@ -83,7 +83,8 @@ _unpack_written: Final = WRITTEN.unpack_from
 _pack_rewritten: Final = REWRITTEN.pack
 _pack_change_head: Final = CHANGE_HEAD.pack
 _join: Final = b"".join
-_pack_stamped: Final = STAMPED.pack
+_pack_initial: Final = INITIAL.pack
+_NO_REVISION: Final = bytes(8)
 _unpack_children: Final = CHILDREN.unpack_from
 _pack_children: Final = CHILDREN.pack
 
@@ -126,6 +127,8 @@ class Tree:
 
     __slots__ = (
         "_blob",
+        "_last_parent",
+        "_last_parent_key",
         "_load",
         "_old_bytes",
         "_prefixes",
@@ -195,6 +198,7 @@ class Tree:
         self.graves = Records(txn, tables.graves)
         self._load, self._store = self.nodes.load, self.nodes.store
         self._prefixes = keys.cache
+        self._last_parent = self._last_parent_key = b""
         self.index = 0
         self.index_packed = bytes(8)
         self.wall_ms = 0
@@ -227,13 +231,14 @@ class Tree:
         czxid, ctime, current, kept, counts, changed, flags, acl_length, path_length = (
             _unpack_written(record)
         )
-        is_other = path_length != len(raw) or not record.startswith(raw, PATH_AT)
-        if is_other and not is_at(record, raw):  # The first test fails for a WIDE record.
+        end = PATH_AT + path_length
+        if record[PATH_AT:end] != raw and not is_at(record, raw):  # They differ if it is WIDE.
             raise NoNodeError(path)
         acl = b""
         if acl_length:
             self.require(path, record, WRITE)
             acl = packed_acl_of(record)
+            end += acl_length
         length, index = len(data) if data else 0, self.index
         if self.limited:
             quotas.check_room(self, raw, 0, length - Node.of(record).data_length)
@@ -248,7 +253,6 @@ class Tree:
             return self._set_special(path, key, record, stamped, data)
         if self.limited:
             quotas.charge(self, raw, 0, length - Node.of(record).data_length)
-        end = PATH_AT + path_length + acl_length
         new = stamped + record[FLAGS_AT:end] + data
         self._store(key, new)
         before, after = record[STAT_AT:], new[STAT_AT:]
@@ -277,41 +281,35 @@ class Tree:
         if path == ROOT and not form.sequential:
             raise NodeExistsError(path)
         raw = path.encode()
-        cut = raw.rfind(b"/")
-        parent = raw[:cut]
-        parent_key = self.keys.key(parent) if parent else self.keys.key(_PROTECTED_ROOT)
-        parent_record = self._parent(parent_key, parent, CREATE, path)
+        parent, _, name = raw.rpartition(b"/")
+        parent_key, parent_record = self._parent(parent, CREATE, path)
         cversion, aversion, owner, parent_length, children, _ = _unpack_children(
             parent_record, CHILDREN_AT
         )
         if form.sequential:
             path += sequence_suffix(children_created(cversion, children))
             raw = path.encode()
-        key = self._free_key(parent, raw, cut, path)
+            name = raw[len(parent) + 1 :]
+        key = self._free_key(parent, name, raw, path)
         if owner:
             raise NoChildrenForEphemeralsError(f"{path}: its parent is ephemeral")
         if self.limited:
             quotas.check_room(self, raw, 1, length)
         session = self._claim(key, raw) if form.ephemeral else 0
-        index = self.index
         counts = _pack_children(
-            wrap32(cversion + 1), aversion, owner, parent_length, children + 1, index
+            wrap32(cversion + 1), aversion, owner, parent_length, children + 1, self.index
         )
         self._store_parent(parent_key, parent_record, counts, children, children + 1)
-        stamped = _pack_stamped(
-            0, index, index, self.wall_ms, self.wall_ms, 0, 0, 0, session, length, 0, index, index
-        )
-        self._insert(key, path, raw, stamped, flags, acl_packed, ttl_ms, data)
-        return path, stamped[STAT_AT:STAT_END]
+        index, now = self.index_packed, self.wall_packed
+        stamped = _pack_initial(index, index, now, now, session, length, index, index)
+        return path, self._insert(key, path, raw, stamped, flags, acl_packed, ttl_ms, data)
 
     def delete(self, path: str, version: int) -> tuple[Any, ...]:
         """Reserved −8, parent −101, DELETE on the parent −102, −101, −103, −111."""
         if path in _UNDELETABLE:
             raise BadArgumentsError(f"{path} cannot be deleted")
         raw = path.encode()
-        parent = raw[: raw.rfind(b"/")]
-        parent_key = self.keys.key(parent) if parent else self.keys.key(_PROTECTED_ROOT)
-        parent_record = self._parent(parent_key, parent, DELETE, path)
+        parent_key, parent_record = self._parent(raw.rpartition(b"/")[0], DELETE, path)
         key, record = self.find(path)
         node = Node.of(record)
         if version not in (-1, node.version):
@@ -399,7 +397,7 @@ class Tree:
             self._bury_blob(record, node)
         if node.owner:
             self._release(node.owner, key)
-        index = U64.pack(self.index)
+        index = self.index_packed
         self.gone.store(key, NO_CRC + index)
         self.graves.store(index + GRAVE_NODE + key, NO_CRC)
         self.row.append(pack_change(DELETED, node.changed, record, b""))
@@ -475,16 +473,20 @@ class Tree:
                 return None
         return self.data_of(record, node)
 
-    def _parent(self, key: bytes, parent: bytes, wanted: int, path: str) -> bytes:
+    def _parent(self, parent: bytes, wanted: int, path: str) -> tuple[bytes, bytes]:
+        """(key, record) of the parent of ``path``, if the caller has the permission there."""
+        parent = parent or _PROTECTED_ROOT
+        if parent != self._last_parent:
+            self._last_parent, self._last_parent_key = parent, self.keys.key(parent)
+        key = self._last_parent_key
         record = self._load(key)
-        if record is None or not is_at(record, parent or _PROTECTED_ROOT):
+        if record is None or not is_at(record, parent):
             raise NoNodeError(f"the parent of {path} does not exist")
         if record[FLAGS_AT + 1] or record[FLAGS_AT + 2]:
-            self.require((parent or _PROTECTED_ROOT).decode(), record, wanted)
-        return record
+            self.require(parent.decode(), record, wanted)
+        return key, record
 
-    def _free_key(self, parent: bytes, raw: bytes, cut: int, path: str) -> bytes:
-        name = raw[cut + 1 :]
+    def _free_key(self, parent: bytes, name: bytes, raw: bytes, path: str) -> bytes:
         bounds = self.bounds
         if not 0 < len(name) <= bounds.name_bytes or len(raw) > bounds.path_bytes or not name[0]:
             raise BadArgumentsError(f"{path} is too long a name, or none")
@@ -517,31 +519,33 @@ class Tree:
         acl: bytes,
         ttl_ms: int,
         data: bytes,
-    ) -> None:
+    ) -> bytes:
+        """Returns the new node's Stat."""
         tail = data
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= BLOB
             tail = self._bear_blob(data)
         extra = TTL_FIELDS.pack(ttl_ms, self.log_ms) if flags & TTL else b""
         shape = pack_shape(flags, len(acl), len(raw))
-        record = stamped + shape + raw + acl + extra + tail
+        record = _join((stamped, shape, raw, acl, extra, tail))
         self._store(key, record)
         if flags & TTL:
             self._list(key, record)
-        previous = 0
+        previous = _NO_REVISION
         tombstone = self.gone.load(key)
         if tombstone is not None:
-            previous = U64.unpack_from(tombstone, CRC_BYTES)[0]
+            previous = tombstone[CRC_BYTES:]
             self.gone.store(key, None)
-            grave = U64.pack(previous) + GRAVE_NODE + key
-            self.graves.store(grave, None)
+            self.graves.store(previous + GRAVE_NODE + key, None)
         stat = stamped[STAT_AT:STAT_END]
-        self.row.append(pack_change(CREATED, previous, b"", record))
+        after = record[CRC_BYTES:]
+        self.row.append(_pack_change_head(CREATED, previous, 0, len(after)) + after)
         self.changes.append(_new(Change, (CREATED, path, self.index, stat, data, None, None, acl)))
         if raw.startswith(_QUOTAS):
             quotas.node_came(self, raw)
         elif self.limited:
             quotas.charge(self, raw, 1, len(data))
+        return stat
 
     def _set_special(
         self, path: str, key: bytes, record: bytes, stamped: bytes, value: bytes | None

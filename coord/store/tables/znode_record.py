@@ -37,6 +37,9 @@ NODE: Final = struct.Struct(">IqqqqiiiQiiqQBHH")
 """crc, the eleven fields of Stat, changed, flags, ACL length, path length."""
 STAMPED: Final = struct.Struct(">IqqqqiiiQiiqQ")
 """crc, Stat and changed: what a new node begins with."""
+INITIAL: Final = struct.Struct(">4x8s8s8s8s12xQi4x8s8s")
+"""``STAMPED`` of a new node, with the revision and the time already packed: czxid, mzxid, ctime,
+mtime, owner, data length, pzxid, changed."""
 WRITTEN: Final = struct.Struct(">4x8s8x8s8xi16s4x12s8sBHH")
 """What a write reads of the old record: czxid, ctime, version, (cversion, aversion, owner),
 (child count, pzxid), changed, flags, ACL length, path length."""
@@ -55,7 +58,7 @@ FLAGS_AT: Final = 80
 PATH_AT: Final = 85
 CHILDREN_AT: Final = 40
 assert NODE.size == WRITTEN.size == PATH_AT
-assert STAMPED.size == REWRITTEN.size == FLAGS_AT
+assert STAMPED.size == INITIAL.size == REWRITTEN.size == FLAGS_AT
 assert CHILDREN_AT + CHILDREN.size == STAT_END
 
 INT32_MAX: Final = 2**31 - 1
