@@ -1,4 +1,4 @@
-"""Copies large values in steps.
+"""Copies large values in steps: generators that yield where other work may run.
 
 The allocator maps new pages for a large object, and the kernel fills each on its first use. One
 copy of 16 MiB can therefore take 15 to 50 ms.
@@ -8,13 +8,25 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from io import BytesIO
-from typing import Final
+from typing import Final, TypeVar
 
 import msgpack
 
 from coord.model.limits import KIB, MIB
 
 COPIED_AT_ONCE: Final = 2 * MIB
+
+_Result = TypeVar("_Result")
+
+
+def to_end(steps: Generator[None, None, _Result]) -> _Result:
+    """Take all steps at once."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: _Result = end.value
+            return result
 
 
 def joined_in_steps(pieces: Sequence[bytes | memoryview]) -> Generator[None, None, bytes]:

@@ -259,6 +259,10 @@ class _AuditedCodec:
         self._answered(xid, revision, OK, body)
         return self.inner.reply(xid, revision, body)
 
+    def value_reply(self, xid: int, revision: int, body: tuple[Any, ...]) -> tuple[bytes, ...]:
+        self._answered(xid, revision, OK, body)
+        return self.inner.value_reply(xid, revision, body)
+
     def error(
         self,
         xid: int,

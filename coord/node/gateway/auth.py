@@ -2,50 +2,54 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import OPEN, Acl
+from coord.model.acl import OPEN
+from coord.model.errors import TooLargeError
 from coord.model.limits import WRITE_BYTES_MAX
-from coord.node.gateway.identity import resolve_acl
+from coord.node.gateway.identity import ACL_ENTRIES_AT_ONCE, resolve_acl_in_steps
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
 
-Resolved = dict[int, tuple[Acl, ...] | str]
-"""Results of ``resolve_acl``, by ``id`` of the ACL."""
+ADDED_ENTRY_BYTES: Final = 128
+"""The memory of an entry that the scheme ``auth`` adds, apart from its id."""
 
 
-def with_acls_resolved(request: Any, conn: Connection, known: Resolved | None = None) -> Any:
+def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, Any]:
     """The write with its ACLs as the tree stores them, or with the reason why they name nobody:
-    the tree refuses that in its turn."""
-    kind = type(request)
-    if kind is rq.Create or kind is rq.SetAcl:
-        if request.acl == OPEN:
-            return request
-        acl = known.get(id(request.acl)) if known else None
-        if acl is None:
-            acl = resolve_acl(request.acl, conn.identities or (), is_zookeeper=conn.is_zookeeper)
-        return request._replace(acl=acl)
-    if kind is rq.Multi:
-        return _multi_with_acls_resolved(request, conn, known)
-    return request
+    the tree refuses that in its turn. Pauses after about ACL_ENTRIES_AT_ONCE entries.
+
+    Raises TooLargeError as soon as they exceed the largest write, because ``auth`` can make a
+    short request grow a thousandfold.
+    """
+    is_multi = type(request) is rq.Multi
+    operations = list(request.operations) if is_multi else [request]
+    room, entries = WRITE_BYTES_MAX, 0
+    for at, operation in enumerate(operations):
+        if getattr(operation, "acl", OPEN) == OPEN:
+            continue
+        acl = yield from resolve_acl_in_steps(
+            operation.acl, conn.identities or (), is_zookeeper=conn.is_zookeeper
+        )
+        operations[at] = operation._replace(acl=acl)
+        if not isinstance(acl, str):
+            room -= sum([len(entry.id) for entry in acl])
+            room -= ADDED_ENTRY_BYTES * max(0, len(acl) - len(operation.acl))
+            entries += len(acl) + 4  # The operation itself costs as much as a few entries.
+        if room < 0:
+            text = "write is too large once its ACLs are expanded; split it"
+            raise TooLargeError(text).at_limit("write_size")
+        if entries >= ACL_ENTRIES_AT_ONCE:
+            entries = 0
+            yield
+    return rq.Multi(tuple(operations)) if is_multi else operations[0]
 
 
-def _multi_with_acls_resolved(
-    request: rq.Multi, conn: Connection, known: Resolved | None
-) -> rq.Multi:
-    """Only the first operations, where these are more already than a command may hold: the write
-    is refused for its size in any case, and a small request must not grow beyond all measure."""
-    if all([getattr(it, "acl", OPEN) == OPEN for it in request.operations]):  # noqa: C419
-        return request
-    resolved: list[Any] = []
-    room = WRITE_BYTES_MAX
-    for operation in request.operations:
-        found = with_acls_resolved(operation, conn, known)
-        resolved.append(found)
-        if found is not operation:
-            room -= sum([len(entry.id) for entry in found.acl if type(entry) is Acl])
-            if room < 0:
-                break
-    return rq.Multi(tuple(resolved))
+def has_only_open_acls(request: Any) -> bool:
+    """Whether ``with_acls_resolved`` has nothing to do, as for most writes."""
+    if type(request) is not rq.Multi:
+        return bool(getattr(request, "acl", OPEN) == OPEN)
+    return all([getattr(it, "acl", OPEN) == OPEN for it in request.operations])  # noqa: C419

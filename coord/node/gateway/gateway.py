@@ -77,7 +77,7 @@ LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
 _AHEAD: Final = int(Pause.AHEAD)
 _BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS) | _AHEAD
-_DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})
+_DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp, QuotaWrite})
 """What comes after them depends on them."""
 
 
@@ -124,6 +124,8 @@ class Gateway(Dispatcher):
         self._store = store
         self._limits = WriteLimits(store, traffic.limits, ephemerals_max, multi_bytes_max)
         self._encoder = WriteEncoder(self._limits, reads, turns)
+        self._checking: set[Connection] = set()
+        """The connections whose next write is in a job of ``_check_quota_write``."""
         reads.limit_hits = traffic.limits
         self._reads = reads
         self._rounds = rounds
@@ -167,7 +169,9 @@ class Gateway(Dispatcher):
         if self.connections.pop(conn, self) is self:
             return
         self.admission.forget(conn)
-        if conn.waiting and conn.phase is Phase.ATTACHED and not conn.is_logging_in:
+        if conn in self._checking:
+            self._checking.remove(conn)  # The write is dropped, so no later one may be proposed.
+        elif conn.waiting and conn.phase is Phase.ATTACHED and not conn.is_logging_in:
             self._hand_on(conn)
         self._encoder.ready.pop(conn, None)
         self.logins.lost(conn)
@@ -561,10 +565,12 @@ class Gateway(Dispatcher):
             request = next(steps)
             if request is None:
                 return False
+            self._checking.remove(conn)
             self._write(conn, xid, request, write.seq, write.acked, is_checked=True)
             self._forwarder.wake()
             return True
 
+        self._checking.add(conn)
         self._turns.add(conn, step, write.request)
 
     def _write_without_quorum(self, conn: Connection, xid: int, request: Any) -> None:
@@ -577,6 +583,7 @@ class Gateway(Dispatcher):
     def _put_off(self, conn: Connection, xid: int, request: Any, refusal: CoordError) -> None:
         """The write is not taken on: refused, or first in line for room."""
         if self.admission.queues(conn, refusal):
+            self._encoder.put_off(conn, request)
             conn.wait_first(Waiting(xid, request, conn.next_seq, conn.acked, 0))
             self.admission.line_up(conn)
         else:

@@ -47,27 +47,15 @@ def prove(scheme: str, credential: bytes, super_digest: str) -> tuple[Identity, 
     return (*((SUPER,) if is_super else ()), ("digest", digest))
 
 
-def resolve_acl(
-    acl: tuple[Acl, ...], identities: Sequence[Identity], *, is_zookeeper: bool = False
-) -> tuple[Acl, ...] | str:
+def resolve_acl_in_steps(
+    acl: tuple[Acl, ...], identities: Sequence[Identity], *, is_zookeeper: bool
+) -> Generator[None, None, tuple[Acl, ...] | str]:
     """The ACL as it is stored: duplicates gone, ``auth`` replaced by the caller's identities.
     ZooKeeper keeps the duplicates that this replacement produces.
 
     Returns a text, the reason, if it is not valid: what ``Create.acl`` carries to its refusal.
+    Pauses after every ACL_ENTRIES_AT_ONCE entries.
     """
-    steps = resolve_acl_in_steps(acl, identities, is_zookeeper=is_zookeeper)
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            resolved: tuple[Acl, ...] | str = end.value
-            return resolved
-
-
-def resolve_acl_in_steps(
-    acl: tuple[Acl, ...], identities: Sequence[Identity], *, is_zookeeper: bool
-) -> Generator[None, None, tuple[Acl, ...] | str]:
-    """``resolve_acl``, with a pause after every ACL_ENTRIES_AT_ONCE entries."""
     if acl == OPEN:
         return OPEN
     if not acl:

@@ -12,14 +12,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import OPEN
-from coord.model.inheritance import with_inherited_acl
+from coord.model.copying import to_end
+from coord.model.errors import TooLargeError
+from coord.model.inheritance import inherits_from, with_inherited_acl
 from coord.model.limits import COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX
-from coord.node.gateway.auth import Resolved, with_acls_resolved
-from coord.node.gateway.identity import ACL_ENTRIES_AT_ONCE, resolve_acl_in_steps
+from coord.node.gateway.auth import has_only_open_acls, with_acls_resolved
+from coord.node.gateway.identity import ACL_ENTRIES_AT_ONCE
+from coord.node.gateway.quota_writes import affects_quota
 from coord.node.time_slices import TURN_WORK
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.reads import ReadServer
@@ -59,16 +62,30 @@ class WriteEncoder:
         request = self._limits.checked(conn, request)
         kind = type(request)
         if kind not in _BARE_WRITES:
-            request = self._resolved(conn, request)
+            request = self._inherited(conn, request)
+            if not has_only_open_acls(request):
+                request = to_end(self._resolved(conn, request))
+                kind = type(request)
         command = commands.encode_write(
             request, conn.session, conn.generation, seq, acked, conn.identities
         )
         return request, self._limits.with_setting(command) if kind is rq.Multi else command
 
-    def _resolved(self, conn: Connection, request: Any, known: Resolved | None = None) -> Any:
-        if not conn.is_zookeeper:
-            request = with_inherited_acl(request, self._reads.reader, conn.identities_here)
-        return with_acls_resolved(request, conn, known)
+    def put_off(self, conn: Connection, request: Any) -> None:
+        """The write must wait in line. If it depends on the tree's ACLs, it is checked again."""
+        if conn in self.ready and (affects_quota(request) or inherits_from(request)):
+            del self.ready[conn]
+
+    def _inherited(self, conn: Connection, request: Any) -> Any:
+        if conn.is_zookeeper:
+            return request
+        return with_inherited_acl(request, self._reads.reader, conn.identities_here)
+
+    def _resolved(self, conn: Connection, request: Any) -> Generator[None, None, Any]:
+        try:
+            return (yield from with_acls_resolved(request, conn))
+        except TooLargeError as error:
+            return self._limits.refused_whole(conn, error)
 
     def start(self, conn: Connection, _xid: int, write: LongWrite) -> None:
         """Pause the connection until the write is ``ready``."""
@@ -89,15 +106,8 @@ class WriteEncoder:
     def _steps(self, conn: Connection, write: LongWrite) -> Iterator[None]:
         request = self._limits.checked(conn, write.request)
         yield
-        known: Resolved = {}
-        for operation in request.operations if type(request) is rq.Multi else (request,):
-            acl = getattr(operation, "acl", OPEN)
-            if len(acl) > ACL_ENTRIES_AT_ONCE:
-                known[id(acl)] = yield from resolve_acl_in_steps(
-                    acl, conn.identities or (), is_zookeeper=conn.is_zookeeper
-                )
+        request = yield from self._resolved(conn, self._inherited(conn, request))
         yield
-        request = self._resolved(conn, request, known)
         command = yield from commands.encode_in_steps(
             request, conn.session, conn.generation, write.seq, write.acked, conn.identities
         )

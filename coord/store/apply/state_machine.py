@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 import msgpack
 
 from coord.model.accounts import KEY_PREFIX, Accounts
+from coord.model.copying import to_end
 from coord.model.errors import MisuseError
 from coord.model.features import bounds_at
 from coord.model.limits import (
@@ -225,7 +226,7 @@ class StateMachine:
             if self.must_fold:
                 self.fold()
             now, rest = cut_batch(rest)
-            applied = _to_end(self.apply_steps(now))
+            applied = to_end(self.apply_steps(now))
             if batch is None:
                 batch = applied
             else:
@@ -257,11 +258,12 @@ class StateMachine:
                     if is_full:
                         break
                 run.journal.write()
-                state = run.state(self._state, term)
                 assert cut_batch(slices)[1] == [], "a sampled index ends its batch"
                 facts = dict(cast("BehindTable", self._tables.facts).fresh)
                 if len(run.tree.changes) > STEP_OPERATIONS:
                     yield from self._env.prepare_commit()
+                # After the last pause: a flush between two steps changes the digest and the size.
+                state = run.state(self._state, term)
                 txn.commit()
             return self._adopt(run, state, facts)
         finally:
@@ -528,16 +530,6 @@ def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
         now.append(sub_run(piece, piece.first, Index(stop)))
         rest[0] = sub_run(piece, Index(stop + 1), piece.last)
     return now, rest
-
-
-def _to_end(steps: Generator[None, None, AppliedBatch]) -> AppliedBatch:
-    """Take all steps at once."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            batch: AppliedBatch = end.value
-            return batch
 
 
 def _apply_other(run: Run, piece: LogSlice) -> Steps:

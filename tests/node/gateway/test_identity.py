@@ -8,18 +8,24 @@ from hypothesis import strategies as st
 
 from coord.model.acl import ALL, OPEN, READ, SUPER, WRITE, Acl
 from coord.model.authorization import redacted
+from coord.model.copying import to_end
 from coord.model.errors import AuthFailedError
 from coord.model.limits import ACL_ENTRIES_MAX
 from coord.node.gateway.identity import (
     USER_BYTES_MAX,
     digest_of,
     prove,
-    resolve_acl,
+    resolve_acl_in_steps,
     user_names,
 )
 
 BOB = ("digest", "bob:fyVmFCwVbTJYrznoSu1koqYEYF0=")
 """As ``echo -n bob:secret | openssl dgst -sha1 -binary | base64`` says it."""
+
+
+def resolve_acl(acl, identities, *, is_zookeeper=False):
+    """In one step."""
+    return to_end(resolve_acl_in_steps(acl, identities, is_zookeeper=is_zookeeper))
 
 
 def test_a_password_proves_the_digest_of_itself() -> None:

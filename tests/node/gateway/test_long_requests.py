@@ -10,26 +10,32 @@ from coord.model import commands, copying
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.copying import COPIED_AT_ONCE
-from coord.model.errors import InvalidAclError, NoAuthError
+from coord.model.errors import InvalidAclError, NoAuthError, TooLargeError
 from coord.model.limits import MIB
 from coord.model.null_data import NULL_DATA
-from coord.node.gateway import identity
+from coord.node.gateway import auth, identity
+from coord.node.gateway.audit import Audit
+from coord.node.ports import Codec
 from coord.protocol.native import requests as native
 from coord.protocol.native.client import StreamPush, encode_request
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import HELLO, VERSION
 from coord.protocol.zookeeper.server import ZooKeeperCodec
+from coord.raft.types import EntryKind
 from coord.store.apply import long_acls, state_machine
+from coord.store.lookahead.lookahead import Lookahead
 from coord.store.tables import write_behind, znode_record
 from tests.node import zookeeper as zk
+from tests.node.gateway.test_audit import Records
 from tests.node.gateway.test_large_writes import VALUE, roomy_client
 from tests.node.gateway.test_time_slices import changes, growth, iterate
 from tests.node.single import Single, create, get, put
 from tests.protocol import jute
-from tests.store.tree_fixtures import Log, contents, make_memory
+from tests.store.tree_fixtures import Log, contents, make_memory, slices_of
 
 pytestmark = pytest.mark.uncompiled
 ACL = (*(Acl(ALL, "digest", f"user-{n}:x") for n in range(8_000)), *OPEN)
+INHERIT = (Acl(1, "inherit", "creators"),)
 
 
 def count_calls(monkeypatch, module, name):
@@ -261,3 +267,127 @@ def test_streams_receive_large_values_that_are_read_in_steps(copied):
     for peer in (*live, late):
         assert [(it.data, it.prev_data) for it in changes(peer)] == [(b"new", VALUE)]
         assert all(it.complete for it in peer.link.received if isinstance(it, StreamPush))
+
+
+@pytest.mark.parametrize("disturbance", ["flush", "begin flush", "pin", "look ahead", "abort"])
+def test_nothing_between_two_steps_changes_a_large_commit(tmp_path, monkeypatch, disturbance):
+    """A flush during the last steps, as for ``mntr``, left a wrong digest."""
+    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 100)
+
+    def prepared():
+        log = Log(make_memory(tmp_path))
+        for path in ("/old", "/kept", "/gone"):
+            log.create(path, b"1")
+        log.delete("/gone")
+        return log
+
+    calm = prepared()
+    multi = rq.Multi((put("/old", b"2"), *(create(f"/{n}") for n in range(300))))
+    payload = commands.STAMP.pack(1, 1) + calm.command(0, multi)
+    slices = slices_of(calm.machine.applied_index + 1, [(EntryKind.NORMAL, payload)])
+    count = len(list(calm.machine.apply_steps(slices)))
+
+    for last in range(count):  # Each run is disturbed after every step from ``last`` on.
+        log = prepared()
+        steps = log.machine.apply_steps(slices)
+        for number, _ in enumerate(steps):
+            if number >= last:
+                disturb(log, disturbance, steps)
+                assert (log.reader.get("/old")[0], log.reader.get("/0")) == (b"1", None)
+        if disturbance == "abort":
+            log.machine.apply(slices)
+
+        assert log.machine.digest == calm.machine.digest
+        assert log.machine.replicated_bytes == calm.machine.replicated_bytes
+        assert contents(log.env) == contents(calm.env)
+
+
+def disturb(log, how, steps):
+    """What a server can do while a batch pauses."""
+    if how == "flush":
+        log.machine.fold()
+    elif how == "begin flush":
+        log.machine.fold_step()
+    elif how == "pin":
+        pinned = log.reader.pin()
+        assert pinned.children("/")[0] == ["kept", "old", "zookeeper"]
+        pinned.close()
+    elif how == "look ahead":
+        assert Lookahead(log.machine, log.env).reader.get("/old")[0] == b"1"
+    else:
+        steps.close()
+
+
+def test_a_large_get_is_audited():
+    """The audit log's codec lacked the method for it."""
+    single, records = Single(feature_level=2), Records()
+    single.node.gateway.audit = Audit(records, reads=True)
+    peer = roomy_client(single)
+    peer.ok(zk.create("/a", VALUE))
+
+    assert peer.ok(zk.get("/a")).reader().buffer() == VALUE
+    assert records.outline()[-1] == ("get", "/a", "allowed")
+    methods = {name for name, it in vars(Codec).items() if callable(it) and name[0] != "_"}
+    assert "value_reply" in methods
+    assert methods <= set(dir(peer.conn.codec))
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_a_long_write_that_waited_in_line_sees_the_current_acls(is_inherited):
+    """It kept the quota check and the inherited ACL from before it waited."""
+    single = Single(feature_level=2)
+    writer, owner = single.client() if is_inherited else zk.zoo(single), single.client()
+    owner.call(create("/q"))
+    admission, later = single.node.gateway.admission, (Acl(5, "world", "anyone"),)
+    admission.bytes_in_flight += MIB
+    if is_inherited:
+        writer.send(rq.Multi((rq.SetAcl("/", ACL, -1), create("/q/a")._replace(acl=INHERIT))))
+    else:
+        quota = zk.create("/zookeeper/quota/q", acl=[(1, "world", "anyone")])
+        writer.send(zk.multi(quota, *[zk.put("/", b"")] * 1_200))
+    single.pass_ms(30)
+    assert writer.conn.waiting
+
+    assert owner.call(rq.SetAcl("/q", later, -1)).code == 0
+    admission.bytes_in_flight -= MIB
+    single.pass_ms(500)
+
+    assert not writer.conn.backlog
+    if is_inherited:
+        assert single.store.reader().acl("/q/a")[0] == later
+    else:
+        assert single.store.reader().stat("/zookeeper/quota/q") is None
+
+
+@pytest.mark.parametrize("iterations", range(8))
+def test_no_write_overtakes_one_that_is_being_checked_when_the_client_hangs_up(iterations):
+    """The checked write was dropped, and the one behind it was proposed."""
+    single = Single(feature_level=2)
+    peer = zk.zoo(single)
+    peer.ok(zk.create("/q"))
+    peer.send(zk.create("/zookeeper/quota/q", acl=[(1, "world", "anyone")]), zk.create("/after"))
+    for _ in range(iterations):
+        iterate(single)
+
+    single.node.gateway.lost(peer.conn)
+    single.pass_ms(200)
+
+    reader = single.store.reader()
+    assert reader.stat("/after") is None or reader.stat("/zookeeper/quota/q") is not None
+
+
+@pytest.mark.parametrize("entries", [60, 2_001])
+def test_the_expansion_of_auth_stops_at_the_size_of_a_write(monkeypatch, entries):
+    """Thirty ACLs of 2,001 entries for 32 identities took 325 MB before they were refused."""
+    monkeypatch.setattr(auth, "WRITE_BYTES_MAX", 100_000)
+    single, checked = Single(feature_level=2), count_calls(monkeypatch, identity, "Acl")
+    peer = zk.zoo(single)
+    peer.conn.identities = tuple(("digest", f"user-{n}:x") for n in range(8))
+    acl = [(perms, "auth", "") for perms in range(entries)]
+
+    reply = peer.call(zk.multi(*(zk.create(f"/{n}", acl=acl) for n in range(30))))
+
+    assert reply.err == TooLargeError.zookeeper_code
+    assert checked() <= 2 * 8 * 60 or checked() == 8 * entries
+    assert single.store.reader().stat("/0") is None
+    peer.ok(zk.create("/next"))
