@@ -27,10 +27,10 @@ INLINE_WORK: Final = 12_000
 """Budget for the work that is done on arrival, in one iteration."""
 RENEWAL_WORK: Final = INLINE_WORK // 2
 """Below this, the budget is renewed in the next iteration instead of at the next tick."""
-CROWD_RESERVE_WORK: Final = 10_000
+CROWD_RESERVE_WORK: Final = 11_000
 """The part of ``INLINE_WORK`` that a crowd may not use."""
 TURN_WORK: Final = 4_000
-"""Budget for each queue, in one iteration."""
+"""Budget for each queue, in one iteration. The crowd and the long jobs share one."""
 FIRST_SLICE_WORK: Final = 200
 """Budget for the first slice of deferred work: enough for a few small requests."""
 JOB_WORK: Final = 20
@@ -67,6 +67,8 @@ class TimeSlices:
         """How late the event loop has run its ticks."""
         self.slow_slices = 0
         self.scheduler = scheduler
+        self.before_turn: Callable[[], None] = lambda: None
+        """Lets Raft send first, so that its peers and its disk work during the turn."""
         self._clock = clock
         self._new: deque[tuple[Job, Describe]] = deque()
         self._crowd: deque[tuple[Job, Describe]] = deque()
@@ -132,6 +134,7 @@ class TimeSlices:
             self.scheduler.call_soon(self._turn)
 
     def _turn(self) -> None:
+        self.before_turn()
         if self._exclusive is not None:
             job, describe = self._exclusive
             began_ms = self._clock.monotonic_ms()
@@ -142,9 +145,11 @@ class TimeSlices:
                 return
             self._exclusive = None
         self._is_in_turn = True
-        self._serve(self._new, FIRST_SLICE_WORK)
-        self._serve(self._crowd, FIRST_SLICE_WORK)
-        if not self._is_resting and self._serve(self._long, TURN_WORK) >= REST_MS and self._long:
+        self._serve(self._new, FIRST_SLICE_WORK, TURN_WORK)
+        room = TURN_WORK // 2 if self._crowd and self._long else TURN_WORK
+        self._serve(self._crowd, FIRST_SLICE_WORK, room)
+        took_ms = 0 if self._is_resting else self._serve(self._long, TURN_WORK, room)
+        if took_ms >= REST_MS and self._long:
             self._is_resting = True
             self.scheduler.call_later(REST_MS, self._end_rest)
         self._is_in_turn = self._is_turn_due = False
@@ -156,11 +161,10 @@ class TimeSlices:
         self._is_resting = False
         self._request_turn()
 
-    def _serve(self, jobs: deque[tuple[Job, Describe]], slice_work: int) -> int:
-        """Give jobs one slice each until the queue's budget is spent. Returns the milliseconds."""
+    def _serve(self, jobs: deque[tuple[Job, Describe]], slice_work: int, room: int) -> int:
+        """Give jobs one slice each until ``room`` is spent. Returns the milliseconds."""
         if not jobs:
             return 0
-        room = TURN_WORK
         began_ms = now_ms = self._clock.monotonic_ms()
         for _ in range(len(jobs)):
             job, describe = entry = jobs.popleft()

@@ -39,7 +39,7 @@ HELD_WRITES_MAX: Final = 64
 HELD_WRITE_BYTES_MAX: Final = 16 * KIB
 READ_WORK: Final = 16
 WRITE_WORK: Final = 20
-CLOSE_WORK: Final = 60
+CLOSE_WORK: Final = 100
 
 
 class PacedConnection(ClientConnection):
@@ -264,7 +264,7 @@ class PacedConnection(ClientConnection):
         if self._input:
             data, self._input = self._input, b""
             ClientConnection.data_received(self, data)
-        if self._slices.left > 0:
+        if self._slices.left > CROWD_RESERVE_WORK:
             self._write_rest()
             self._slices.charge(CLOSE_WORK)
             return False

@@ -181,7 +181,12 @@ class Driver:
         """Flush once after the input of this turn of the loop."""
         if not self._flush_due and not self.stopped:
             self._flush_due = True
-            self._scheduler.call_soon(self.flush)
+            self._scheduler.call_soon(self.flush_if_due)
+
+    def flush_if_due(self) -> None:
+        """Do the flush that ``wake`` has asked for, unless it has been done."""
+        if self._flush_due:
+            self.flush()
 
     def stop(self) -> None:
         """Do nothing any more; a write in flight is left to the log writer."""

@@ -16,6 +16,7 @@ from coord.model.null_data import NULL_DATA
 from coord.node.gateway import auth, identity
 from coord.node.gateway.audit import Audit
 from coord.node.ports import Codec
+from coord.node.time_slices import TURN_WORK, TimeSlices
 from coord.protocol.native import requests as native
 from coord.protocol.native.client import StreamPush, encode_request
 from coord.protocol.native.server import NativeCodec
@@ -29,7 +30,7 @@ from tests.node import zookeeper as zk
 from tests.node.gateway.test_audit import Records
 from tests.node.gateway.test_large_writes import VALUE, roomy_client
 from tests.node.gateway.test_time_slices import changes, growth, iterate
-from tests.node.single import Single, create, get, put
+from tests.node.single import Hands, Single, create, get, put
 from tests.protocol import jute
 from tests.store.tree_fixtures import Log, contents, make_memory, slices_of
 
@@ -391,3 +392,22 @@ def test_the_expansion_of_auth_stops_at_the_size_of_a_write(monkeypatch, entries
     assert checked() <= 2 * 8 * 60 or checked() == 8 * entries
     assert single.store.reader().stat("/0") is None
     peer.ok(zk.create("/next"))
+
+
+def test_a_crowd_and_long_jobs_share_one_turn_and_raft_goes_first():
+    """With a budget each, and Raft after them, a small write waited 100 ms during reconnects."""
+    hands, ran = Hands(), []
+    slices = TimeSlices(hands, hands)
+    slices.before_turn = lambda: ran.append("raft")
+
+    def job(name):
+        slices.charge(80)
+        return ran.append(name) is None
+
+    for _ in range(100):
+        slices.defer(lambda: job("crowd"), dict, is_crowd=True)
+        slices.add(lambda: job("long"), dict)
+    hands.soon.popleft()()
+
+    share = TURN_WORK // 2 // 100
+    assert ran == ["raft", *["crowd"] * share, *["long"] * share]
