@@ -1,4 +1,4 @@
-"""Serves ephemeral lists, descendant counts, long child lists, large values and whoAmI.
+"""Serves ephemeral lists, descendant counts, long child lists, large values and ACLs, and whoAmI.
 
 Long requests run in time slices.
 """
@@ -21,6 +21,7 @@ from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import page_size
 from coord.node.gateway.time_slices import Found
+from coord.node.time_slices import TURN_WORK
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 from coord.protocol.native.server import PackedArray
 from coord.protocol.zookeeper.jute import INT, packed_string
@@ -118,11 +119,32 @@ class Questions:
         if type(request) is rq.Children:
             self._in_turns(conn, xid, request, self._listing())
             return
+        if type(request) is rq.GetAcl:
+            self._in_turns(conn, xid, request, self._long_acl())
+            return
         conn.pause(Pause.TIME_SLICES)
         if not self._large_gets:
             steps = self._serve_large_gets()
             self._turns.slices.add(lambda: next(steps, True) is True, lambda: {"request": "Get"})
         self._large_gets.append((conn, xid, request))
+
+    def _long_acl(self) -> _Answer:
+        """Decodes the ACL, then indexes it, then replies. ``coord.model.acl`` caches both."""
+        calls = 0
+
+        def read_on(conn: Connection, request: rq.GetAcl) -> tuple[Any, ...] | None:
+            nonlocal calls
+            calls += 1
+            if calls == 1:
+                self._reads.reader.acl(request.path)
+            elif calls == 2:
+                self._reads.may_read(conn, request.path)
+            else:
+                self._turns.slices.charge(TURN_WORK)
+                return self._reads.get_acl(conn, request)
+            return None
+
+        return read_on
 
     def _serve_large_gets(self) -> Iterator[None]:
         """Loads each value in steps, and then serves the request from the current tree."""

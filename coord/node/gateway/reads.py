@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 READ_WORK: Final = 8
 ACL_ENTRY_WORK: Final = 4
+LONG_ACL_BYTES: Final = 128 * 1_024
+"""A getACL of a larger record runs in time slices."""
 PINNED_LIFETIME_MS: Final = 60_000
 """A paged listing that keeps asking for pages ends after this long."""
 
@@ -133,7 +135,7 @@ class ReadServer:
         self.reader = reader
         self.pages = Pages(clock)
         self.serve_in_turns: Callable[[Connection, int, Any], None]
-        """Answers for a large directory or value, in a while."""
+        """Answers for a large directory, value or ACL, in a while."""
         self.slices: TimeSlices
         self.limit_hits: LimitHits
         self.postpone: Callable[[Connection, int, Any], None]
@@ -281,6 +283,12 @@ class ReadServer:
         return (names, stat, more, request.revision or self.reader.revision)
 
     def _get_acl(self, conn: Connection, request: rq.GetAcl) -> tuple[Any, ...]:
+        record = self.reader.record(request.path)
+        is_long = record is not None and len(record) > LONG_ACL_BYTES
+        return () if is_long else self.get_acl(conn, request)
+
+    def get_acl(self, conn: Connection, request: rq.GetAcl) -> tuple[Any, ...]:
+        """The body of a getACL's reply. Raises CoordError."""
         found = self.reader.acl(request.path)
         if found is None:
             raise NoNodeError(f"znode {request.path} does not exist")

@@ -6,6 +6,7 @@ from io import BytesIO
 
 import pytest
 
+from coord.model import acl as acls
 from coord.model import commands, copying
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
@@ -411,3 +412,21 @@ def test_a_crowd_and_long_jobs_share_one_turn_and_raft_goes_first():
 
     share = TURN_WORK // 2 // 100
     assert ran == ["raft", *["crowd"] * share, *["long"] * share]
+
+
+def test_a_long_acl_is_decoded_indexed_and_sent_in_separate_iterations():
+    """Together they took 50 ms."""
+    single = Single(feature_level=2)
+    peer = single.client()
+    peer.call(rq.Create("/a", b"", ACL, 0, 0))
+    acls._unpack_large.cache_clear()
+    acls._indexes.clear()
+    xid, _ = peer.send(rq.GetAcl("/a", 1), get("/"))
+
+    def done():
+        decoded = acls._unpack_large.cache_info().currsize
+        return decoded + len(acls._indexes) + (peer.reply(xid) is not None)
+
+    assert growth(single, done)[:3] == [1, 1, 1]
+    assert list(map(tuple, peer.reply(xid).body[0])) == list(ACL)
+    assert [it.xid for it in peer.link.received[-2:]] == [xid, xid + 1]
