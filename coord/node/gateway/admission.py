@@ -26,6 +26,7 @@ from coord.model.limits import (
 )
 from coord.node.gateway.bulk_pacer import BULK_BYTES, BulkPacer
 from coord.node.gateway.connection import Pause
+from coord.raft.types import Index
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -72,7 +73,7 @@ class Admission:
     ) -> None:
         self._store = store
         self._scheduler = scheduler
-        self.pacer = BulkPacer(scheduler, clock, self._request_turn)
+        self.pacer = BulkPacer(scheduler, clock, self._unapplied_bytes, self._request_turn)
         self._parts = parts
         self._release = release
         self._flushes = -1
@@ -93,6 +94,9 @@ class Admission:
         self._transactions: list[tuple[Connection, int, int]] = []
         """(connection, seq, operations) of the transactions in flight."""
         self._operations = 0
+
+    def _unapplied_bytes(self) -> int:
+        return self._store.log.bytes_after(Index(self._store.machine.applied_index))
 
     def _is_window_full(self) -> bool:
         operations = self.writes_in_flight + self._operations

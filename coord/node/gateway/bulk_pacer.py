@@ -23,13 +23,21 @@ BULK_BYTES: Final = 128 * KIB
 PAUSE_MS_PER_MIB_MAX: Final = 250
 """Latency may come from distance and not from load, so it must not set the pause alone."""
 PAUSE_MS_MAX: Final = 500
+RETRY_MS: Final = 10
 RECENT_MS: Final = 1_000
 
 
 class BulkPacer:
     """Decides when this server may accept its next bulk write."""
 
-    def __init__(self, scheduler: Scheduler, clock: Clock, on_resumed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        clock: Clock,
+        unapplied_bytes: Callable[[], int],
+        on_resumed: Callable[[], None],
+    ) -> None:
+        self._unapplied_bytes = unapplied_bytes
         self._scheduler = scheduler
         self._clock = clock
         self._on_resumed = on_resumed
@@ -42,7 +50,13 @@ class BulkPacer:
         """Of the bulk writes accepted since the last one was applied."""
         self._others = 0
         """Bulk writes of other sessions that were applied since then."""
+        self._other_ms = 0
+        """When the newest of those was applied."""
+        self._gap_ms = 0
+        """How long after that a pause may end."""
         self._small_until_ms = 0
+        self._latest_ms = 0
+        """When the pause ends in any case."""
 
     def on_accepted(self, session: int, size: int) -> None:
         """Note a bulk write that this server has accepted."""
@@ -61,6 +75,7 @@ class BulkPacer:
                 self._small_until_ms = now_ms + RECENT_MS
         elif self._session not in sessions:
             self._others += 1
+            self._other_ms = now_ms
         else:
             if self._bytes and now_ms < self._small_until_ms and not self.is_paused:
                 self._pause(now_ms - self._accepted_ms)
@@ -72,11 +87,20 @@ class BulkPacer:
     def _pause(self, took_ms: int) -> None:
         # Every other writer gets the time for a write and a pause of its own.
         wanted_ms = took_ms * (1 + 2 * self._others)
-        pause_ms = min(wanted_ms, PAUSE_MS_MAX, PAUSE_MS_PER_MIB_MAX * self._bytes // MIB)
+        most_ms = min(PAUSE_MS_MAX, PAUSE_MS_PER_MIB_MAX * self._bytes // MIB)
+        pause_ms = min(wanted_ms, most_ms // 2)
+        self._gap_ms = min(took_ms, most_ms // 4)
+        self._latest_ms = self._clock.monotonic_ms() + most_ms
         if pause_ms > 0:
             self.is_paused = True
             self._scheduler.call_later(pause_ms, self._resume)
 
     def _resume(self) -> None:
+        now_ms = self._clock.monotonic_ms()
+        is_busy = now_ms < self._other_ms + self._gap_ms or self._unapplied_bytes() >= BULK_BYTES
+        if is_busy and now_ms < self._latest_ms:
+            # Servers would otherwise send their bulk writes together, and then pause together.
+            self._scheduler.call_later(RETRY_MS, self._resume)
+            return
         self.is_paused = False
         self._on_resumed()

@@ -27,7 +27,7 @@ def slow_bulk_write(took_ms, *, is_alone=False):
     return single, bulk, other
 
 
-@pytest.mark.parametrize(("took_ms", "pause_ms"), [(40, 40), (300, PAUSE_MS_PER_MIB_MAX // 2)])
+@pytest.mark.parametrize(("took_ms", "pause_ms"), [(40, 40), (300, PAUSE_MS_PER_MIB_MAX // 4)])
 def test_the_next_one_waits_as_long_as_the_last_took(took_ms, pause_ms):
     """Up to a limit that depends on its size, since a distant server is slow without load."""
     single, bulk, _ = slow_bulk_write(took_ms)
@@ -69,3 +69,19 @@ def test_a_paused_write_and_a_close_survive_a_hang_up():
 
     assert len(other.call(get("/b")).body[0]) == 200_000
     assert single.store.machine.sessions.get(session) is None
+
+
+@pytest.mark.parametrize(("busy_ms", "paused_ms"), [(80, 80), (900, PAUSE_MS_PER_MIB_MAX // 2)])
+def test_a_pause_outlasts_the_bulk_write_of_another_server(busy_ms, paused_ms):
+    """Within its limit, so that no server starves. They used to send theirs together."""
+    single, bulk, _ = slow_bulk_write(40)
+    end_ms = single.hands.now_ms + busy_ms
+    single.node.gateway.admission.pacer._unapplied_bytes = lambda: (
+        MIB * (single.hands.now_ms < end_ms)
+    )
+
+    (xid,) = bulk.send(put("/a", VALUE))
+    single.pass_ms(paused_ms - 15)
+    assert bulk.reply(xid) is None
+    single.pass_ms(20)
+    assert bulk.reply(xid).code == 0
