@@ -45,6 +45,8 @@ _ACL_ENTRY_BYTES: Final = 32
 
 WINDOW_BYTES: Final = 512 * KIB
 """With this much in flight, about 20 ms of work, only light writes are accepted at once."""
+WINDOW_WRITES: Final = 384
+"""So many writes also fill it. Each costs more than an operation of a transaction."""
 OPERATION_BYTES: Final = 512
 """What an operation counts in the window besides its size."""
 EPHEMERAL_OPERATIONS: Final = 2
@@ -99,6 +101,8 @@ class Admission:
         return self._store.log.bytes_after(Index(self._store.machine.applied_index))
 
     def _is_window_full(self) -> bool:
+        if self.writes_in_flight >= WINDOW_WRITES:
+            return True
         operations = self.writes_in_flight + self._operations
         return self.bytes_in_flight + OPERATION_BYTES * operations >= WINDOW_BYTES
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from coord.model import requests as rq
 from coord.model.errors import OverloadedError
-from tests.node.single import Peer, Single, create
+from coord.node.gateway.admission import WINDOW_WRITES
+from tests.node.single import Peer, Single, create, put
 
 
 def test_results_not_acknowledged_are_bounded_in_bytes() -> None:
@@ -32,3 +33,15 @@ def test_results_not_acknowledged_are_bounded_in_bytes() -> None:
     (again,) = second.send(large, acked=second.seq)
     single.run()
     assert second.reply(again).code == 0
+
+
+def test_pipelines_of_small_writes_fill_the_window_by_their_number():
+    """Another client's write waited behind a thousand of them, for about 100 ms."""
+    single = Single()
+    floods, small = [single.client() for _ in range(5)], single.client()
+    start = small.call(create("/a")).revision
+    for peer in floods:
+        peer.send(*[put("/a", b"x")] * 250)
+
+    assert small.call(put("/a", b"y")).revision <= start + WINDOW_WRITES + 5 * 8 + 1
+    assert small.call(put("/a", b"z")).revision == start + 5 * 250 + 2
