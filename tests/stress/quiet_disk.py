@@ -41,5 +41,4 @@ def _wait_quiet(parent):
             os.fsync(file.fileno())
             if time.monotonic() - now_s > STALL_S:
                 stalled_s = time.monotonic()
-            time.sleep(0.01)
     return True
