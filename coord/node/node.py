@@ -115,6 +115,7 @@ class Node:
         self.rounds = ReadRounds()
         self.slices = TimeSlices(scheduler, clock)
         self.driver.applier.report = self.slices.report
+        self.slices.before_turn = self.driver.flush_if_due
         self.turns = Turns(self.slices)
         self.reads = ReadServer(self.reader, self.registry, clock)
         self.streams = Streams(self.registry, self.reader, store, self.turns)

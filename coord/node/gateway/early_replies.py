@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 DELAY_MS: Final = 10
 """How long apply must stand still first. Looking ahead applies each entry twice."""
+ENTRIES_PER_MS: Final = 8
+"""It must stand still one more millisecond for so many waiting entries."""
 POLL_MS: Final = 5
 TURN_MS: Final = 5
 TURN_STEPS: Final = 200
@@ -120,16 +122,28 @@ class EarlyReplies:
     def on_behind(self) -> bool:
         """Committed entries are waiting to be applied. Returns True while the paths of a long
         command are being read, because every request after it waits for that."""
-        now_ms, applied = self._clock.monotonic_ms(), self._store.machine.applied_index
-        if applied != self._stalled_at:
-            self._stalled_at, self._since_ms = applied, now_ms
-        has_long = self.lookahead is not None and self.lookahead.last_long > applied
-        is_due = (has_long or now_ms - self._since_ms >= DELAY_MS) and self._is_wanted()
+        now_ms, machine = self._clock.monotonic_ms(), self._store.machine
+        if machine.current_index != self._stalled_at:
+            self._stalled_at, self._since_ms = machine.current_index, now_ms
+        has_long = self.lookahead is not None and self.lookahead.last_long > machine.applied_index
+        is_due = (has_long or self._has_stalled(now_ms - self._since_ms)) and self._is_wanted()
         is_reading = is_due and self._turn(now_ms + TURN_MS)
         if not self._is_poll_due:
             self._is_poll_due = True
             self._reads.slices.scheduler.call_later(POLL_MS, self._poll)
         return is_reading
+
+    def _has_stalled(self, waited_ms: int) -> bool:
+        """Whether apply has stood still for longer than its backlog explains. Among many short
+        entries, looking ahead would only slow apply down, and so lengthen the backlog."""
+        if waited_ms < DELAY_MS:
+            return False
+        index = (
+            self._store.machine.applied_index if self.lookahead is None else self.lookahead.index
+        )
+        pieces = self._applier.entries_after(index)
+        backlog = pieces[-1].last - index if pieces else 0
+        return waited_ms >= DELAY_MS + backlog // ENTRIES_PER_MS
 
     def _poll(self) -> None:
         self._is_poll_due = False

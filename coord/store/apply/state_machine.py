@@ -91,7 +91,7 @@ class StateMachine:
         self.counts = SubtreeCounts(env, self._tables)
         self._limits = limits or ApplyLimits()
         self._keys = PathKeys()
-        self._busy = False
+        self._running: Run | None = None
         self._frozen = 0
         """Index after which the fold under way began."""
         self._sampled, self._sampled_ms = 0, -DIGEST_SAMPLE_MS
@@ -127,6 +127,11 @@ class StateMachine:
     def applied_index(self) -> int:
         """Index of the last applied entry."""
         return self._state.applied
+
+    @property
+    def current_index(self) -> int:
+        """The entry that the batch in progress has reached; ``applied_index`` between batches."""
+        return self._state.applied if self._running is None else self._running.index
 
     @property
     def applied_term(self) -> int:
@@ -244,12 +249,12 @@ class StateMachine:
         ends early at a transaction or session end that brings it to that many changes or to
         much history, and before a long one, so that earlier results do not wait for it.
         """
-        assert not self._busy, "batches are applied one after the other"
+        assert self._running is None, "batches are applied one after the other"
         assert not self._is_sample_due, "the fold that samples the digest here has begun"
-        self._busy = True
         try:
             with self._env.write() as txn:
                 run, term = self.new_run(txn, self._tables), slices[0].term
+                self._running = run
                 for piece in slices:
                     assert piece.first == run.index + 1, "entries are applied in order"
                     is_full = yield from self._piece(run, piece, changes_max)
@@ -267,7 +272,7 @@ class StateMachine:
                 txn.commit()
             return self._adopt(run, state, facts)
         finally:
-            self._busy = False
+            self._running = None
 
     # -- folding ----------------------------------------------------------------------------------
 

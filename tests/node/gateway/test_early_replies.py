@@ -11,6 +11,7 @@ from coord.model.features import FEATURE_LEVEL
 from coord.model.inheritance import RECIPE_PATH
 from coord.model.znode import Stat
 from coord.node.gateway import admission, early_replies
+from coord.store.apply.tree import Tree
 from tests.node import zookeeper as zk
 from tests.node.gateway.test_time_slices import iterate
 from tests.node.single import Single, create, get, put
@@ -257,3 +258,35 @@ def test_nothing_is_answered_early_at_feature_level_1():
     peer = single.client()
     single.stall()
     assert single.ask(peer, put("/app/key", b""))[0] is None
+
+
+def test_a_backlog_of_short_writes_does_not_start_the_lookahead():
+    """Executing them twice made a busy follower fall further and further behind."""
+    single = Stalled()
+    single.stall(*[put("/app/key", b"")] * 240)
+    assert single.node.gateway.early.lookahead is None
+
+    single.pass_ms(240 // early_replies.ENTRIES_PER_MS + 10)
+
+    assert single.node.gateway.early.lookahead is not None
+
+
+@pytest.mark.uncompiled
+def test_a_backlog_of_short_transactions_is_executed_once(monkeypatch):
+    """Apply is busy but advances, so looking ahead would only add to its work."""
+    single = Stalled()
+    peers = [single.client() for _ in range(45)]
+    sets, set_data = [], Tree.set
+
+    def slow_set(tree, *arguments):
+        sets.append(arguments)
+        single.hands.now_ms += len(sets) % 20 == 0
+        return set_data(tree, *arguments)
+
+    monkeypatch.setattr(Tree, "set", slow_set)
+    single.node.driver.applier.is_held = True
+    xids = [peer.send(rq.Multi((put("/app/key", bytes(100)),) * 10))[0] for peer in peers]
+    single.run()
+    single.resume()
+    assert {peer.reply(xid).code for peer, xid in zip(peers, xids, strict=True)} == {0}
+    assert len(sets) == 450
