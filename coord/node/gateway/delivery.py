@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 CROWD: Final = 64
 """Connections that hear of one batch: writing to so many takes about a millisecond."""
 LISTED_CHANGES_AT_ONCE: Final = 1_000
+LISTED_CHANGES_PER_STEP: Final = 250
 RECIPIENT_ITEMS: Final = 2
 PARENT_ITEMS: Final = 8
 """The cost of these steps, in the units of ``STEP_ITEMS``."""
@@ -142,10 +143,12 @@ class Delivery:
         return True
 
     def _match(self, batch: AppliedBatch) -> Iterator[bool]:
-        for at in range(0, len(batch.changes), LISTED_CHANGES_AT_ONCE):
-            if at:
-                yield False
-            self._streams.update_listings(batch.changes[at : at + LISTED_CHANGES_AT_ONCE])
+        if len(batch.changes) <= LISTED_CHANGES_AT_ONCE:
+            self._streams.update_listings(batch.changes)
+        else:
+            for at in range(0, len(batch.changes), LISTED_CHANGES_PER_STEP):
+                yield False  # The first iteration has the batch's commit and replies.
+                self._streams.update_listings(batch.changes[at : at + LISTED_CHANGES_PER_STEP])
         matching = Matching(self._streams.registry)
         self._heard = matching.heard
         for _ in matching.steps(batch.changes):
