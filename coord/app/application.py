@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import coord
 from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, wiring, words
-from coord.app.allocator import map_large_blocks
 from coord.app.collector import Collector
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
@@ -375,7 +374,6 @@ class Application:
         if node.raft.leader and is_current and node.has_joined:
             self._announce(node)
             Collector(loop.call_later).start()
-            map_large_blocks()
         else:
             loop.call_later(POLL_S, self._watch_readiness, loop, node)
 

@@ -98,7 +98,7 @@ class TimeSlices:
         self._request_turn()
 
     def run_alone(self, job: Job, describe: Describe) -> None:
-        """Queue a job that has the whole budget until it ends: no other job or request runs."""
+        """Queue a job that has the whole budget until it ends: no other job or read runs."""
         assert self._exclusive is None
         assert not self._is_in_turn
         self._exclusive = (job, describe)
@@ -109,6 +109,12 @@ class TimeSlices:
     def is_exclusive(self) -> bool:
         """Whether a job is running alone."""
         return self._exclusive is not None
+
+    @property
+    def takes_writes(self) -> bool:
+        """Whether a little input may be decoded although a job is running alone. Writes are then
+        proposed, and other requests find the budget spent."""
+        return self._exclusive is not None and self.left > -TURN_WORK
 
     def tick(self, now_ms: int) -> None:
         """Measure the loop's lag. Called on every tick."""
@@ -137,8 +143,9 @@ class TimeSlices:
         self.before_turn()
         if self._exclusive is not None:
             job, describe = self._exclusive
-            began_ms = self._clock.monotonic_ms()
+            began_ms, self.left = self._clock.monotonic_ms(), 0
             is_done = job()
+            self.left = 0
             self.report(self._clock.monotonic_ms() - began_ms, describe)
             if not is_done:
                 self.scheduler.call_soon(self._turn)

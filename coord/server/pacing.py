@@ -97,7 +97,11 @@ class PacedConnection(ClientConnection):
         codec = self._codec
         if self._input or (codec is not None and codec.is_busy):
             self._hold(self._input + data)
-        elif size <= PIECE_BYTES_MIN and (slices.left > reserve or size <= HEARTBEAT_BYTES_MAX):
+        elif size <= PIECE_BYTES_MIN and (
+            slices.left > reserve
+            or size <= HEARTBEAT_BYTES_MAX
+            or (not reserve and slices.takes_writes)
+        ):
             ClientConnection.data_received(self, data)
             slices.left -= READ_WORK + (size + self._undecoded >> 3)
             if slices.left < RENEWAL_WORK:

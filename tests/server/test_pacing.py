@@ -210,3 +210,21 @@ async def test_a_long_acl_does_not_close_the_connection(single):
 
     assert not socket.closing
     assert [reply.xid for reply in socket.replies] == [1]
+
+
+async def test_a_write_is_proposed_while_a_job_runs_alone(single):
+    """Matching the watches of a large transaction takes many iterations. A read waits for it."""
+    writer, reader = Socket(single), Socket(single)
+    writer.send(rq.Connect(0, b"", 10_000, 0, "test"))
+    single.run()
+    for socket in (writer, reader):
+        socket.paced._conn.crowd_reads = 0
+    single.node.slices.run_alone(lambda: True, dict)
+
+    writer.paced.data_received(encode_request(2, rq.Set("/", bytes(50), -1), 1, 0))
+    reader.send(get("/a-path-longer-than-a-heartbeat", 2))
+
+    assert single.node.gateway.admission.writes_in_flight == 1
+    assert not reader.replies
+    single.run()
+    assert (writer.replies[-1].code, len(reader.replies)) == (0, 1)

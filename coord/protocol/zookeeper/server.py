@@ -137,6 +137,7 @@ class ZooKeeperCodec:
         "_long",
         "_max",
         "_needed",
+        "_pieces",
         "_rest",
         "is_busy",
         "is_read_only",
@@ -153,13 +154,15 @@ class ZooKeeperCodec:
         self.is_read_only = False
         self._max = request_bytes_max
         self._rest = bytearray()
+        self._pieces: list[bytes] = []
+        """The part of a large frame that precedes ``_rest``."""
         self._needed = _LENGTH_BYTES
         self._is_greeted = False
 
     @property
     def buffered(self) -> int:
         """Bytes received and not decoded yet."""
-        return len(self._rest)
+        return sum(map(len, self._pieces)) + len(self._rest)
 
     def feed(self, data: bytes) -> list[Decoded]:
         """Requests completed by ``data``, in order; a malformed one is the error to answer.
@@ -178,11 +181,10 @@ class ZooKeeperCodec:
             self._long, self._needed, self.is_busy = None, _LENGTH_BYTES, False
         if self._rest:
             self._rest += data
-            if len(self._rest) < self._needed:
-                return decoded
             if self._needed > COPIED_AT_ONCE and self._in_slices:
-                frame, self._rest = self._rest, self._rest[self._needed :]
-                self._long, self.is_busy = _decode_large(memoryview(frame)[: self._needed]), True
+                self._gather_large()
+                return decoded
+            if len(self._rest) < self._needed:
                 return decoded
             data = bytes(self._rest)
             self._rest.clear()
@@ -193,6 +195,17 @@ class ZooKeeperCodec:
                 return []
         self._frames(data, at, decoded)
         return decoded
+
+    def _gather_large(self) -> None:
+        """Keep a large frame in pieces, because growing one buffer can copy all of it at once."""
+        missing = self._needed - sum(map(len, self._pieces))
+        if len(self._rest) >= missing:
+            pieces = [*self._pieces, bytes(self._rest[:missing])]
+            self._pieces, self._rest = [], self._rest[missing:]
+            self._long, self.is_busy = _decode_large(pieces), True
+        elif len(self._rest) > COPIED_AT_ONCE // 2:
+            self._pieces.append(bytes(self._rest[:-1]))
+            del self._rest[:-1]  # An empty buffer would mean that no frame has begun.
 
     def _greet(self, data: bytes, decoded: list[Decoded]) -> int:
         """Read the handshake as soon as it is there; returns where it ends."""
@@ -382,8 +395,12 @@ class ZooKeeperCodec:
         return b""
 
 
-def _decode_large(frame: memoryview) -> Iterator[Item | None]:
+def _decode_large(received: list[bytes]) -> Iterator[Item | None]:
     """As ``decode_in_slices``, for any frame that is too large to copy in one step."""
+    whole = yield from joined_in_steps(received)
+    received.clear()
+    yield None
+    frame = memoryview(whole)
     _, xid, operation, path_size = _head_at(frame)
     value_at = _HEAD_BYTES + path_size + _INT_BYTES
     size = 0
