@@ -43,7 +43,7 @@ def with_inherited_acl(
 
 def inherits_from(request: Any) -> list[str]:
     """The znodes whose ACLs ``with_inherited_acl`` may read for a write."""
-    last = request.operations[-2:] if type(request) is rq.Multi else (request,)
+    last: Any = request.operations[-2:] if type(request) is rq.Multi else (request,)
     return [parent_of(each.path + "0") for each in last if _rule_of(each) is not None]
 
 

@@ -8,7 +8,7 @@ import pytest
 from coord.model import commands
 from coord.model.null_data import NULL_DATA
 from coord.model.znode import CreateMode
-from coord.node.gateway import admission, gateway, part_sender
+from coord.node.gateway import admission, part_sender, write_encoding
 from tests.sim import keeping, model, upgrade
 from tests.sim.plan import Fault, Plan
 from tests.sim.programs import children, create, delete, get, multi, set_data
@@ -58,7 +58,7 @@ class Writer:
 @pytest.mark.parametrize("seed", [1, 2])
 def test_every_checker_holds(seed, monkeypatch):
     """Native and ZooKeeper clients, on a cluster that has been at level 2 from its start."""
-    for module in (commands, admission, gateway, part_sender):
+    for module in (commands, admission, part_sender, write_encoding):
         monkeypatch.setattr(module, "COMMAND_BYTES_MAX", ENTRY_BYTES)
     monkeypatch.setattr(admission, "WINDOW_BYTES", ENTRY_BYTES)  # It never exceeds an entry.
     monkeypatch.setattr(commands, "WRITE_PART_BYTES", ENTRY_BYTES // 2)

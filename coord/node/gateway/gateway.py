@@ -22,7 +22,6 @@ from coord.model.errors import (
     SequenceGapError,
 )
 from coord.model.limits import (
-    COMMAND_BYTES_MAX,
     CONNECTION_REQUESTS_MAX,
     EPHEMERALS_PER_SESSION_MAX,
     KIB,
@@ -521,13 +520,11 @@ class Gateway(Dispatcher):
         if kind is rq.Close:
             command = commands.close_session(conn.session, conn.generation, seq, acked)
         else:
-            request, command = self._encoder.encode(conn, request, seq, acked)
-            kind = type(request)
-            if len(command) > COMMAND_BYTES_MAX:
-                refusal = self._limits.size_refusal(request, len(command))
-                if refusal is not None:
-                    self._answer_in_order(conn, xid, refusal)
-                    return
+            request, encoded = self._encoder.encode(conn, request, seq, acked)
+            if not isinstance(encoded, bytes):
+                self._answer_in_order(conn, xid, encoded)
+                return
+            kind, command = type(request), encoded
             if kind is rq.Create and not conn.is_zookeeper:
                 self._keep_lock_path(conn, seq, request)
         conn.next_seq = seq + 1

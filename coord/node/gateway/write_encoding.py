@@ -13,7 +13,7 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.copying import to_end
-from coord.model.errors import TooLargeError
+from coord.model.errors import CoordError, TooLargeError
 from coord.model.inheritance import inherits_from, with_inherited_acl
 from coord.model.limits import COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.node.gateway.auth import has_only_open_acls, with_acls_resolved
@@ -22,7 +22,7 @@ from coord.node.gateway.quota_writes import affects_quota
 from coord.node.time_slices import TURN_WORK
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Iterator
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.reads import ReadServer
@@ -45,7 +45,7 @@ class WriteEncoder:
     """The encoder of one gateway."""
 
     def __init__(self, limits: WriteLimits, reads: ReadServer, turns: Turns) -> None:
-        self.ready: dict[Connection, tuple[Any, Any, bytes]] = {}
+        self.ready: dict[Connection, tuple[Any, Any, bytes | CoordError]] = {}
         """(write as sent, write as checked, command) of long writes that are not proposed yet."""
         self._limits = limits
         self._reads = reads
@@ -55,21 +55,32 @@ class WriteEncoder:
         """Whether this very write is ``ready``."""
         return conn in self.ready and self.ready[conn][0] is request
 
-    def encode(self, conn: Connection, request: Any, seq: int, acked: int) -> tuple[Any, bytes]:
-        """The write to propose in place of ``request``, and its command."""
+    def encode(
+        self, conn: Connection, request: Any, seq: int, acked: int
+    ) -> tuple[Any, bytes | CoordError]:
+        """The write to propose in place of ``request``, and its command. An error in place of the
+        command refuses the write without using its ``seq``."""
         if self.ready and self.has(conn, request):
             return self.ready.pop(conn)[1:]
         request = self._limits.checked(conn, request)
-        kind = type(request)
-        if kind not in _BARE_WRITES:
+        if type(request) not in _BARE_WRITES:
             request = self._inherited(conn, request)
             if not has_only_open_acls(request):
-                request = to_end(self._resolved(conn, request))
-                kind = type(request)
+                try:
+                    request = to_end(with_acls_resolved(request, conn))
+                except TooLargeError as error:
+                    return request, error
         command = commands.encode_write(
             request, conn.session, conn.generation, seq, acked, conn.identities
         )
-        return request, self._limits.with_setting(command) if kind is rq.Multi else command
+        return request, self._finished(request, command)
+
+    def _finished(self, request: Any, command: bytes) -> bytes | CoordError:
+        if type(request) is rq.Multi:
+            command = self._limits.with_setting(command)
+        if len(command) > COMMAND_BYTES_MAX:
+            return self._limits.size_refusal(request, len(command)) or command
+        return command
 
     def put_off(self, conn: Connection, request: Any) -> None:
         """The write must wait in line. If it depends on the tree's ACLs, it is checked again."""
@@ -80,12 +91,6 @@ class WriteEncoder:
         if conn.is_zookeeper:
             return request
         return with_inherited_acl(request, self._reads.reader, conn.identities_here)
-
-    def _resolved(self, conn: Connection, request: Any) -> Generator[None, None, Any]:
-        try:
-            return (yield from with_acls_resolved(request, conn))
-        except TooLargeError as error:
-            return self._limits.refused_whole(conn, error)
 
     def start(self, conn: Connection, _xid: int, write: LongWrite) -> None:
         """Pause the connection until the write is ``ready``."""
@@ -106,14 +111,16 @@ class WriteEncoder:
     def _steps(self, conn: Connection, write: LongWrite) -> Iterator[None]:
         request = self._limits.checked(conn, write.request)
         yield
-        request = yield from self._resolved(conn, self._inherited(conn, request))
+        try:
+            request = yield from with_acls_resolved(self._inherited(conn, request), conn)
+        except TooLargeError as error:
+            self.ready[conn] = (write.request, request, error)
+            return
         yield
         command = yield from commands.encode_in_steps(
             request, conn.session, conn.generation, write.seq, write.acked, conn.identities
         )
-        if type(request) is rq.Multi:
-            command = self._limits.with_setting(command)
-        self.ready[conn] = (write.request, request, command)
+        self.ready[conn] = (write.request, request, self._finished(request, command))
         yield  # Proposing it copies it again.
 
 

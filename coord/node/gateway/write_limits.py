@@ -71,7 +71,7 @@ class WriteLimits:
             if is_old and is_multi:
                 _check_quota_scans(operations)
         except (BadArgumentsError, TooLargeError) as error:
-            return self.refused_whole(conn, error)
+            return rq.Multi((self._refusal(conn, error, SINGLE),))
         # Writes in flight are not counted, so a session can pass the limit by one window of them.
         row = self._store.machine.sessions.get(conn.session)
         room = self._ephemerals_max - (row.ephemerals if row else 0)
@@ -99,10 +99,6 @@ class WriteLimits:
             return multi
         # The first byte of a short msgpack array holds its length.
         return bytes([multi[0] + 1]) + multi[1:] + bytes(msgpack.packb(self._multi_bytes_max))
-
-    def refused_whole(self, conn: Connection, error: CoordError) -> rq.Multi:
-        """The write to propose in place of one that is answered with ``error`` alone."""
-        return rq.Multi((self._refusal(conn, error, SINGLE),))
 
     def _refusal(self, conn: Connection, error: CoordError, marker: str) -> rq.Refuse:
         self._hits.refused(conn, error)

@@ -82,7 +82,12 @@ class Lookahead:
         self.executed = Footprint()
         self._skipped = Footprint()
         self._machine = machine
-        self._failures = (StorageError, CorruptionError, *tree.failures, *tree.damage)
+        self._failures: tuple[type[Exception], ...] = (
+            StorageError,
+            CorruptionError,
+            *tree.failures,
+            *tree.damage,
+        )
         self._layer = WriteBehind(cast("Environment", tree))
         self._layer.head = tree.head
         self._tables = open_tables(self._layer)
