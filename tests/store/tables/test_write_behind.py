@@ -231,7 +231,10 @@ def test_a_large_record_is_removed_without_reading_it(replacement, is_dropped_on
 
     def store(record):
         with env.write() as txn:
-            txn.put(b"a", record, db=table)
+            if record is None:
+                txn.discard(b"a", db=table)
+            else:
+                txn.put(b"a", record, db=table)
             txn.commit()
 
     store(bytes(write_behind.LARGE_RECORD_BYTES))
