@@ -397,20 +397,20 @@ class ZooKeeperCodec:
 
 def _decode_large(received: list[bytes]) -> Iterator[Item | None]:
     """As ``decode_in_slices``, for any frame that is too large to copy in one step."""
-    whole = yield from joined_in_steps(received)
+    data = yield from joined_in_steps(received)
     received.clear()
     yield None
-    frame = memoryview(whole)
+    frame = memoryview(data)
     _, xid, operation, path_size = _head_at(frame)
     value_at = _HEAD_BYTES + path_size + _INT_BYTES
     size = 0
     if operation in _WITH_VALUE and value_at <= len(frame):
         size = _int_at(frame, value_at - _INT_BYTES)[0]
-    value, pieces = b"", [frame]
+    value = b""
     if 0 < size <= len(frame) - value_at:
         value = yield from joined_in_steps([frame[value_at : value_at + size]])
         pieces = [frame[: value_at - _INT_BYTES], _STAND_IN, frame[value_at + size :]]
-    data = yield from joined_in_steps(pieces)
+        data = yield from joined_in_steps(pieces)
     start = _HEAD_BYTES - _INT_BYTES
     if operation in MULTIS:
         yield from decode_in_slices(xid, operation, Body(data, start, len(data)))

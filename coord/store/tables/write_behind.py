@@ -27,6 +27,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 from zlib import crc32
 
+from coord.model.copying import to_end
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, MIB
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
@@ -350,7 +351,7 @@ class WriteBehind:
         steps = self._write(frozen, finish)
         in_thread = getattr(self._engine, "in_thread", None)
         if in_thread is not None and self._frozen_bytes >= THREAD_BYTES:
-            steps = in_thread(partial(_exhaust, steps))
+            steps = in_thread(partial(to_end, steps))
         try:
             yield from steps
         finally:
@@ -458,11 +459,6 @@ class WriteBehind:
                 table.merged = None
                 table.fresh.clear()
                 table.written.forget()
-
-
-def _exhaust(steps: Steps) -> None:
-    for _ in steps:
-        pass
 
 
 def _pairs(keys: list[bytes], records: list[bytes | None], at: int, count: int) -> Changed:
