@@ -24,6 +24,7 @@ from coord.node.gateway.confined import screened
 from coord.node.gateway.connection import Pause, Phase, Waiting
 from coord.node.gateway.listings import LISTED_BETWEEN
 from coord.node.gateway.reads import ReadServer
+from coord.node.gateway.write_limits import creates_ephemeral
 from coord.protocol.zookeeper.operations import foreign_prefix
 from coord.store.lookahead.lookahead import Lookahead
 
@@ -105,10 +106,11 @@ class EarlyReplies:
         if lookahead is None or self._shown <= tree.revision:
             return False
         operations = write.operations if type(write) is rq.Multi else (write,)
-        row = self._store.machine.sessions.get(conn.session)
-        owned = max(row.ephemerals if row else 0, lookahead.ephemerals_of(conn.session))
-        if owned + len(operations) > self._ephemerals_max:
-            return True
+        if created := sum(map(creates_ephemeral, operations)):
+            row = self._store.machine.sessions.get(conn.session)
+            owned = max(row.ephemerals if row else 0, lookahead.ephemerals_of(conn.session))
+            if owned + created > self._ephemerals_max:
+                return True
         if conn.is_zookeeper:
             paths = "".join([getattr(it, "path", "") for it in operations])
             return not paths.isascii() and bool(foreign_prefix(paths))

@@ -79,7 +79,7 @@ class WriteLimits:
             try:
                 if is_old:
                     operations[at] = _at_level_1(operation)
-                if type(operation) is rq.Create and operation.mode in _EPHEMERAL:
+                if creates_ephemeral(operation):
                     room -= 1
                     self._check_room(room)
                 elif type(operation) in _PATH_CHECKED and not operation.path.isascii():
@@ -136,6 +136,11 @@ class WriteLimits:
 
 _SKIPPED: Final = rq.Refuse(BadArgumentsError.code, "")
 """Takes the place of the operations after a refused one, which are never tried."""
+
+
+def creates_ephemeral(operation: Any) -> bool:
+    """Whether an operation counts towards its session's limit on ephemeral znodes."""
+    return type(operation) is rq.Create and operation.mode in _EPHEMERAL
 
 
 def check_operation_count(count: int, multi_bytes_max: int) -> None:

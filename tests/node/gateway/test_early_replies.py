@@ -202,6 +202,20 @@ def test_the_limit_on_ephemerals_counts_early_writes():
     assert [peer.reply(xid).err for xid in xids] == [0, 0]
 
 
+def test_a_session_at_its_limit_on_ephemerals_can_write_and_close():
+    """Only a write that creates one has to wait for the count."""
+    single = Stalled(ephemerals_per_session_max=1)
+    peer = zk.zoo(single)
+    peer.call(zk.create("/app/member", flags=1))
+    single.stall()
+    for value in (b"one", b"two"):
+        assert single.ask(peer, zk.put("/app/key", value))[0].err == 0
+    peer.send(zk.Request(-11, b""))
+    single.node.gateway.lost(peer.conn)
+    single.resume()
+    assert single.other.call(get("/app/member")).code == NoNodeError.code
+
+
 def test_a_zookeeper_client_can_write_a_native_name_that_it_has_read():
     """Such a name is refused unless the znode exists."""
     single = Stalled()
