@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import coord
 from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, wiring, words
+from coord.app.allocator import reuse_large_blocks
 from coord.app.collector import Collector
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
@@ -79,6 +80,7 @@ def run(
     tls = wiring.make_tls(config)
     config = _within_descriptor_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    reuse_large_blocks()
     with contextlib.ExitStack() as sockets:
         client = sockets.enter_context(binding.bind(config.node.client, "client"))
         peer = sockets.enter_context(binding.bind(config.node.peer, "peer"))

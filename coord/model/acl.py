@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import lru_cache
+from itertools import repeat
 from typing import Final, NamedTuple
 
 import msgpack
@@ -74,7 +75,7 @@ def unpack(packed: bytes) -> tuple[Acl, ...]:
 
 
 def _unpack(packed: bytes) -> tuple[Acl, ...]:
-    return tuple([_new(Acl, entry) for entry in msgpack.unpackb(packed, use_list=False)])
+    return tuple(map(_new, repeat(Acl), msgpack.unpackb(packed, use_list=False)))
 
 
 _unpack_small: Final = lru_cache(_UNPACKED_KEPT)(_unpack)

@@ -30,7 +30,7 @@ from coord.model.errors import (
     SessionExpiredError,
     from_code,
 )
-from coord.model.limits import FRAME_BYTES_MAX, REVISION_MAX, SESSION_ID_MAX
+from coord.model.limits import FRAME_BYTES_MAX, KIB, REVISION_MAX, SESSION_ID_MAX
 from coord.model.paths import check_path
 from coord.node.arguments import integer_in
 from coord.node.core.replacement import Addresses, tolerance
@@ -38,7 +38,6 @@ from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
 from coord.node.subtree_history import changed_since
-from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
 
@@ -58,8 +57,8 @@ CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
-HISTORY_BYTES_MAX: Final = LISTING_FRAME_BYTES_MAX // 2
-"""Of values; the change that goes beyond is the answer's last."""
+HISTORY_BYTES_MAX: Final = 512 * KIB
+"""Of values; the change that goes beyond is the answer's last. A page is built in one step."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
 (whether members that are not named stay), and optionally ``addresses``

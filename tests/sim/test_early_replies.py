@@ -42,6 +42,7 @@ def test_every_checker_holds(seed, monkeypatch):
     """Linearizability, session order and the order of events do not depend on who answers."""
     monkeypatch.setattr(upgrade, "LEVEL", upgrade.NEXT_LEVEL)
     monkeypatch.setattr(lookahead, "SHORT_BYTES", 90)  # Most transactions are then skipped.
+    monkeypatch.setattr(lookahead, "LONG_BYTES", 90)
     servers, has_faults = [], []
 
     def alter(cluster):

@@ -1,7 +1,7 @@
 """Keeps the removal of one cluster's files from delaying the next cluster's log writes.
 
-Discarding gigabytes, and in a virtual machine returning their page cache to the host, stalls the
-disk at intervals for many seconds after the files are gone.
+Discarding them, and in a virtual machine returning their page cache and the servers' memory to the
+host, stalls the disk at intervals for many seconds after the cluster is gone.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import tempfile
 import time
 from pathlib import Path
 
-LARGE_BYTES = 256 << 20
 STALL_S = 0.02
 QUIET_S = 3
 WAIT_S_MAX = 60
@@ -21,12 +20,11 @@ WAIT_S_MAX = 60
 
 @contextlib.contextmanager
 def data_directory(parent):
-    """A temporary directory. If it has grown large, leaving waits until the disk is quiet."""
+    """A temporary directory. Leaving waits until the disk is quiet."""
     with tempfile.TemporaryDirectory(prefix="coord-stress-", dir=parent) as name:
         yield Path(name)
-        used = sum(512 * it.stat().st_blocks for it in Path(name).rglob("*"))
     os.sync()
-    if used >= LARGE_BYTES and not _wait_quiet(parent):
+    if not _wait_quiet(parent):
         sys.stderr.write(f"the disk still stalls after {WAIT_S_MAX} s; latencies may suffer\n")
 
 

@@ -115,7 +115,8 @@ class EarlyReplies:
             paths = "".join([getattr(it, "path", "") for it in operations])
             return not paths.isascii() and bool(foreign_prefix(paths))
         return any(
-            not lookahead.is_readable(path) or _acl(lookahead.reader, path) != _acl(tree, path)
+            not lookahead.is_readable(path, with_children=False)
+            or _acl(lookahead.reader, path) != _acl(tree, path)
             for path in inherits_from(write)
         )
 
@@ -188,13 +189,10 @@ class EarlyReplies:
 
     def _turn(self, deadline_ms: int) -> bool:
         lookahead = self.lookahead or self._start()
-        room = TURN_STEPS
-        for piece in self._applier.entries_after(lookahead.index):
-            while lookahead.index < piece.last and not lookahead.is_stopped and room > 0:
-                result = lookahead.step(piece)
-                if result is not None:
-                    self._take(lookahead, result)
-                room = room - 1 if self._clock.monotonic_ms() < deadline_ms else 0
+        if lookahead.long.is_in_doubt:
+            self._settle_doubt(lookahead, deadline_ms)
+        else:
+            self._advance(lookahead, deadline_ms)
         reached = self._applier.round_at(lookahead.index)
         if reached > self._round:
             self._round = reached
@@ -206,7 +204,28 @@ class EarlyReplies:
             if self._clock.monotonic_ms() > deadline_ms:
                 break
         self.gateway.flush()
-        return not (lookahead.is_between_entries or lookahead.is_stopped)
+        is_reading = not (lookahead.is_between_entries or lookahead.is_stopped)
+        return is_reading or lookahead.long.is_in_doubt
+
+    def _advance(self, lookahead: Lookahead, deadline_ms: int) -> None:
+        room = TURN_STEPS
+        for piece in self._applier.entries_after(lookahead.index):
+            while lookahead.index < piece.last and not lookahead.is_stopped and room > 0:
+                result = lookahead.step(piece)
+                if result is not None:
+                    self._take(lookahead, result)
+                may_go_on = self._clock.monotonic_ms() < deadline_ms
+                room = room - 1 if may_go_on and not lookahead.long.is_in_doubt else 0
+
+    def _settle_doubt(self, lookahead: Lookahead, deadline_ms: int) -> None:
+        """Decode the long transactions, and then try again whatever they may have held up."""
+        for _ in range(TURN_STEPS):
+            if not lookahead.long.decode_some():
+                self._due.update(self.gateway.waiting_reads)
+                self._due.update(dict.fromkeys([*self._results, *self._ahead]))
+                return
+            if self._clock.monotonic_ms() >= deadline_ms:
+                return
 
     def _start(self) -> Lookahead:
         self.lookahead = lookahead = Lookahead(self._store.machine, self._store.tree)

@@ -30,6 +30,9 @@ from coord.store.tables.write_behind import BehindWriter
 
 STEP_OPERATIONS: Final = 250
 """Operations between two yields: a few milliseconds."""
+LONG_STEP_OPERATIONS: Final = 64
+"""The same within one command. Other clients' writes are answered meanwhile, and each waits for a
+step at every hop between the servers."""
 STEP_ACL_BYTES: Final = 256 * 1_024
 """``Tree.acl_bytes`` that take about as long."""
 

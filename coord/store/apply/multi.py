@@ -15,7 +15,13 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.features import LEVEL_1, Bounds
-from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Outcome, Run
+from coord.store.apply.batch import (
+    LONG_STEP_OPERATIONS,
+    STEP_ACL_BYTES,
+    STEP_OPERATIONS,
+    Outcome,
+    Run,
+)
 from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
@@ -98,7 +104,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
         is_heavy = tree.acl_bytes > STEP_ACL_BYTES or (kind == _COMPARE and _orders(operation))
-        if is_heavy or not len(results) % STEP_OPERATIONS:
+        if is_heavy or not len(results) % LONG_STEP_OPERATIONS:
             tree.acl_bytes = 0
             yield
     _watch(tree, None)

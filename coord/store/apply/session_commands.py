@@ -12,7 +12,7 @@ import msgpack
 from coord.model import commands
 from coord.model.errors import OK, LimitError, SessionExpiredError, SessionMovedError
 from coord.model.features import LEVEL_1
-from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps, obstacle
+from coord.store.apply.batch import LONG_STEP_OPERATIONS, STEP_OPERATIONS, Run, Steps, obstacle
 from coord.store.apply.retention import in_pages
 from coord.store.apply.write_parts import drop_parts
 from coord.store.tables.journal_rows import ADDRESS_CHARS_MAX
@@ -133,7 +133,7 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
     start, stop = prefix, successor(prefix)
     for key, record in in_pages(run, run.tables.ephemerals, start, stop):
         owned.append((unseal("ephemerals", key, record).decode(), key[len(prefix) :]))
-        if not len(owned) % (10 * STEP_OPERATIONS):
+        if not len(owned) % (10 * LONG_STEP_OPERATIONS):
             yield
     assert len(owned) == row.ephemerals, "every ephemeral is listed once"
     owned.sort()
@@ -142,7 +142,7 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
         if record_of is None:
             raise missing("nodes", key, f"the ephemeral node {path}")
         tree.remove(path, key, record_of)
-        if not done % STEP_OPERATIONS:
+        if not done % LONG_STEP_OPERATIONS:
             yield
     paths = [path for path, _ in owned]
     if len(paths) > 10 * STEP_OPERATIONS:

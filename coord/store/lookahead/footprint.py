@@ -19,7 +19,7 @@ Operation = Sequence[Any]
 
 HEAD_FIELDS: Final = 6
 """kind, session, generation, seq, acked and who precede a command's arguments."""
-DECODED_OPERATIONS: Final = 1_000
+DECODED_OPERATIONS: Final = 500
 DECODED_BYTES: Final = 512 * KIB
 """Bounds of one step. The second assumes that a command's operations have similar sizes."""
 _BUFFER_BYTES: Final = 64 * MIB

@@ -16,6 +16,7 @@ from typing import Final, cast
 
 from coord.model import commands, requests
 from coord.model.commands import STAMP
+from coord.model.copying import joined_in_steps
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, WRITE_PART_BYTES
 from coord.model.paths import parent_of
@@ -36,6 +37,7 @@ from coord.store.lookahead.footprint import (
     Operation,
     is_system,
 )
+from coord.store.lookahead.long_transactions import COMMAND_BYTES_MAX, LongTransactions
 from coord.store.query.reader import TreeReader
 from coord.store.tables.schema import U64, PathKeys, open_tables, successor
 from coord.store.tables.sessions import SessionRow
@@ -44,6 +46,8 @@ from coord.store.tables.znode_record import Node
 
 SHORT_BYTES: int = 16 * KIB
 """A longer command is skipped. Not Final: the simulator lowers it."""
+LONG_BYTES: int = 128 * KIB
+"""A longer transaction is skipped before it is decoded. Not Final either."""
 SHORT_OPERATIONS: Final = 32
 ZNODE_BYTES_MAX: Final = 64 * KIB
 """A short command can take long on a znode with a large ACL or value."""
@@ -81,6 +85,8 @@ class Lookahead:
         """The last entry that was skipped for its size, or because it ends a session."""
         self.executed = Footprint()
         self._skipped = Footprint()
+        self.long = LongTransactions()
+        """Skipped as well, but not part of ``_skipped``."""
         self._machine = machine
         self._failures: tuple[type[Exception], ...] = (
             StorageError,
@@ -138,6 +144,7 @@ class Lookahead:
             return
         self.executed.expire(applied)
         self._skipped.expire(applied)
+        self.long.expire(applied)
         self._skipped_sessions.expire(applied)
         if self._ending.expire(applied):
             self._losing_children.clear()
@@ -161,9 +168,12 @@ class Lookahead:
         row = self._rows.get(session)
         return 0 if row is None else row.ephemerals
 
-    def is_readable(self, path: str) -> bool:
-        """Whether ``reader`` shows the znode and the names of its children correctly and fast."""
+    def is_readable(self, path: str, *, with_children: bool = True) -> bool:
+        """Whether ``reader`` shows the znode correctly and fast, by default with the names and
+        counts of its children."""
         if self._skipped.last_change(path) or is_system(path):
+            return False
+        if self.long.can_change(path, with_children=with_children):
             return False
         record = self.reader.record(path)
         if record is None:
@@ -180,6 +190,7 @@ class Lookahead:
             or self._ending.last
             or self._skipped.reaches_below(path, DIRECTORIES_MAX)
             or self.executed.reaches_below(path, DIRECTORIES_MAX)
+            or self.long.reaches_below(path, DIRECTORIES_MAX)
         ):
             return False
         return self.is_readable(path)
@@ -215,7 +226,12 @@ class Lookahead:
             if fields[0] in _WRITES:
                 kind, session, arguments = fields[0], fields[1], fields[HEAD_FIELDS:]
                 operations = arguments[0] if kind == requests.MULTI else [(kind, *arguments)]
-                if self._is_executable(index, session, operations):
+                is_executable = self._is_executable(index, session, operations)
+                if not is_executable and self.long.is_in_doubt:
+                    while self.long.decode_some():
+                        yield
+                    is_executable = self._is_executable(index, session, operations)
+                if is_executable:
                     self.executed.add(index, operations)
                     return (yield from self._execute(index, kind, session, payload))
                 self._skipped_sessions.add(index, (session,))
@@ -283,16 +299,30 @@ class Lookahead:
         elif kind == commands.REAP_NODE:
             self._skip(index, [(kind, command.argument())])
         elif kind in _WRITES or kind == commands.JOIN_PARTS:
-            if kind == commands.JOIN_PARTS:
-                count = command.argument()
-                parts = (self._part((*write, number)) for number in range(count))
-                command = CommandReader(parts, count * WRITE_PART_BYTES)
             self.last_long = index
+            if kind == commands.JOIN_PARTS:
+                yield from self._skip_parts(index, write, command.argument())
+            else:
+                yield from self._skip_write(index, payload, command)
+        elif kind not in _CHANGE_NO_ZNODE:
+            raise _UnknownEffectsError
+
+    def _skip_parts(self, index: int, write: tuple[int, int, int], count: int) -> Iterator[None]:
+        size = count * WRITE_PART_BYTES
+        command = CommandReader((self._part((*write, it)) for it in range(count)), size)
+        whole = b""
+        if command.kind == requests.MULTI and size <= COMMAND_BYTES_MAX:
+            whole = yield from joined_in_steps([self._part((*write, it)) for it in range(count)])
+            command = CommandReader(iter([memoryview(whole)]), size)
+        yield from self._skip_write(index, whole, command)
+
+    def _skip_write(self, index: int, whole: bytes, command: CommandReader) -> Iterator[None]:
+        """``whole``: the bytes that ``command`` reads, or empty if they are in pieces."""
+        is_long = command.kind == requests.MULTI and len(whole) > LONG_BYTES
+        if not (is_long and self.long.add(index, whole, command.operations())):
             for operations in command.operations():
                 self._skip(index, operations)
                 yield
-        elif kind not in _CHANGE_NO_ZNODE:
-            raise _UnknownEffectsError
 
     def _part(self, key: _PartKey) -> memoryview:
         if key in self._parts:

@@ -56,13 +56,15 @@ EARLY_FOLD_BYTES: Final = 2 * MIB
 gathering them would only lengthen the commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A larger fold, which takes a very large command, is written by a thread if the engine can."""
+RECORD_BYTES: Final = 128
+"""What a changed record adds to that size: its key, and its share of the pages around it."""
 
 CLEAN_RECORDS_MAX: Final = 16_384
 """Folded records that a table remembers; past it all are forgotten."""
 CLEAN_BYTES_MAX: Final = 16 * MIB
 STEP_RECORDS: Final = 128
 """Records written in one step of a fold, in half a millisecond."""
-SETTLED_RECORDS: Final = 8_192
+SETTLED_RECORDS: Final = 2_048
 """Written records that one step removes from ``dirty``."""
 STEP_BYTES: Final = 1 * MIB
 """A step also ends once it has written or replaced this many bytes."""
@@ -350,7 +352,8 @@ class WriteBehind:
     def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
         steps = self._write(frozen, finish)
         in_thread = getattr(self._engine, "in_thread", None)
-        if in_thread is not None and self._frozen_bytes >= THREAD_BYTES:
+        size = self._frozen_bytes + RECORD_BYTES * self._frozen_changes
+        if in_thread is not None and size >= THREAD_BYTES:
             steps = in_thread(partial(to_end, steps))
         try:
             yield from steps
@@ -364,7 +367,7 @@ class WriteBehind:
         if write_back is not None and self._frozen_bytes >= DENSE_BYTES * self._frozen_changes:
             write_back(self._frozen_bytes)
         # Until a record is settled, ``dirty`` repeats the engine and hides what ``clean`` has.
-        settled = 0
+        settled = self._frozen_changes  # A large commit has taken a step by itself.
         for table, keys, records in frozen:
             for at in range(0, len(keys), SETTLED_RECORDS):
                 if settled >= SETTLED_RECORDS:

@@ -240,6 +240,29 @@ def test_the_end_of_a_session_delays_only_its_own_directories():
     assert Stat.unpack(late.reply(xid).body[1]).num_children == 0
 
 
+@pytest.mark.parametrize(
+    ("request_", "is_early"),
+    [
+        (get("/big/other", LINEARIZABLE), True),
+        (get("/app", LINEARIZABLE), True),
+        (create("/app/new"), True),
+        (get("/big/7", LINEARIZABLE), False),
+        (put("/big", b""), False),
+    ],
+)
+def test_a_transaction_that_is_skipped_undecoded_delays_the_same_requests(request_, is_early):
+    """Its values contain the path /app, so only its decoded paths show the independence."""
+    single = Stalled()
+    single.other.call(create("/big/other"))
+    peer = single.client()
+    single.stall(rq.Multi(tuple(create(f"/big/{n}", b"/app" * 50) for n in range(1_000))))
+    assert single.ask(peer, put("/app/key", b""))[0].code == 0
+    reply, xid = single.ask(peer, request_)
+    assert (reply is not None) == is_early
+    single.resume()
+    assert peer.reply(xid).code == 0
+
+
 def test_a_short_pipeline_does_not_wait_for_the_window():
     """The long command keeps the window of large writes full."""
     single = Stalled()

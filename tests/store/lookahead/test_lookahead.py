@@ -15,7 +15,7 @@ from coord.model.limits import MIB
 from coord.model.paths import parent_of
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.engine.memory_kv import MemoryEnvironment
-from coord.store.lookahead import footprint, lookahead
+from coord.store.lookahead import footprint, long_transactions, lookahead
 from coord.store.lookahead.lookahead import Lookahead
 from tests.store.tree_fixtures import Log, contents
 
@@ -97,6 +97,9 @@ def _check_reads(ahead, truth, unapplied, seen):
             assert ahead.reader.get(path) == truth.reader.get(path)
             assert ahead.reader.acl(path) == truth.reader.acl(path)
             assert ahead.reader.children(path) == truth.reader.children(path)
+        if ahead.is_readable(path, with_children=False):
+            acls = [it.reader.acl(path) for it in (ahead, truth)]
+            assert len({it and it[0] for it in acls}) == 1
         if ahead.is_unchanged(path, recursive=False):
             parents = {parent_of(it.path) for it in unapplied if not (it.stat and it.prev_stat)}
             assert path not in changed | parents
@@ -131,10 +134,12 @@ def _run(seed, seen):
 
 
 @pytest.mark.uncompiled
+@pytest.mark.parametrize("long_bytes", [0, lookahead.LONG_BYTES])
 @pytest.mark.parametrize("first", [0, 25])
-def test_results_and_reads_equal_those_in_log_order(first, monkeypatch):
+def test_results_and_reads_equal_those_in_log_order(first, long_bytes, monkeypatch):
     """While the tree advances and is flushed under it. Values of 1,500 bytes are skipped, or are
     sent in parts."""
+    monkeypatch.setattr(lookahead, "LONG_BYTES", long_bytes)
     monkeypatch.setattr(lookahead, "SHORT_BYTES", 1_560 if first else 200)
     monkeypatch.setattr(commands, "COMMAND_BYTES_MAX", 1_550)
     monkeypatch.setattr(commands, "WRITE_PART_BYTES", 700)
@@ -144,16 +149,51 @@ def test_results_and_reads_equal_those_in_log_order(first, monkeypatch):
     assert min(seen[it] for it in ("executed", "skipped", "stopped", "read", "recursive")) > 20
 
 
+def _creates(count, data=b""):
+    return rq.Multi(tuple(rq.Create(f"/a/{n}", data, OPEN, 0, 0) for n in range(count)))
+
+
 def test_a_long_transaction_is_read_in_steps():
     """Bounded by operations, and by bytes."""
     log = new_log()
     ahead, (first, second, third, *_) = Lookahead(log.machine, log.env), log.seqs
-    many = rq.Multi(tuple(rq.Create(f"/a/{n}", b"", OPEN, 0, 0) for n in range(5_000)))
     large = rq.Multi(tuple(rq.Set("/b", bytes(MIB // 8), -1) for _ in range(15)))
-    assert look(ahead, log.command(first, many))[1] > 5_000 // footprint.DECODED_OPERATIONS
-    assert look(ahead, log.command(second, large))[1] > 15 * MIB // 8 // footprint.DECODED_BYTES
+    steps = []
+    for session, request in ((first, _creates(5_000)), (second, large)):
+        steps.append(look(ahead, log.command(session, request))[1])
+        while ahead.long.decode_some():
+            steps[-1] += 1
+    assert steps[0] > 5_000 // footprint.DECODED_OPERATIONS
+    assert steps[1] > 15 * MIB // 8 // footprint.DECODED_BYTES
     assert [ahead.is_readable(it) for it in ("/a", "/a/7", "/b", "/a/d")] == [*[False] * 3, True]
     assert look(ahead, log.command(third, rq.Set("/c", b"", -1)))[0].code == 0
+
+
+@pytest.mark.parametrize("data_bytes", [40, 500])
+def test_a_write_waits_for_decoding_only_if_the_transaction_contains_its_path(data_bytes):
+    """Here as a value, so both writes are independent. The larger transaction comes in parts."""
+    log = new_log()
+    ahead, (first, second, *_) = Lookahead(log.machine, log.env), log.seqs
+    write = log.command(first, _creates(5_000, b"/b".ljust(data_bytes)))
+    for number in range(commands.entry_count(write)):
+        assert look(ahead, commands.entry_of(write, first, 1, 1, number))[1] <= 2
+    unnamed, named = (look(ahead, log.command(second, rq.Set(it, b"", -1))) for it in ("/c", "/b"))
+    assert (unnamed[0].code, unnamed[1]) == (0, 1)
+    assert named[0].code == 0
+    assert named[1] > 5_000 // footprint.DECODED_OPERATIONS
+
+
+def test_searches_in_one_transaction_are_bounded():
+    """A connection's watches are all checked in one step."""
+    log = new_log()
+    ahead = Lookahead(log.machine, log.env)
+    look(ahead, log.command(next(iter(log.seqs)), _creates(1_000, bytes(1_100))))
+    paths = [f"/{number}/x" for number in range(100)]
+    assert 0 < sum(map(ahead.is_readable, paths)) <= long_transactions.SEARCHED_BYTES_MAX // MIB
+    assert ahead.long.is_in_doubt
+    while ahead.long.decode_some():
+        pass
+    assert all(map(ahead.is_readable, paths))
 
 
 def test_a_write_to_a_large_znode_is_skipped():
