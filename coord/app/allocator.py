@@ -13,8 +13,9 @@ from typing import Final
 from coord.model.limits import MIB
 
 HEAP_BLOCK_BYTES_MAX: Final = 32 * MIB
+"""A larger block gets a mapping of its own. This is the highest value that glibc accepts."""
 KEPT_BYTES_MAX: Final = 32 * MIB
-"""The highest thresholds that glibc would choose by itself."""
+"""Free memory at the end of the heap that is not returned to the system."""
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 

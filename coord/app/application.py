@@ -27,6 +27,7 @@ from coord.app.collector import Collector
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
 from coord.app.parts import Parts
+from coord.app.scheduling import request_short_slices
 from coord.app.scrub import Scrubber
 from coord.app.supervision import Notifier, parent_has_ended
 from coord.app.takeover import Takeover
@@ -81,6 +82,7 @@ def run(
     config = _within_descriptor_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     reuse_large_blocks()
+    request_short_slices()
     with contextlib.ExitStack() as sockets:
         client = sockets.enter_context(binding.bind(config.node.client, "client"))
         peer = sockets.enter_context(binding.bind(config.node.peer, "peer"))

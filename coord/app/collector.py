@@ -13,9 +13,9 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-THRESHOLDS: Final = (5_000, 1, 2**31 - 1)
-"""A young collection visits about 15,000 objects at most. A full one never starts by itself."""
-YOUNG_CHECK_S: Final = 0.1
+THRESHOLDS: Final = (2_000, 1, 2**31 - 1)
+"""A young collection visits about 6,000 objects at most. A full one never starts by itself."""
+YOUNG_CHECK_S: Final = 0.04
 CHECK_S: Final = 60.0
 CHEAP_OBJECTS_MAX: Final = 100_000
 """Objects in the oldest generation that a collection visits in about 20 ms."""

@@ -29,15 +29,17 @@ def to_end(steps: Generator[None, None, _Result]) -> _Result:
             return result
 
 
-def joined_in_steps(pieces: Sequence[bytes | memoryview]) -> Generator[None, None, bytes]:
-    """``b"".join(pieces)``, with a pause after every COPIED_AT_ONCE bytes."""
+def joined_in_steps(
+    pieces: Sequence[bytes | memoryview], step_bytes: int = COPIED_AT_ONCE
+) -> Generator[None, None, bytes]:
+    """``b"".join(pieces)``, with a pause after every ``step_bytes``."""
     # BytesIO writes into an unshared bytes object in place, and returns that same object.
-    joined, room = BytesIO(bytes(sum(map(len, pieces)))), COPIED_AT_ONCE
+    joined, room = BytesIO(bytes(sum(map(len, pieces)))), step_bytes
     for piece in pieces:
         rest = memoryview(piece)
         while len(rest) > room:
             joined.write(rest[:room])
-            rest, room = rest[room:], COPIED_AT_ONCE
+            rest, room = rest[room:], step_bytes
             yield
         room -= joined.write(rest)
     return joined.getvalue()

@@ -35,7 +35,7 @@ FIRST_SLICE_WORK: Final = 200
 """Budget for the first slice of deferred work: enough for a few small requests."""
 JOB_WORK: Final = 20
 """The cost of running a job at all."""
-TURN_MS: Final = 10
+TURN_MS: Final = 5
 """A turn also ends after this long, in case the estimates are too low for this machine."""
 REST_MS: Final = 15
 """After a slice this long, long jobs rest for as long. A write needs several iterations of the

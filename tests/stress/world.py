@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import sys
+import tempfile
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,6 +22,7 @@ HEAP_MIB_MAX = 512
 WINDOW_S_MIN = 2.0
 """A load is observed for at least this long, to include the background work that it causes."""
 SETTLE_S = 0.5
+IN_MEMORY = Path("/dev/shm")
 
 
 @dataclass
@@ -54,6 +56,8 @@ class Result:
 class ProbedNode(ServedNode):
     """A server that records its long event loop iterations."""
 
+    probes: Path
+
     def command(self, initial, *more):
         """The command line, with the probe in front."""
         python, _, _, *arguments = super().command(initial, *more)
@@ -61,7 +65,7 @@ class ProbedNode(ServedNode):
 
     @property
     def _probe_file(self):
-        return self.directory.with_suffix(".slices")
+        return self.probes / self.directory.with_suffix(".slices").name
 
     def slices_since(self, since_s):
         """(CPU milliseconds, stack samples) of the long iterations after a monotonic time."""
@@ -172,12 +176,15 @@ def running_cluster(directory, count, *, profile):
         "COORD_ZOOKEEPER_REQUEST_BYTES_MAX": "20MiB",
         "STRESS_PROFILE": "1" if profile else "",
     }
+    # The probe writes on the event loop, so it must not wait for the disk that the load fills.
+    probes = tempfile.TemporaryDirectory(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
     try:
         for node in cluster.nodes.values():
-            node.__class__ = ProbedNode
+            node.__class__, node.probes = ProbedNode, Path(probes.name)
             node.start(cluster.initial, environment=environment)
         for node in cluster.nodes.values():
             node.wait_ready()
         yield cluster
     finally:
         cluster.close()
+        probes.cleanup()

@@ -4,11 +4,16 @@ Both are log entries, so all servers agree on the newest attach. A handshake tha
 server's applied index waits for a bounded time and then fails, and the client tries another server.
 If it is ahead of the whole cluster, the cluster was restored or recreated and the session has
 expired.
+
+Every server applies every handshake, and a crowd can send them faster than a busy follower does
+that. Its backlog would delay the writes of its own clients, so handshakes enter the log at a
+limited rate.
 """
 
 from __future__ import annotations
 
 import hmac
+from collections import deque
 from hashlib import sha256
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -46,12 +51,14 @@ if TYPE_CHECKING:
 
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
+HANDSHAKES_PER_MS: Final = 2
+HANDSHAKE_BURST: Final = 128
 
 
 class _Pending:
     """An open or attach that is on its way through the log."""
 
-    __slots__ = ("command", "conn", "secret", "session", "since_ms", "xid")
+    __slots__ = ("command", "conn", "due_ms", "is_sent", "secret", "session", "since_ms", "xid")
 
     def __init__(
         self,
@@ -69,6 +76,9 @@ class _Pending:
         self.secret = secret
         self.command = command
         self.since_ms = since_ms
+        self.is_sent = False
+        self.due_ms = since_ms
+        """Until it is sent: when its session is next reported as alive."""
 
 
 class _Behind(NamedTuple):
@@ -116,6 +126,9 @@ class Attachments:
         """Secret hash of an open that nobody waits for any more → since when, oldest first. It may
         have been sent more than once: each session that it still opens is closed again."""
         self._behind: dict[Connection, _Behind] = {}
+        self._unsent: deque[bytes] = deque()
+        """Keys of ``_pending`` that wait for their turn, and of those that were given up."""
+        self._allowance, self._allowed_ms = HANDSHAKE_BURST, clock.monotonic_ms()
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
         """A client's CONNECT request."""
@@ -216,12 +229,38 @@ class Attachments:
     def _submit(self, key: bytes, pending: _Pending) -> None:
         self._pending[key] = pending
         pending.conn.handshake = key
-        self._forwarder.forward(pending.command)
+        self._unsent.append(key)
+        if len(self._unsent) == 1:
+            self.send_due()
+
+    def send_due(self) -> None:
+        """Propose as many waiting handshakes as the rate allows. Called on every tick."""
+        if not self._unsent:
+            return
+        now_ms = self._now()
+        earned = HANDSHAKES_PER_MS * (now_ms - self._allowed_ms)
+        self._allowance, self._allowed_ms = min(HANDSHAKE_BURST, self._allowance + earned), now_ms
+        while self._unsent and self._allowance > 0:
+            pending = self._pending.get(self._unsent.popleft())
+            if pending is not None:
+                self._allowance -= 1
+                pending.is_sent, pending.since_ms = True, now_ms
+                self._forwarder.forward(pending.command)
+
+    def waiting_sessions(self) -> list[int]:
+        """Sessions to report as alive, because their clients have proved the secret and wait for
+        their turn. Each is returned three times per timeout."""
+        now_ms, sessions = self._now(), []
+        for pending in map(self._pending.get, self._unsent):
+            if pending is not None and pending.due_ms <= now_ms and pending.session != NO_SESSION:
+                pending.due_ms = now_ms + pending.conn.timeout_ms // 3
+                sessions.append(pending.session)
+        return sessions
 
     def _take(self, key: bytes) -> _Pending:
         """What is on its way under ``key``, for which nobody waits from now on."""
         pending = self._pending.pop(key)
-        if pending.session == NO_SESSION:
+        if pending.session == NO_SESSION and pending.is_sent:
             self._spent[key] = self._now()
         return pending
 
@@ -353,7 +392,10 @@ class Attachments:
         since_ms = now_ms - HANDSHAKE_MS_MAX
         for key in list(takewhile(lambda key: self._spent[key] <= since_ms, self._spent)):
             del self._spent[key]
-        for key in [key for key, it in self._pending.items() if it.since_ms <= since_ms]:
+        overdue = [
+            key for key, it in self._pending.items() if it.since_ms <= since_ms and it.is_sent
+        ]
+        for key in overdue:
             pending = self._take(key)
             text = "no leader accepted the session in time; try again"
             self._fail(pending.conn, pending.xid, NotReadyError(text))
@@ -387,4 +429,4 @@ class Attachments:
 
     def unapplied(self) -> Iterable[bytes]:
         """Commands that a new leader must get."""
-        return [pending.command for pending in self._pending.values()]
+        return [pending.command for pending in self._pending.values() if pending.is_sent]

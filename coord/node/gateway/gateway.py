@@ -36,7 +36,7 @@ from coord.node.gateway.admission import Admission, result_bytes
 from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
-from coord.node.gateway.interfaces import Dispatcher, Handshakes, Service
+from coord.node.gateway.interfaces import Dispatcher, Service
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.part_sender import PartSender
 from coord.node.gateway.quota_counts import QuotaCounts
@@ -106,7 +106,6 @@ class Gateway(Dispatcher):
         self.connections: dict[Connection, None] = {}
         self.attached = {}
         self.waiting_reads = {}
-        self.attachments: Handshakes
         self.logins = logins
         self.early = early
         early.gateway = self
@@ -261,6 +260,7 @@ class Gateway(Dispatcher):
         """Called every TICK_MS; ``has_space``: the disk takes more."""
         self.admission.has_space = has_space
         self.admission.admit(self.release)
+        self.attachments.send_due()
 
     @property
     def is_read_only(self) -> bool:

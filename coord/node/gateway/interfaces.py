@@ -22,6 +22,7 @@ class Responder(ABC):
     """
 
     admission: Admission
+    attachments: Handshakes
     flush: Callable[[], None]
     """Write all queued frames to their sockets."""
 
@@ -107,6 +108,14 @@ class Handshakes(Protocol):
 
     def on_revision(self, revision: int) -> None:
         """Continue the handshakes that waited for ``revision`` to be applied."""
+        ...
+
+    def send_due(self) -> None:
+        """Propose the handshakes whose turn has come."""
+        ...
+
+    def waiting_sessions(self) -> list[int]:
+        """Return the sessions to report as alive while their handshakes wait."""
         ...
 
     def expire(self) -> None:

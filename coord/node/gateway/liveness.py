@@ -78,6 +78,8 @@ class Liveness:
             self._heartbeats.heard(session, heard_ms)
         for conn in self.gateway.admission.in_line():
             self._heartbeats.heard(conn.session, now_ms)
+        for session in self.gateway.attachments.waiting_sessions():
+            self._heartbeats.heard(session, now_ms)
         self.gateway.set_cut_off(self._heartbeats.is_cut_off(now_ms))
         leader = self._driver.raft.leader
         if leader == NO_NODE:

@@ -235,6 +235,13 @@ class LmdbEnvironment:
             self._writer = Thread(target=start_writeback, args=span, name="writeback", daemon=True)
             self._writer.start()
 
+    def is_writing_back(self) -> bool:
+        """Whether earlier commits are still on their way to the disk, after a brief wait."""
+        if self._writer is None:
+            return False
+        self._writer.join(_STEP_S)
+        return self._writer.is_alive()
+
     @staticmethod
     def in_thread(job: Callable[[], None]) -> Generator[None, None, None]:
         """Run a write transaction on a thread, since a large commit cannot be divided. Each step

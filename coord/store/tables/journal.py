@@ -83,13 +83,15 @@ class JournalWriter:
         return 1, b""
 
     def spill_in_steps(self, index: int, changes: list[bytes]) -> Generator[None, None, int]:
-        """Store an entry's changes in several records, one per step. Returns their number."""
+        """Store an entry's changes in several records, one per step. Returns their number.
+        Each change is emptied once it is stored, so that its memory is reused."""
         wanted = max(SPILL_BYTES, sum(map(len, changes)) // _SPILLS_MAX + 1)
         number = start = size = 0
         for end, change in enumerate(changes, 1):
             size += len(change)
             if size >= wanted or end == len(changes):
                 self._put_changes(spill_key(index, number), changes[start:end])
+                changes[start:end] = [b""] * (end - start)
                 number, start, size = number + 1, end, 0
                 yield
         return number

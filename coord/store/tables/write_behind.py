@@ -27,7 +27,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 from zlib import crc32
 
-from coord.model.copying import to_end
+from coord.model.copying import joined_in_steps, to_end
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, MIB
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
@@ -219,6 +219,8 @@ class WriteBehind:
         """What it writes, by the measures of ``is_fold_due``."""
         self._has_failed = False
         """The last fold has."""
+        self._is_urgent = False
+        """The caller is blocked until the fold ends."""
         self.pins: set[PinnedView] = set()
 
     # --- Environment ----------------------------------------------------------------------------
@@ -346,14 +348,21 @@ class WriteBehind:
         self._end_fold()
 
     def _end_fold(self) -> None:
-        while self._steps is not None:
-            self.fold_step()
+        self._is_urgent = True
+        try:
+            while self._steps is not None:
+                self.fold_step()
+        finally:
+            self._is_urgent = False
 
     def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
         steps = self._write(frozen, finish)
         in_thread = getattr(self._engine, "in_thread", None)
         size = self._frozen_bytes + RECORD_BYTES * self._frozen_changes
         if in_thread is not None and size >= THREAD_BYTES:
+            # Otherwise dirty pages pile up until Linux writes them all, ahead of the log's commits.
+            while not self._is_urgent and cast("Any", self._engine).is_writing_back():
+                yield
             steps = in_thread(partial(to_end, steps))
         try:
             yield from steps
@@ -511,7 +520,8 @@ def _fold_sealing(
             is_small = len(record) < COPIED_BYTES_MAX
             body = record[CRC_BYTES:] if is_small else memoryview(record)[CRC_BYTES:]
             crc = crc32(body, crc32(key))
-            put(key, _pack_crc(crc) + body, db=base)
+            head = _pack_crc(crc)
+            put(key, head + body if is_small else _joined(head, body), db=base)
             digest += (crc + FACTOR) * crc
             added += len(record) + len(key)
             if not is_small and len(record) >= LARGE_RECORD_BYTES:
@@ -520,6 +530,11 @@ def _fold_sealing(
         if added + removed >= STEP_BYTES:
             break
     return done, digest, added - removed
+
+
+def _joined(head: bytes, body: bytes | memoryview) -> bytes:
+    """On a thread, one long copy would keep the interpreter's lock from the event loop."""
+    return to_end(joined_in_steps((head, body), LARGE_RECORD_BYTES))
 
 
 class LiveView:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from coord.model import requests as rq
 from coord.model.errors import NotReadyError, SessionExpiredError
+from coord.node.gateway import attach
+from coord.node.gateway.attach import HANDSHAKE_BURST, HANDSHAKES_PER_MS
 from tests.node.single import Peer, Single
 from tests.node.zookeeper import ZooPeer
 
@@ -108,3 +112,46 @@ def test_a_lagging_server_expires_no_session(monkeypatch) -> None:
     assert native.reply(asked).code == NotReadyError.code
     assert zookeeper.is_closed()
     assert zookeeper.shaken() is None
+
+
+def _crowd(single, count):
+    peers = [Peer(single) for _ in range(count)]
+    for peer in peers:
+        peer.send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.run()
+    return peers
+
+
+def test_a_crowd_opens_its_sessions_at_a_limited_rate():
+    """In order, each once, and not for clients that have gone meanwhile."""
+    single = Single()
+    peers = _crowd(single, 600)
+    assert len(single.store.machine.sessions) == HANDSHAKE_BURST
+    single.node.gateway.lost(peers.pop().conn)
+
+    single.pass_ms(100)
+    assert 0 < len(single.store.machine.sessions) - HANDSHAKE_BURST <= 100 * HANDSHAKES_PER_MS
+    single.node.forwarder.resend()
+    single.pass_ms(300)
+
+    assert [peer.conn.session for peer in peers] == single.store.machine.sessions.ids()
+
+
+@pytest.mark.uncompiled
+def test_a_session_does_not_expire_while_its_handshake_waits(monkeypatch):
+    """Nor does the handshake time out."""
+    single = Single()
+    first = Peer(single)
+    session, secret = first.connect(timeout_ms=1_000).body[:2]
+    single.node.gateway.lost(first.conn)
+    monkeypatch.setattr(attach, "HANDSHAKES_PER_MS", 0)
+    _crowd(single, HANDSHAKE_BURST)
+    second = Peer(single)
+    (xid,) = second.send(rq.Connect(session, secret, 1_000, 0, "test"))
+
+    single.pass_ms(attach.HANDSHAKE_MS_MAX + 1_000)
+    assert second.reply(xid) is None
+    monkeypatch.undo()
+    single.pass_ms(40)
+
+    assert (second.reply(xid).code, second.conn.session) == (0, session)

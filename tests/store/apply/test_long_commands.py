@@ -167,3 +167,25 @@ def test_a_large_flush_is_written_by_a_thread(tmp_path, monkeypatch, is_dropped)
     assert threads[0] == "tree-writer"
     assert contents(logs[0].env) == contents(logs[1].env)
     logs[0].env.close()
+
+
+@pytest.mark.uncompiled
+def test_a_large_flush_waits_for_writeback_unless_its_caller_is_blocked(tmp_path, monkeypatch):
+    """That bounds the dirty pages. A flush of many small records counts as large."""
+    monkeypatch.setattr(write_behind, "THREAD_BYTES", 500 * write_behind.RECORD_BYTES)
+    log = Log(make_lmdb(tmp_path / "env"))
+    log.apply(log.command(0, Multi(tuple(Create(f"/{n}", b"", OPEN, 0, 0) for n in range(200)))))
+    assert log.env.unflushed_bytes < write_behind.THREAD_BYTES
+    threads, commit = [], LmdbWriteTxn.commit
+    monkeypatch.setattr(
+        LmdbWriteTxn, "commit", lambda it: (threads.append(current_thread().name), commit(it))
+    )
+    monkeypatch.setattr(log.env.engine, "is_writing_back", lambda: True)
+
+    for _ in range(100):
+        log.machine.fold_step()
+    assert (log.machine.is_folding, threads) == (True, [])
+
+    log.machine.fold()
+    assert (log.machine.is_folding, threads[0]) == (False, "tree-writer")
+    log.env.close()
