@@ -11,6 +11,7 @@ import ctypes
 import os
 import platform
 import sys
+from contextlib import suppress
 from struct import Struct
 from typing import Final
 
@@ -28,7 +29,8 @@ def request_short_slices() -> None:
     kernel is harmless and ignored."""
     number = _SCHED_SETATTR.get(platform.machine())
     if sys.platform == "linux" and number is not None:
-        nice = os.getpriority(os.PRIO_PROCESS, 0)
-        if nice >= 0 and os.sched_getscheduler(0) == os.SCHED_OTHER:
-            fields = (_ATTRIBUTES.size, os.SCHED_OTHER, _RESET_ON_FORK, nice, 0, SLICE_NS, 0, 0)
-            ctypes.CDLL(None).syscall(number, 0, _ATTRIBUTES.pack(*fields), 0)
+        with suppress(OSError):  # musl does not implement sched_getscheduler.
+            nice = os.getpriority(os.PRIO_PROCESS, 0)
+            if nice >= 0 and os.sched_getscheduler(0) == os.SCHED_OTHER:
+                fields = (_ATTRIBUTES.size, os.SCHED_OTHER, _RESET_ON_FORK, nice, 0, SLICE_NS, 0, 0)
+                ctypes.CDLL(None).syscall(number, 0, _ATTRIBUTES.pack(*fields), 0)

@@ -214,12 +214,18 @@ class Attachments:
                 _Pending(conn, xid, request.secret, command, self._now(), request.session_id),
             )
 
+    def _refuse_at_limit(self, conn: Connection, xid: int) -> bool:
+        """Refuse a new session if there is no room for it. Returns whether it did."""
+        if len(self._store.machine.sessions) < self._sessions_max:
+            return False
+        text = f"cluster limit of {self._sessions_max} sessions reached (limits.sessions_max)"
+        error = LimitError(text).at_limit("sessions")
+        self._gateway.traffic.limits.refused(conn, error)
+        self._fail(conn, xid, error)
+        return True
+
     def _open(self, conn: Connection, xid: int) -> None:
-        if len(self._store.machine.sessions) >= self._sessions_max:
-            text = f"cluster limit of {self._sessions_max} sessions reached (limits.sessions_max)"
-            error = LimitError(text).at_limit("sessions")
-            self._gateway.traffic.limits.refused(conn, error)
-            self._fail(conn, xid, error)
+        if self._refuse_at_limit(conn, xid):
             return
         secret = self._random_bytes(SECRET_BYTES)
         digest = sha256(secret).digest()
@@ -232,6 +238,10 @@ class Attachments:
         self._unsent.append(key)
         if len(self._unsent) == 1:
             self.send_due()
+        if self._unsent and pending.conn.is_zookeeper:
+            # A client that gives up must be noticed, or its attach would take the session from
+            # its next connection.
+            pending.conn.resume_reading(self._now())
 
     def send_due(self) -> None:
         """Propose as many waiting handshakes as the rate allows. Called on every tick."""
@@ -241,19 +251,25 @@ class Attachments:
         earned = HANDSHAKES_PER_MS * (now_ms - self._allowed_ms)
         self._allowance, self._allowed_ms = min(HANDSHAKE_BURST, self._allowance + earned), now_ms
         while self._unsent and self._allowance > 0:
-            pending = self._pending.get(self._unsent.popleft())
-            if pending is not None:
-                self._allowance -= 1
+            key = self._unsent.popleft()
+            pending = self._pending.get(key)
+            if pending is None:
+                continue
+            self._allowance -= 1
+            if pending.session == NO_SESSION and self._refuse_at_limit(pending.conn, pending.xid):
+                self._pending.pop(key, None)
+                self._gateway.flush()
+            else:
                 pending.is_sent, pending.since_ms = True, now_ms
                 self._forwarder.forward(pending.command)
 
     def waiting_sessions(self) -> list[int]:
         """Sessions to report as alive, because their clients have proved the secret and wait for
         their turn. Each is returned three times per timeout."""
-        now_ms, sessions = self._now(), []
+        now_ms, rows, sessions = self._now(), self._store.machine.sessions.rows, []
         for pending in map(self._pending.get, self._unsent):
-            if pending is not None and pending.due_ms <= now_ms and pending.session != NO_SESSION:
-                pending.due_ms = now_ms + pending.conn.timeout_ms // 3
+            if pending is not None and pending.due_ms <= now_ms and pending.session in rows:
+                pending.due_ms = now_ms + rows[pending.session].timeout_ms // 3
                 sessions.append(pending.session)
         return sessions
 

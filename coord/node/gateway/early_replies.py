@@ -156,7 +156,8 @@ class EarlyReplies:
     def _is_wanted(self) -> bool:
         gateway = self.gateway
         is_awaited = gateway.admission.writes_in_flight or gateway.waiting_reads or self._due
-        return bool(is_awaited) and self._store.machine.feature_level >= LIMITS_LEVEL
+        is_in_doubt = self.lookahead is not None and self.lookahead.long.is_in_doubt
+        return bool(is_awaited or is_in_doubt) and self._store.machine.feature_level >= LIMITS_LEVEL
 
     def on_applied(self, batch: AppliedBatch) -> list[Connection]:
         """Returns the connections that the tree has caught up with. The caller serves them."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import shutil
 import struct
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -37,6 +38,7 @@ _READERS_MAX: Final = 256
 _META_PAGES: Final = 2
 _SPARE_TXNS: Final = 4
 WRITEBACK_BYTES: Final = 2 * MIB
+WRITEBACK_WAIT_S: Final = 1.5
 _STEP_S: Final = 0.001
 DAMAGE: Final[tuple[type[Exception], ...]] = (
     lmdb.CorruptedError,
@@ -211,6 +213,7 @@ class LmdbEnvironment:
         self._written_back: int | None = None
         self._rewritten = 0
         self._writer: Thread | None = None
+        self._writer_due_s = 0.0
 
     def write_back(self, size: int) -> None:
         """Note that ``size`` bytes were committed in whole pages. They may have reused free pages
@@ -233,11 +236,14 @@ class LmdbEnvironment:
             self._written_back = end
             span = (Path(self.name), start, end - start)
             self._writer = Thread(target=start_writeback, args=span, name="writeback", daemon=True)
+            self._writer_due_s = 0.0  # A thread that could not start must not be joined.
             self._writer.start()
+            self._writer_due_s = time.monotonic() + WRITEBACK_WAIT_S
 
     def is_writing_back(self) -> bool:
-        """Whether earlier commits are still on their way to the disk, after a brief wait."""
-        if self._writer is None:
+        """Whether earlier commits are still on their way to the disk, after a brief wait. False once
+        that has taken WRITEBACK_WAIT_S: scattered pages of a large file can take much longer."""
+        if self._writer is None or time.monotonic() >= self._writer_due_s:
             return False
         self._writer.join(_STEP_S)
         return self._writer.is_alive()

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from coord.model import requests as rq
-from coord.model.errors import NotReadyError, SessionExpiredError
+from coord.model.errors import LimitError, NotReadyError, SessionExpiredError
+from coord.model.limits import TICK_MS
 from coord.node.gateway import attach
 from coord.node.gateway.attach import HANDSHAKE_BURST, HANDSHAKES_PER_MS
 from tests.node.single import Peer, Single
@@ -147,7 +148,7 @@ def test_a_session_does_not_expire_while_its_handshake_waits(monkeypatch):
     monkeypatch.setattr(attach, "HANDSHAKES_PER_MS", 0)
     _crowd(single, HANDSHAKE_BURST)
     second = Peer(single)
-    (xid,) = second.send(rq.Connect(session, secret, 1_000, 0, "test"))
+    (xid,) = second.send(rq.Connect(session, secret, 60_000, 0, "test"))
 
     single.pass_ms(attach.HANDSHAKE_MS_MAX + 1_000)
     assert second.reply(xid) is None
@@ -155,3 +156,29 @@ def test_a_session_does_not_expire_while_its_handshake_waits(monkeypatch):
     single.pass_ms(40)
 
     assert (second.reply(xid).code, second.conn.session) == (0, session)
+
+
+def test_waiting_handshakes_do_not_exceed_the_limit_on_sessions():
+    """There was room when they arrived. Only those of one tick can overshoot."""
+    single = Single(sessions_max=200)
+    peers = _crowd(single, 600)
+
+    single.pass_ms(400)
+
+    opened = len(single.store.machine.sessions)
+    assert 200 <= opened <= 200 + TICK_MS * HANDSHAKES_PER_MS
+    assert [peer.reply(1).code for peer in peers[opened:]] == [LimitError.code] * (600 - opened)
+    assert not list(single.node.gateway.attachments.unapplied())
+
+
+def test_the_socket_of_a_waiting_zookeeper_handshake_is_read():
+    """Otherwise the server would not notice that its client has given up."""
+    single = Single()
+    _crowd(single, HANDSHAKE_BURST)
+    peer = ZooPeer(single)
+    peer.shake(0, bytes(16))
+    assert (peer.conn.session, peer.conn.paused) == (0, False)
+
+    single.pass_ms(40)
+
+    assert peer.conn.session in single.store.machine.sessions.ids()

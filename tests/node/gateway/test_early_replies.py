@@ -245,6 +245,7 @@ def test_the_end_of_a_session_delays_only_its_own_directories():
     [
         (get("/big/other", LINEARIZABLE), True),
         (get("/app", LINEARIZABLE), True),
+        (get("/app"), True),
         (create("/app/new"), True),
         (get("/big/7", LINEARIZABLE), False),
         (put("/big", b""), False),
@@ -256,6 +257,7 @@ def test_a_transaction_that_is_skipped_undecoded_delays_the_same_requests(reques
     single.other.call(create("/big/other"))
     peer = single.client()
     single.stall(rq.Multi(tuple(create(f"/big/{n}", b"/app" * 50) for n in range(1_000))))
+    single.node.gateway.lost(single.other.conn)  # As if another server had proposed it.
     assert single.ask(peer, put("/app/key", b""))[0].code == 0
     reply, xid = single.ask(peer, request_)
     assert (reply is not None) == is_early

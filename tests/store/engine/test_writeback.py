@@ -6,6 +6,8 @@ import os
 import sys
 from contextlib import nullcontext
 from itertools import pairwise
+from threading import Event
+from types import SimpleNamespace
 
 import pytest
 
@@ -53,8 +55,29 @@ def test_commits_succeed_when_no_thread_can_start(tmp_path, monkeypatch):
                 txn.commit()
 
     list(env.in_thread(write))
+    assert not env.is_writing_back()
     with env.read() as txn:
         assert txn.count(table) == 2
+    env.close()
+
+
+def test_a_slow_writeback_is_not_awaited_for_ever(tmp_path, monkeypatch):
+    """Apply stops behind a flush that waits."""
+    ended = Event()
+    monkeypatch.setattr(lmdb_kv, "start_writeback", lambda *_: ended.wait())
+    monkeypatch.setattr(lmdb_kv, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    lmdb_kv.create_environment(tmp_path / "env")
+    env = lmdb_kv.open_environment(tmp_path / "env", sync=False)
+    table = env.table("t")
+    for key in (b"a", b"b"):
+        with env.write() as txn:
+            txn.put(key, bytes(3 * MIB), db=table)
+            txn.commit()
+
+    assert env.is_writing_back()
+    lmdb_kv.time.monotonic = lambda: lmdb_kv.WRITEBACK_WAIT_S
+    assert not env.is_writing_back()
+    ended.set()
     env.close()
 
 
