@@ -51,7 +51,8 @@ if TYPE_CHECKING:
 
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
-HANDSHAKES_PER_MS: Final = 2
+HANDSHAKES_PER_TICK: Final = 32
+"""1,600 a second, and fewer while the event loop runs late."""
 HANDSHAKE_BURST: Final = 128
 
 
@@ -128,7 +129,7 @@ class Attachments:
         self._behind: dict[Connection, _Behind] = {}
         self._unsent: deque[bytes] = deque()
         """Keys of ``_pending`` that wait for their turn, and of those that were given up."""
-        self._allowance, self._allowed_ms = HANDSHAKE_BURST, clock.monotonic_ms()
+        self._allowance = HANDSHAKE_BURST
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
         """A client's CONNECT request."""
@@ -236,20 +237,18 @@ class Attachments:
         self._pending[key] = pending
         pending.conn.handshake = key
         self._unsent.append(key)
-        if len(self._unsent) == 1:
-            self.send_due()
+        self._send_allowed()
         if self._unsent and pending.conn.is_zookeeper:
             # A client that gives up must be noticed, or its attach would take the session from
             # its next connection.
             pending.conn.resume_reading(self._now())
 
-    def send_due(self) -> None:
-        """Propose as many waiting handshakes as the rate allows. Called on every tick."""
-        if not self._unsent:
-            return
-        now_ms = self._now()
-        earned = HANDSHAKES_PER_MS * (now_ms - self._allowed_ms)
-        self._allowance, self._allowed_ms = min(HANDSHAKE_BURST, self._allowance + earned), now_ms
+    def tick(self) -> None:
+        """Propose the next waiting handshakes."""
+        self._allowance = min(HANDSHAKE_BURST, self._allowance + HANDSHAKES_PER_TICK)
+        self._send_allowed()
+
+    def _send_allowed(self) -> None:
         while self._unsent and self._allowance > 0:
             key = self._unsent.popleft()
             pending = self._pending.get(key)
@@ -260,7 +259,7 @@ class Attachments:
                 self._pending.pop(key, None)
                 self._gateway.flush()
             else:
-                pending.is_sent, pending.since_ms = True, now_ms
+                pending.is_sent, pending.since_ms = True, self._now()
                 self._forwarder.forward(pending.command)
 
     def waiting_sessions(self) -> list[int]:

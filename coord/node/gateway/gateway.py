@@ -260,7 +260,7 @@ class Gateway(Dispatcher):
         """Called every TICK_MS; ``has_space``: the disk takes more."""
         self.admission.has_space = has_space
         self.admission.admit(self.release)
-        self.attachments.send_due()
+        self.attachments.tick()
 
     @property
     def is_read_only(self) -> bool:

@@ -110,7 +110,7 @@ class Handshakes(Protocol):
         """Continue the handshakes that waited for ``revision`` to be applied."""
         ...
 
-    def send_due(self) -> None:
+    def tick(self) -> None:
         """Propose the handshakes whose turn has come."""
         ...
 

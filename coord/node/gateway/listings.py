@@ -119,9 +119,9 @@ class Listing:
             del page[bisect_left(sizes, PAGE_BYTES_MAX) + 1 :]
         return page
 
-    def packed(self) -> bytes:
-        """All names as a vector of ZooKeeper's protocol."""
-        return b"".join([INT.pack(self.count), *(chunk.packed for chunk in self._chunks)])
+    def packed(self) -> list[bytes | bytearray]:
+        """All names as a vector of ZooKeeper's protocol. The next ``update`` changes the pieces."""
+        return [INT.pack(self.count), *[chunk.packed for chunk in self._chunks]]
 
     def native(self) -> list[bytes]:
         """All names as the items of an array of the native protocol."""

@@ -114,7 +114,7 @@ class MultiReads:
                         self._check_size(size + listing.wire_bytes)
                         yield
                         self._work += listing.read_on(reader)
-                    result = (OK, listing.packed())
+                    result = (OK, b"".join(listing.packed()))
                 size += len(result[1]) + _RESULT_BYTES
                 self._work += len(result[1]) >> 9
                 self._check_size(size)

@@ -25,6 +25,7 @@ from coord.node.time_slices import TURN_WORK
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 from coord.protocol.native.server import PackedArray
 from coord.protocol.zookeeper.jute import INT, packed_string
+from coord.protocol.zookeeper.replies import PackedNames
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -209,8 +210,8 @@ class Questions:
         limit = page_size(request)
         names: Any
         if conn.is_zookeeper:
-            names, count = listing.packed(), limit
-            self._turns.slices.charge(len(names) >> 9)
+            names, count = PackedNames(listing.packed()), limit
+            self._turns.slices.charge(listing.wire_bytes >> 9)
         elif not limit:
             names, count = PackedArray(listing.count, listing.native()), 0
             self._turns.slices.charge(listing.wire_bytes >> 9)

@@ -104,6 +104,15 @@ def _kinds_of(token: int) -> bytes:
 # --- successes ------------------------------------------------------------------------------------
 
 
+class PackedNames:
+    """A long vector of names, encoded in pieces, so that it is copied only into its frame."""
+
+    __slots__ = ("pieces",)
+
+    def __init__(self, pieces: list[bytes | bytearray]) -> None:
+        self.pieces = pieces
+
+
 def _names_stat(body: Body) -> bytes:
     stat: bytes = body[1]
     return packed_strings(body[0]) + stat
@@ -139,16 +148,20 @@ def success(token: int, revision: int, body: Body) -> bytes:
     shape, xid = token >> _SHAPE_SHIFT & 0xFF, token & XID_MASK
     if shape == _MULTI:
         # Joined once, because the results of a multiRead can take many megabytes.
-        parts = _results(_kinds_of(token), body)
-        size = sum(map(len, parts))
-        parts.insert(0, HEADER.pack(HEADER_BYTES + size, xid, revision, OK))
-        return b"".join(parts)
+        return _joined(xid, revision, _results(_kinds_of(token), body))
+    if body and type(body[0]) is PackedNames:
+        return _joined(xid, revision, [*body[0].pieces, b"" if shape == _NAMES else body[1]])
     record = packed_strings(body[0]) if shape == _NAMES else _RECORDS[shape](body)
     if shape == _PING:
         xid = PING_XID
     elif shape in (_AUTH, _SASL):
         revision = _NO_ZXID
     return HEADER.pack(HEADER_BYTES + len(record), xid, revision, OK) + record
+
+
+def _joined(xid: int, revision: int, parts: list[Any]) -> bytes:
+    parts.insert(0, HEADER.pack(HEADER_BYTES + sum(map(len, parts)), xid, revision, OK))
+    return b"".join(parts)
 
 
 def handshake(

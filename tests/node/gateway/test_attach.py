@@ -10,7 +10,7 @@ from coord.model import requests as rq
 from coord.model.errors import LimitError, NotReadyError, SessionExpiredError
 from coord.model.limits import TICK_MS
 from coord.node.gateway import attach
-from coord.node.gateway.attach import HANDSHAKE_BURST, HANDSHAKES_PER_MS
+from coord.node.gateway.attach import HANDSHAKE_BURST, HANDSHAKES_PER_TICK
 from tests.node.single import Peer, Single
 from tests.node.zookeeper import ZooPeer
 
@@ -131,7 +131,11 @@ def test_a_crowd_opens_its_sessions_at_a_limited_rate():
     single.node.gateway.lost(peers.pop().conn)
 
     single.pass_ms(100)
-    assert 0 < len(single.store.machine.sessions) - HANDSHAKE_BURST <= 100 * HANDSHAKES_PER_MS
+    assert (
+        0
+        < len(single.store.machine.sessions) - HANDSHAKE_BURST
+        <= 100 // TICK_MS * HANDSHAKES_PER_TICK
+    )
     single.node.forwarder.resend()
     single.pass_ms(300)
 
@@ -145,7 +149,7 @@ def test_a_session_does_not_expire_while_its_handshake_waits(monkeypatch):
     first = Peer(single)
     session, secret = first.connect(timeout_ms=1_000).body[:2]
     single.node.gateway.lost(first.conn)
-    monkeypatch.setattr(attach, "HANDSHAKES_PER_MS", 0)
+    monkeypatch.setattr(attach, "HANDSHAKES_PER_TICK", 0)
     _crowd(single, HANDSHAKE_BURST)
     second = Peer(single)
     (xid,) = second.send(rq.Connect(session, secret, 60_000, 0, "test"))
@@ -166,7 +170,7 @@ def test_waiting_handshakes_do_not_exceed_the_limit_on_sessions():
     single.pass_ms(400)
 
     opened = len(single.store.machine.sessions)
-    assert 200 <= opened <= 200 + TICK_MS * HANDSHAKES_PER_MS
+    assert 200 <= opened <= 200 + HANDSHAKES_PER_TICK
     assert [peer.reply(1).code for peer in peers[opened:]] == [LimitError.code] * (600 - opened)
     assert not list(single.node.gateway.attachments.unapplied())
 
