@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     """The body of a reply; None: ask again in the next turn."""
 
 OWNED_AT_ONCE: Final = 2_000
-COUNTED_AT_ONCE: Final = 1_000
+COUNTED_AT_ONCE: Final = 500
 """Nodes of a subtree counted before others have a turn: about 2 ms."""
 
 
@@ -236,7 +236,7 @@ class Questions:
                 return True
             last, found = reader.count(path, last, COUNTED_AT_ONCE)
             counted += found
-            self._turns.slices.charge(3 * found)
+            self._turns.slices.charge(8 * found)
             if found == COUNTED_AT_ONCE:
                 return False
             self.gateway.send(conn, conn.codec.reply(xid, reader.revision, (counted,)))
