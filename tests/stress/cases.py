@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import random
 from asyncio import gather
 
 from coord.model import limits
@@ -318,6 +319,17 @@ async def tree(world, root, size):
         await client.admin.digest()
         with contextlib.suppress(LimitError):  # One may be running already.
             await client.admin.snapshot(600)
+
+
+@case(3_000, 300_000)
+async def scattered(world, root, size):
+    """400 multis each set 100 random znodes of SIZE, so that a flush touches many pages."""
+    (session,) = await world.sessions(1)
+    paths, noise = await _fill(session, root, size, bytes(100)), random.Random(size)
+    async with world.measured():
+        for _ in range(400):
+            some = noise.choices(paths, k=100)
+            await session.call(zk.multi(*(zk.put(path, bytes(100)) for path in some)))
 
 
 @case(3, 300)

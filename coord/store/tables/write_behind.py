@@ -32,6 +32,7 @@ from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, MIB
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
+from coord.store.engine.scatter import rewritten_bytes
 from coord.store.tables.digest import FACTOR
 from coord.store.tables.schema import (
     COPIED_BYTES_MAX,
@@ -55,9 +56,11 @@ EARLY_FOLD_BYTES: Final = 2 * MIB
 """A fold is also due at this size plus a KiB per changed record. Large values share no pages, so
 gathering them would only lengthen the commit."""
 THREAD_BYTES: Final = 12 * MIB
-"""A larger fold, which takes a very large command, is written by a thread if the engine can."""
+"""A fold that writes more is written by a thread if the engine can."""
 RECORD_BYTES: Final = 128
-"""What a changed record adds to that size: its key, and its share of the pages around it."""
+"""What a changed record adds to that size: its key and the engine's overhead."""
+_BY_PATH: Final = frozenset({"nodes", "gone", "ephemerals"})
+"""The tables in which clients decide where the changed records lie."""
 
 CLEAN_RECORDS_MAX: Final = 16_384
 """Folded records that a table remembers; past it all are forgotten."""
@@ -358,8 +361,7 @@ class WriteBehind:
     def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
         steps = self._write(frozen, finish)
         in_thread = getattr(self._engine, "in_thread", None)
-        size = self._frozen_bytes + RECORD_BYTES * self._frozen_changes
-        if in_thread is not None and size >= THREAD_BYTES:
+        if in_thread is not None and self._commit_bytes(frozen) >= THREAD_BYTES:
             # Otherwise dirty pages pile up until Linux writes them all, ahead of the log's commits.
             while not self._is_urgent and cast("Any", self._engine).is_writing_back():
                 yield
@@ -386,6 +388,15 @@ class WriteBehind:
                 table.settle(changed)
                 settled += len(changed)
         self.folds += 1
+
+    def _commit_bytes(self, frozen: Frozen) -> int:
+        """About what the engine will write. Its pages are half full, and scattered ones take a
+        system call each, so those count three times."""
+        size = self._frozen_bytes + RECORD_BYTES * self._frozen_changes
+        for table, keys, _ in frozen:
+            if table.name in _BY_PATH:
+                size += 3 * rewritten_bytes(self._txn, table.base, keys)
+        return size
 
     def _write(self, frozen: Frozen, finish: Finish) -> Steps:
         digest = size = 0
