@@ -241,8 +241,8 @@ class LmdbEnvironment:
             self._writer_due_s = time.monotonic() + WRITEBACK_WAIT_S
 
     def is_writing_back(self) -> bool:
-        """Whether earlier commits are still on their way to the disk, after a brief wait. False once
-        that has taken WRITEBACK_WAIT_S: scattered pages of a large file can take much longer."""
+        """Whether earlier commits are still on their way to the disk, after a brief wait. False
+        once that has taken WRITEBACK_WAIT_S, because a large file can take much longer."""
         if self._writer is None or time.monotonic() >= self._writer_due_s:
             return False
         self._writer.join(_STEP_S)
