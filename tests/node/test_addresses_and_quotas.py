@@ -78,11 +78,12 @@ def test_a_quota_that_is_passed_is_told_to_the_client_and_to_the_operator(
     ]
 
 
-async def test_a_history_of_large_values_comes_in_parts(client: Peer) -> None:
-    """Together they would exceed a frame: the client's library asks on."""
+@pytest.mark.parametrize(("size", "pages"), [(900_000, [1] * 11), (120_000, [5, 5, 1])])
+async def test_a_history_of_large_values_comes_in_parts(client, size, pages) -> None:
+    """One reply would take too long to build, so the client library requests further pages."""
     client.call(create("/a"))
     for at in range(12):
-        assert client.call(put("/a", bytes([at]) * 900_000)).code == 0
+        assert client.call(put("/a", bytes([at]) * size)).code == 0
     parts: list[int] = []
 
     async def ask(request: rq.Admin, *_: object) -> Any:
@@ -93,7 +94,7 @@ async def test_a_history_of_large_values_comes_in_parts(client: Peer) -> None:
     rows = await Admin(ask, str).history("/a", limit=11)
 
     assert [row["data"][0] for row in rows] == list(range(11, 0, -1))
-    assert parts == [5, 5, 1]
+    assert parts == pages
 
 
 @pytest.mark.parametrize("limit", [0, 10])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.errors import ProtocolError
+from coord.model.limits import TICK_MS
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from tests.protocol import jute
 from tests.protocol.jute import flag, i32, i64, text, texts
@@ -146,6 +147,8 @@ class ZooPeer:
         """Open or attach."""
         self.shake(session, password, **others)
         self.single.run()
+        if self.link.handshake is None:
+            self.single.pass_ms(TICK_MS)  # After a burst of handshakes, the next waits for a tick.
         assert self.link.handshake is not None
         return self.link.handshake
 

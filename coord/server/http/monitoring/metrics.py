@@ -137,7 +137,7 @@ METRICS: Final = (
     ),
     _gauge(
         "longest_stall_seconds",
-        "Longest event loop stall",
+        "Longest event loop stall that exceeded the election timeout",
         lambda it: it.status.longest_stall_ms / 1_000,
     ),
     _gauge(
