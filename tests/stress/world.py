@@ -13,7 +13,7 @@ from pathlib import Path
 
 from coord_client import connect
 from tests.integration.processes import Cluster, ServedNode
-from tests.stress.server import RECORDED_MS
+from tests.stress.server import RECORDED_MS, WAIT_RECORDED_MS
 from tests.stress.zookeeper import Session
 
 SLICE_MS_MAX = 50
@@ -38,6 +38,10 @@ class Result:
     max_ms: float = 0
     """The longest wait of a small write. In a load of about 2 s, that is also the p99."""
     heap_mib: int = 0
+    commit_ms: float = 0
+    """The longest write to a server's log."""
+    pause_ms: float = 0
+    """The longest time for which a server's event loop was off the CPU."""
     errors: list[str] = field(default_factory=list)
     stacks: list = field(default_factory=list)
     """With ``--profile``, where the longest slice spent its time."""
@@ -67,10 +71,11 @@ class ProbedNode(ServedNode):
     def _probe_file(self):
         return self.probes / self.directory.with_suffix(".slices").name
 
-    def slices_since(self, since_s):
-        """(CPU milliseconds, stack samples) of the long iterations after a monotonic time."""
+    def recorded_since(self, since_s, kind):
+        """(milliseconds, stack samples) of the probe's records of a kind after a monotonic time."""
         lines = self._probe_file.read_text().split("\n")[:-1] if self._probe_file.exists() else []
-        return [(ms, stacks) for at_s, ms, stacks in map(json.loads, lines) if at_s >= since_s]
+        records = map(json.loads, lines)
+        return [(ms, stacks) for at_s, of, ms, stacks in records if at_s >= since_s and of == kind]
 
     def heap_mib(self):
         """Resident anonymous memory, which excludes LMDB's mapped files."""
@@ -153,8 +158,13 @@ class World:
         result.errors += ["a small write failed"] * (len(done) < len(latencies_ms))
         result.errors += ["lost session"] * has_lost_session
         result.elections = await self._term() - term
-        slices = [it for node in self.nodes for it in node.slices_since(began)]
-        result.slice_ms, result.stacks = max(slices, default=(RECORDED_MS, []))
+        result.slice_ms, result.stacks = self._longest(began, "slice", RECORDED_MS)
+        result.commit_ms, _ = self._longest(began, "commit", WAIT_RECORDED_MS)
+        result.pause_ms, _ = self._longest(began, "pause", WAIT_RECORDED_MS)
+
+    def _longest(self, since_s, kind, least_ms):
+        found = [it for node in self.nodes for it in node.recorded_since(since_s, kind)]
+        return max(found, default=(least_ms, []))
 
     async def _term(self):
         return max(status["term"] for status in await self.statuses())
