@@ -235,10 +235,9 @@ class LmdbEnvironment:
         if end - start >= WRITEBACK_BYTES:
             self._written_back = end
             span = (Path(self.name), start, end - start)
-            self._writer = Thread(target=start_writeback, args=span, name="writeback", daemon=True)
-            self._writer_due_s = 0.0  # A thread that could not start must not be joined.
-            self._writer.start()
-            self._writer_due_s = time.monotonic() + WRITEBACK_WAIT_S
+            writer = Thread(target=start_writeback, args=span, name="writeback", daemon=True)
+            writer.start()  # First, because a thread that could not start must not be joined.
+            self._writer, self._writer_due_s = writer, time.monotonic() + WRITEBACK_WAIT_S
 
     def is_writing_back(self) -> bool:
         """Whether earlier commits are still on their way to the disk, after a brief wait. False

@@ -17,7 +17,8 @@ from coord.model.limits import MIB
 from coord.model.paths import RESERVED
 from coord.store.lookahead.footprint import Footprint, Operation
 
-COMMAND_BYTES_MAX: Final = 4 * MIB
+SEARCHABLE_BYTES_MAX: Final = 4 * MIB
+"""A longer transaction is decoded at once."""
 SEARCHED_BYTES_MAX: Final = 16 * MIB
 """For all searches in one command. More would take longer than decoding it."""
 _SUFFIX_CHARS: Final = "-0123456789"

@@ -37,7 +37,7 @@ from coord.store.lookahead.footprint import (
     Operation,
     is_system,
 )
-from coord.store.lookahead.long_transactions import COMMAND_BYTES_MAX, LongTransactions
+from coord.store.lookahead.long_transactions import SEARCHABLE_BYTES_MAX, LongTransactions
 from coord.store.query.reader import TreeReader
 from coord.store.tables.schema import U64, PathKeys, open_tables, successor
 from coord.store.tables.sessions import SessionRow
@@ -311,7 +311,7 @@ class Lookahead:
         size = count * WRITE_PART_BYTES
         command = CommandReader((self._part((*write, it)) for it in range(count)), size)
         whole = b""
-        if command.kind == requests.MULTI and size <= COMMAND_BYTES_MAX:
+        if command.kind == requests.MULTI and size <= SEARCHABLE_BYTES_MAX:
             whole = yield from joined_in_steps([self._part((*write, it)) for it in range(count)])
             command = CommandReader(iter([memoryview(whole)]), size)
         yield from self._skip_write(index, whole, command)

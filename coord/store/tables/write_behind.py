@@ -531,11 +531,11 @@ def _fold_sealing(
             is_small = len(record) < COPIED_BYTES_MAX
             body = record[CRC_BYTES:] if is_small else memoryview(record)[CRC_BYTES:]
             crc = crc32(body, crc32(key))
-            head = _pack_crc(crc)
-            put(key, head + body if is_small else _joined(head, body), db=base)
+            head, is_large = _pack_crc(crc), len(record) >= LARGE_RECORD_BYTES
+            put(key, _joined(head, body) if is_large else head + body, db=base)
             digest += (crc + FACTOR) * crc
             added += len(record) + len(key)
-            if not is_small and len(record) >= LARGE_RECORD_BYTES:
+            if is_large:
                 written[key] = crc, len(record)
         done += 1
         if added + removed >= STEP_BYTES:
