@@ -430,6 +430,8 @@ def test_history_is_a_table() -> None:
     assert "10.0.0.1:5" in lines[1]
     assert found["revision"] == 10
     assert found["kind"] == "data"
+    hints = [_run(client, "history", "/a", "-n", limit).stderr for limit in "234"]
+    assert hints == ["older changes exist; show them with --before 11\n", "", ""]
     assert found["stat"]["version"] == 3
 
 

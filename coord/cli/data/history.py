@@ -55,10 +55,13 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
     History is limited by count, size and age, and is the same on every server.
     """
 
-    async def read(client: Client) -> list[dict[str, Any]]:
-        return [dict(record) for record in await client.history(path, before=before, limit=limit)]
+    async def read(client: Client) -> tuple[list[dict[str, Any]], bool]:
+        found = [dict(record) for record in await client.history(path, before=before, limit=limit)]
+        if target.as_json or len(found) < limit:
+            return found, False
+        return found, bool(await client.history(path, before=found[-1]["revision"], limit=1))
 
-    records = context.call(target, read)
+    records, has_older = context.call(target, read)
     if target.as_json:
         for record in records:
             output.json_line(record_fields(record))
@@ -77,6 +80,8 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
             output.shown(record.get("data")),
         )
     table.show()
+    if has_older:
+        output.note(f"older changes exist; show them with --before {records[-1]['revision']}")
 
 
 @click.command("why-session")
