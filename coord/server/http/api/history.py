@@ -49,20 +49,20 @@ async def history(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         with contextlib.suppress(NoNodeError):  # Its past may be known all the same.
             await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
-        rows, following = await _rows(call, caller, path, before, limit)
+        rows, following = await _rows(call, caller, before, limit, with_values=with_values)
     reader = call.node.reader
     return answer({
         "path": path,
         "revision": reader.revision,
         "floor": reader.floor,
-        "changes": [_change(row, with_values=with_values) for row in rows],
+        "changes": [_change(row) for row in rows],
         "more": following > 0,
         "next": following or None,
     })  # fmt: skip
 
 
 async def _rows(
-    call: Call, caller: Caller, path: str, before: int, limit: int
+    call: Call, caller: Caller, before: int, limit: int, *, with_values: bool
 ) -> tuple[list[dict[str, Any]], int]:
     """(newest first, where to go on; 0: there are no more)."""
     rows: list[dict[str, Any]] = []
@@ -70,7 +70,9 @@ async def _rows(
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
         who = caller.conn.identities_here
-        found, before = call.node.history(path, before or None, wanted, who)
+        found, before = call.node.history(call.path, before or None, wanted, who)
+        if not with_values:
+            found = [{**row, "data": None} for row in found]
         rows += found
         size += sum(len(row["data"] or b"") for row in found)
         if not before or len(rows) >= limit or size > VALUES_BYTES_MAX:
@@ -78,7 +80,7 @@ async def _rows(
         await pace.pause()
 
 
-def _change(row: dict[str, Any], *, with_values: bool) -> dict[str, Any]:
+def _change(row: dict[str, Any]) -> dict[str, Any]:
     told = {
         "revision": row["revision"],
         "kind": row["kind"],
@@ -88,7 +90,7 @@ def _change(row: dict[str, Any], *, with_values: bool) -> dict[str, Any]:
         "who": [f"{scheme}:{name}" for scheme, name in user_names(row["who"] or ())],
         "stat": stat_or_none(row["stat"]),
     }
-    if with_values and row["data"] is not None:
+    if row["data"] is not None:
         told.update(value_fields(row["data"]))
     return told
 

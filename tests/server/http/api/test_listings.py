@@ -113,6 +113,18 @@ async def test_history_says_who_when_and_from_where(api: Api) -> None:
     assert (await api.refused("GET", "/v1/history/never")).status == 404
 
 
+async def test_history_without_values_has_full_pages(api):
+    """Large values shorten a page only if they are sent."""
+    await fill(api, "h")
+    for _ in range(8):
+        await api.ask("PUT", "/v1/nodes/h", {"value": "x" * 900_000})
+
+    assert (await api.get("/v1/history/h"))["more"]
+    told = await api.get("/v1/history/h?values=false")
+    assert (len(told["changes"]), told["more"]) == (9, False)
+    assert not any("value" in change for change in told["changes"])
+
+
 async def test_the_tree_as_of_a_revision(api: Api) -> None:
     """Values, stats and children, whatever has happened since."""
     await fill(api, "p", "p/kept", "p/changed", "p/gone", "p/again")
