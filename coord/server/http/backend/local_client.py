@@ -238,7 +238,12 @@ class Caller:
     async def _attach(self) -> None:
         session, secret = self._lease
         connect = rq.Connect(session, secret, self._timeout_ms, session, self._client)
-        reply = await self._exchange(connect, 0, 0)
+        try:
+            reply = await self._exchange(connect, 0, 0)
+        except OperationTimeoutError as error:
+            self.hang_up()  # The handshake still waits, so a second one would be refused.
+            error.definite = True
+            raise
         self._lease = (reply.body[0], reply.body[1])
 
     async def _exchange(self, request: Any, seq: int, acked: int) -> Reply:

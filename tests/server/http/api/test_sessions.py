@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from coord.node.core.leaders import SILENCE, Leadership
+from coord.server.http.backend import local_client
 from tests.server.http.api.conftest import ANN, BOB, Api
 
 
@@ -185,3 +186,16 @@ async def test_ended_sessions_are_listed_in_pages(api: Api) -> None:
     rest = await api.get(f"/v1/sessions/ended?limit=3&after={first['next']}")
     assert [it["session"] for it in first["sessions"] + rest["sessions"]] == ended[::-1]
     assert (first["more"], rest["more"], rest["next"]) == (True, False, None)
+
+
+async def test_a_request_succeeds_after_a_handshake_has_timed_out(api, monkeypatch):
+    """The next one sent a second handshake on the same connection, and was refused with 400."""
+    monkeypatch.setattr(local_client, "ANSWER_S", 0.01)
+    api.single.hands.disk_works = False
+    for _ in range(2):
+        refused = await api.refused("POST", "/v1/nodes/a", {"value": "1"})
+        assert (refused.status, refused.json["definite"]) == (504, True)
+    api.single.hands.disk_works = True
+    monkeypatch.undo()
+
+    await api.post("/v1/nodes/a", {"value": "1"})
