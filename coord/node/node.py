@@ -307,6 +307,8 @@ class Node:
         self.slices.tick(self.liveness.now_ms)
         self.gateway.tick(has_space=self.store.writes_allowed())
         self.driver.tick()
+        if self.liveness.expiry.has_more:
+            self.liveness.expiry.check()
         self._periodic.tick()
 
     @property
@@ -394,7 +396,8 @@ class Node:
 
     def on_installed(self) -> None:
         """The tree is another one: every client comes back and resumes."""
-        self.gateway.end_all("draining", "this server has installed a snapshot; reconnect")
+        for conn in list(self.gateway.connections):  # At once, since their events have a gap.
+            self.gateway.end(conn, "draining", "this server has installed a snapshot; reconnect")
         self.gateway.early.reset()
         self.reads.pages.close()
         self.reader.close()

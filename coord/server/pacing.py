@@ -18,7 +18,13 @@ from coord.model.limits import (
 )
 from coord.model.types import NO_SESSION
 from coord.node.gateway.time_slices import describe
-from coord.node.time_slices import CROWD_RESERVE_WORK, INLINE_WORK, RENEWAL_WORK, TimeSlices
+from coord.node.time_slices import (
+    CROWD_RESERVE_WORK,
+    INLINE_WORK,
+    RENEWAL_WORK,
+    TURN_WORK,
+    TimeSlices,
+)
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.buffers import UNCOUNTED_BYTES, Buffers
@@ -31,7 +37,7 @@ if TYPE_CHECKING:
     from coord.server.newcomers import Newcomers
 
 HEARTBEAT_BYTES_MAX: Final = 16
-"""A read this short, such as a heartbeat of either protocol, never waits."""
+"""A read this short, such as a heartbeat of either protocol, waits only among a crowd of them."""
 PIECE_BYTES_MIN: Final = 1 * KIB
 INLINE_BYTES_MAX: Final = 16 * KIB
 """More input than this is a long job: one transaction can take 20 ms to decode."""
@@ -50,6 +56,7 @@ class PacedConnection(ClientConnection):
 
     __slots__ = (
         "_input",
+        "_is_ending",
         "_is_paused",
         "_output",
         "_shared",
@@ -82,12 +89,16 @@ class PacedConnection(ClientConnection):
         """Bytes of the incomplete frame, which are charged when it is decoded."""
         self._is_paused = False
         """The gateway has asked not to read."""
+        self._is_ending = False
+        """The server has closed the connection, and the socket waits for its turn."""
         self._output: list[bytes] | None = None
 
     # --- input ----------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
         """Handle as many requests as the budget allows, and keep the rest."""
+        if self._is_ending:
+            return
         slices, size, conn = self._slices, len(data), self._conn
         reserve = 0
         if conn is None or (conn.crowd_reads and conn.traffic.received):
@@ -99,7 +110,7 @@ class PacedConnection(ClientConnection):
             self._hold(self._input + data)
         elif size <= PIECE_BYTES_MIN and (
             slices.left > reserve
-            or size <= HEARTBEAT_BYTES_MAX
+            or (size <= HEARTBEAT_BYTES_MAX and (slices.left > -TURN_WORK or slices.is_exclusive))
             or (not reserve and slices.takes_writes)
         ):
             ClientConnection.data_received(self, data)
@@ -115,7 +126,8 @@ class PacedConnection(ClientConnection):
                 self._hold(data)  # A TLS stream that is not paused closes as soon as it ends.
             else:
                 self._input = data  # Pausing the socket costs as much as serving the request.
-            slices.defer(self._feed_rest, self._describe, reserve > 0)
+            is_crowd = reserve > 0 or size <= HEARTBEAT_BYTES_MAX
+            slices.defer(self._feed_rest, self._describe, is_crowd)
         elif size + self._undecoded > INLINE_BYTES_MAX:
             self._hold(data)
             slices.add(self._feed_rest, self._describe)
@@ -251,17 +263,27 @@ class PacedConnection(ClientConnection):
             self._output_waits()
         return True
 
-    def close(self) -> None:
-        """Send what waits, then close."""
-        self._write_rest()
-        super().close()
-
     def resume_writing(self) -> None:
         """The socket has drained."""
         self._shared.output.release(self)
         super().resume_writing()
 
     # --- closing --------------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Close now, or in turn if the server is closing thousands of connections. The budget may
+        be overdrawn, so that a single one does not wait on a busy server."""
+        if self._slices.left > -TURN_WORK:
+            self.close_now()
+        elif not self._is_ending:
+            self._is_ending = True
+            self._shared.close_later(self)
+
+    def close_now(self) -> None:
+        """Send what waits, then close the socket."""
+        self._write_rest()
+        super().close()
+        self._slices.charge(CLOSE_WORK)
 
     def eof_received(self) -> bool:
         """Close now, or in turn if the budget is spent: thousands of clients can leave at once."""
@@ -322,13 +344,12 @@ class Shared:
         self._slices = slices
 
     def close_later(self, connection: PacedConnection) -> None:
-        """Queue a connection that its client has closed."""
+        """Queue a connection that either side has closed."""
         if not self.closing:
             self._slices.add(self._close_some, lambda: {"request": "close connections"})
         self.closing.append(connection)
 
     def _close_some(self) -> bool:
         while self.closing and self._slices.left > 0:
-            self.closing.popleft().close()
-            self._slices.charge(CLOSE_WORK)
+            self.closing.popleft().close_now()
         return not self.closing

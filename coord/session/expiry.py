@@ -31,6 +31,8 @@ CHECK_INTERVAL_MS: Final = 100
 PAUSE_MS: Final = 400
 """A longer gap between two looks at the clock means that this process did not run."""
 PAUSES_KEPT: Final = 8
+EXPIRIES_AT_ONCE: Final = 64
+"""Every server applies each expiry, and other clients' writes wait behind them in the log."""
 
 assert 2 * CHECK_INTERVAL_MS <= PAUSE_MS < GRACE_MS
 assert 2 * ELECTION_TIMEOUT_MS_MAX < GRACE_MS <= 2 * SESSION_TIMEOUT_MS_MIN
@@ -135,7 +137,8 @@ class ExpiryPolicy:
     # --- ending ----------------------------------------------------------------------------------
 
     def check(self, now_ms: int) -> list[Expiry]:
-        """Sessions to propose to end now; call it every CHECK_INTERVAL_MS. Each comes once."""
+        """Sessions to propose to end now; call it every CHECK_INTERVAL_MS. Each comes once.
+        After a result of EXPIRIES_AT_ONCE, more may be due."""
         if not self._active:
             return []
         self._observe(now_ms)
@@ -150,8 +153,12 @@ class ExpiryPolicy:
                     "pauses": [[now_ms - pause.ended_ms, pause.gap_ms] for pause in self._pauses],
                 },
             )
-            for overdue in self._tracker.overdue(now_ms, self._grace_ms)
+            for overdue in self._tracker.overdue(now_ms, self._grace_ms, EXPIRIES_AT_ONCE)
         ]
+
+    def is_ending(self, session: int) -> bool:
+        """Whether the session's end was proposed and the log has not decided yet."""
+        return self._tracker.is_handed_out(session)
 
     def withdrawn(self, session: int) -> None:
         """The proposal certainly did not enter the log: contact counts again, the next check

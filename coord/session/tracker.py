@@ -106,9 +106,9 @@ class SessionTracker:
             row.deadline_ms = heard + row.timeout_ms
         return True
 
-    def overdue(self, now_ms: int, grace_ms: int = 0) -> list[Overdue]:
-        """Sessions whose deadline + grace has passed, each handed out once, earliest first; of many
-        at the same moment the others with the next calls.
+    def overdue(self, now_ms: int, grace_ms: int = 0, most: int = LOOKED_AT_ONCE) -> list[Overdue]:
+        """Sessions whose deadline + grace has passed, each handed out once, earliest first. Those
+        beyond ``most`` are left for the next calls.
 
         One handed out stays known; :meth:`requeue`, ``opened`` or ``closed`` decides about it.
         """
@@ -116,7 +116,7 @@ class SessionTracker:
         found: list[Overdue] = []
         heap = self._heap
         for _ in range(LOOKED_AT_ONCE):
-            if not heap or heap[0][0] > limit:
+            if not heap or heap[0][0] > limit or len(found) == most:
                 break
             queued_ms, session = heapq.heappop(heap)
             row = self._rows.get(session)

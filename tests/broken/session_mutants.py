@@ -86,8 +86,8 @@ EXPIRY: Final = (
             ),
             Edit(
                 _EXPIRY,
-                "self._tracker.overdue(now_ms, self._grace_ms)",
-                "self._tracker.overdue(now_ms)",
+                "self._tracker.overdue(now_ms, self._grace_ms, EXPIRIES_AT_ONCE)",
+                "self._tracker.overdue(now_ms, 0, EXPIRIES_AT_ONCE)",
             ),
         ),
         "lonely-leaders",

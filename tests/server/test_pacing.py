@@ -147,15 +147,20 @@ async def test_the_slowest_sender_is_closed_when_all_hold_too_much(single, piece
 async def test_an_established_client_does_not_wait_for_a_crowd(single):
     """It used to queue behind the first requests of every client that had just reconnected."""
     old = Socket(single)
-    for _ in range(CROWD_READS):
+    for _ in range(1 + CROWD_READS):  # The first read stands for the handshake.
         old.send(get("/", 2), get("/", 2))
     crowd = [Socket(single) for _ in range(600)]
+    for socket in crowd:
+        socket.send(get("/", 2), get("/", 2))
+    single.run()
+    for socket in (*crowd, old):
+        socket.replies.clear()
     single.node.slices.charge(INLINE_WORK)
     for socket in (*crowd, old):
         socket.send(get("/", 2), get("/", 2))
     single.hands.soon.popleft()()
 
-    assert len(old.replies) == 2 * CROWD_READS + 2
+    assert len(old.replies) == 2
     assert 0 < sum(bool(socket.replies) for socket in crowd) < 200
     single.run()
     assert all(len(socket.replies) == 2 for socket in crowd)
@@ -228,3 +233,46 @@ async def test_a_write_is_proposed_while_a_job_runs_alone(single):
     assert not reader.replies
     single.run()
     assert (writer.replies[-1].code, len(reader.replies)) == (0, 1)
+
+
+async def test_sockets_that_the_server_closes_together_are_closed_in_slices(single):
+    """Ten thousand took 300 ms. Each gets its last output, and its further input is dropped."""
+    shared, gateway = Shared(single.node.slices), single.node.gateway
+    sockets = [Socket(single, shared) for _ in range(600)]
+    single.pass_ms(20)
+    for socket in sockets:
+        gateway.end(socket.paced._conn, "draining", "stopping")
+    sockets[-1].paced.data_received(b"\xff" * 8)
+
+    closed = [sum(socket.closing for socket in sockets)]
+    assert 0 < closed[0] <= (INLINE_WORK + TURN_WORK) // CLOSE_WORK
+    while single.hands.soon:
+        single.hands.soon.popleft()()
+        closed.append(sum(socket.closing for socket in sockets))
+        assert closed[-1] - closed[-2] <= TURN_WORK // CLOSE_WORK + 1
+    assert closed[-1] == 600
+    assert all([type(it).__name__ for it in s.replies] == ["NoticePush"] for s in sockets)
+    assert not sockets[-1].paced.input_bytes()
+    assert not gateway.traffic.limits.counts
+
+
+async def test_one_socket_is_closed_at_once_on_a_busy_server(single):
+    """It does not wait behind the long jobs."""
+    socket = Socket(single)
+    single.node.slices.charge(INLINE_WORK)
+    socket.paced.close()
+
+    assert socket.closing
+
+
+async def test_a_crowd_of_very_short_requests_is_decoded_in_slices(single):
+    """A ZooKeeper close is as short as a heartbeat. A few of either pass a spent budget."""
+    sockets = [Socket(single) for _ in range(500)]
+    single.pass_ms(20)
+    single.node.slices.charge(INLINE_WORK)
+    for socket in sockets:
+        socket.send(rq.Ping())
+
+    assert 0 < sum(socket.paced._conn.traffic.received for socket in sockets) <= 250
+    single.run()
+    assert all(len(socket.replies) == 1 for socket in sockets)

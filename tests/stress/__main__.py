@@ -24,7 +24,7 @@ import traceback
 from pathlib import Path
 
 from coord_client.errors import CoordError
-from tests.stress import watch_cases  # noqa: F401 (registers its cases)
+from tests.stress import crowd_cases, watch_cases  # noqa: F401 (they register their cases)
 from tests.stress.cases import CASES
 from tests.stress.quiet_disk import data_directory
 from tests.stress.world import Result, World, running_cluster

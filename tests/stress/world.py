@@ -14,7 +14,7 @@ from pathlib import Path
 from coord_client import connect
 from tests.integration.processes import Cluster, ServedNode
 from tests.stress.server import RECORDED_MS, WAIT_RECORDED_MS
-from tests.stress.zookeeper import Session
+from tests.stress.zookeeper import SESSION_TIMEOUT_MS, Session
 
 SLICE_MS_MAX = 50
 P99_MS_MAX = 100
@@ -122,9 +122,9 @@ class World:
         """Native clients of the leader."""
         return [await self.client() for _ in range(count)]
 
-    async def sessions(self, count, node=None):
+    async def sessions(self, count, node=None, timeout_ms=SESSION_TIMEOUT_MS):
         """ZooKeeper sessions."""
-        made = [Session() for _ in range(count)]
+        made = [Session(timeout_ms) for _ in range(count)]
         for session in made:
             self._stack.callback(session.disconnect)
         address = (node or self.leader).address

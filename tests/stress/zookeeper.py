@@ -13,9 +13,10 @@ EVENT_XID = -1
 
 
 class Session:
-    """One session. It sends no heartbeats, so it must be used at least once a minute."""
+    """One session. It sends no heartbeats, so it must be used within its timeout."""
 
-    def __init__(self):
+    def __init__(self, timeout_ms=SESSION_TIMEOUT_MS):
+        self._timeout_ms = timeout_ms
         self.id, self.password, self.zxid, self.events = 0, bytes(16), 0, 0
         self._reader = self._writer = None
 
@@ -23,7 +24,7 @@ class Session:
         """Open the session, or attach it again. Fails if it has expired."""
         # Blocking, so that the handshake follows at once: the server closes silent connections.
         sock = socket.create_connection(address)
-        sock.sendall(jute.handshake(self.id, self.password, SESSION_TIMEOUT_MS, self.zxid))
+        sock.sendall(jute.handshake(self.id, self.password, self._timeout_ms, self.zxid))
         self._reader, self._writer = await asyncio.open_connection(sock=sock, limit=1 << 22)
         timeout_ms, session, self.password = struct.unpack_from(">4xiq4x16s", await self._frame())
         assert timeout_ms, f"session {self.id:#x} was lost"

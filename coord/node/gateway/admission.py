@@ -51,6 +51,8 @@ OPERATION_BYTES: Final = 512
 """What an operation counts in the window besides its size."""
 EPHEMERAL_OPERATIONS: Final = 2
 """The work of deleting an ephemeral znode at the end of its session."""
+CLOSE_OPERATIONS: Final = 15
+"""What a close counts besides. It fills the window with 64, about 20 ms of work."""
 LIGHT_IN_FLIGHT_MAX: Final = 8
 LIGHT_BYTES_MAX: Final = 16 * KIB
 _LIGHT_DATA_BYTES_MAX: Final = LIGHT_BYTES_MAX - OPERATION_BYTES
@@ -96,6 +98,8 @@ class Admission:
         self._transactions: list[tuple[Connection, int, int]] = []
         """(connection, seq, operations) of the transactions in flight."""
         self._operations = 0
+        self._closing: set[Connection] = set()
+        """The connections whose close is in flight."""
 
     def _unapplied_bytes(self) -> int:
         return self._store.log.bytes_after(Index(self._store.machine.applied_index))
@@ -104,6 +108,7 @@ class Admission:
         if self.writes_in_flight >= WINDOW_WRITES:
             return True
         operations = self.writes_in_flight + self._operations
+        operations += CLOSE_OPERATIONS * len(self._closing)
         return self.bytes_in_flight + OPERATION_BYTES * operations >= WINDOW_BYTES
 
     def _awaits_flush(self) -> bool:
@@ -153,14 +158,20 @@ class Admission:
         return None
 
     def _close_refusal(self, conn: Connection, seq: int) -> CoordError | None:
-        """Closing a session deletes its ephemeral znodes, so it can be a large write. It does not
-        wait if its connection has ended, because it would then be dropped."""
+        """Closing a session deletes its ephemeral znodes, so it can be a large write. Many small
+        closes count as a pipeline. A close does not wait if its connection has ended, because it
+        would then be dropped."""
+        if conn is self._ended:
+            return None
         row = self._store.machine.sessions.get(conn.session)
         operations = EPHEMERAL_OPERATIONS * row.ephemerals if row else 0
-        if OPERATION_BYTES * operations > LIGHT_BYTES_MAX and conn is not self._ended:
+        if OPERATION_BYTES * operations > LIGHT_BYTES_MAX:
             if not self._accepts_large(conn, 0):
                 return _WINDOW_FULL
             self._count(conn, seq, operations)
+        elif len(self._closing) >= LIGHT_IN_FLIGHT_MAX and self._is_window_full():
+            return _WINDOW_FULL
+        self._closing.add(conn)
         return None
 
     def _accepts_large(self, conn: Connection, data_bytes: int) -> bool:
@@ -195,6 +206,7 @@ class Admission:
         conn.in_flight.clear()
         self._line.pop(conn, None)
         self._bulk.discard(conn)
+        self._closing.discard(conn)
 
     # --- the line -------------------------------------------------------------------------------
 
@@ -222,6 +234,8 @@ class Admission:
         """Let connections go on while there is room, first come first served."""
         if self._transactions:
             self._forget_applied()
+        if self._closing:  # A close that fails leaves its connection open.
+            self._closing = {conn for conn in self._closing if conn.in_flight}
         if self._line:
             self._admit(release, is_own_turn=False)
 

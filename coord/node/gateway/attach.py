@@ -15,7 +15,7 @@ from __future__ import annotations
 import hmac
 from collections import deque
 from hashlib import sha256
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import commands
@@ -54,12 +54,16 @@ HANDSHAKE_MS_MAX: Final = 10_000
 HANDSHAKES_PER_TICK: Final = 32
 """1,600 a second, and fewer while the event loop runs late."""
 HANDSHAKE_BURST: Final = 128
+HANDSHAKES_IN_FLIGHT_MAX: Final = 256
+"""What is sent during an election or a long command is applied in one burst afterwards."""
+REVIEWED_AT_ONCE: Final = 128
+"""Of the handshakes that are ahead of this server."""
 
 
 class _Pending:
     """An open or attach that is on its way through the log."""
 
-    __slots__ = ("command", "conn", "due_ms", "is_sent", "secret", "session", "since_ms", "xid")
+    __slots__ = ("command", "conn", "due_ms", "secret", "session", "since_ms", "xid")
 
     def __init__(
         self,
@@ -77,7 +81,6 @@ class _Pending:
         self.secret = secret
         self.command = command
         self.since_ms = since_ms
-        self.is_sent = False
         self.due_ms = since_ms
         """Until it is sent: when its session is next reported as alive."""
 
@@ -123,6 +126,10 @@ class Attachments:
         self._info = info
         self._pending: dict[bytes, _Pending] = {}
         """By secret hash (open) or nonce (attach)."""
+        self._sent: dict[bytes, _Pending] = {}
+        """Those of them that have been proposed."""
+        self._is_stalled = False
+        """A handshake has timed out, and none has succeeded since."""
         self._spent: dict[bytes, int] = {}
         """Secret hash of an open that nobody waits for any more → since when, oldest first. It may
         have been sent more than once: each session that it still opens is closed again."""
@@ -247,9 +254,12 @@ class Attachments:
         """Propose the next waiting handshakes."""
         self._allowance = min(HANDSHAKE_BURST, self._allowance + HANDSHAKES_PER_TICK)
         self._send_allowed()
+        if self._behind:
+            self.review_behind()
+            self._gateway.flush()
 
     def _send_allowed(self) -> None:
-        while self._unsent and self._allowance > 0:
+        while self._unsent and self._allowance > 0 and len(self._sent) < HANDSHAKES_IN_FLIGHT_MAX:
             key = self._unsent.popleft()
             pending = self._pending.get(key)
             if pending is None:
@@ -259,7 +269,9 @@ class Attachments:
                 self._pending.pop(key, None)
                 self._gateway.flush()
             else:
-                pending.is_sent, pending.since_ms = True, self._now()
+                self._sent[key] = pending
+                if not self._is_stalled:  # Otherwise the wait for its turn counts, too.
+                    pending.since_ms = self._now()
                 self._forwarder.forward(pending.command)
 
     def waiting_sessions(self) -> list[int]:
@@ -275,7 +287,7 @@ class Attachments:
     def _take(self, key: bytes) -> _Pending:
         """What is on its way under ``key``, for which nobody waits from now on."""
         pending = self._pending.pop(key)
-        if pending.session == NO_SESSION and pending.is_sent:
+        if self._sent.pop(key, None) is not None and pending.session == NO_SESSION:
             self._spent[key] = self._now()
         return pending
 
@@ -294,9 +306,8 @@ class Attachments:
             self._ended(applied)
         elif applied.kind == commands.END_ALL_SESSIONS:
             self._gateway.close_read_only()
-            for conn in list(self._gateway.attached.values()):
-                text = "the cluster was restored; every session has ended"
-                self._gateway.end(conn, "expired", text)
+            text = "the cluster was restored; every session has ended"
+            self._gateway.end_many(self._gateway.attached.values(), "expired", text)
 
     def _ended(self, applied: Applied) -> None:
         """A session has ended; its client hears that in answer to its wish, or as a notice."""
@@ -334,7 +345,7 @@ class Attachments:
             self._not_attached(applied.session)
             return
         nonce, last_seq = applied.body
-        pending = self._pending.pop(nonce, None)
+        pending = self._take(nonce) if nonce in self._pending else None
         old = self._gateway.attached.get(applied.session)
         if old is not None and old.generation < applied.generation:
             error = SessionMovedError(f"session {old.session:#x} has moved to another connection")
@@ -345,14 +356,14 @@ class Attachments:
 
     def _not_attached(self, session: int) -> None:
         """The session had ended when its attach was applied: nobody attaches it any more."""
-        for key in [key for key, it in self._pending.items() if it.session == session]:
-            pending = self._pending.pop(key)
+        for key in [key for key, it in self._sent.items() if it.session == session]:
+            pending = self._take(key)
             self._forwarder.progress += 1
             text = f"session {session:#x} has ended; see `coord why-session`"
             self._fail(pending.conn, pending.xid, SessionExpiredError(text))
 
     def _attach(self, pending: _Pending, applied: Applied, last_seq: int) -> None:
-        conn = pending.conn
+        conn, self._is_stalled = pending.conn, False
         conn.attach(SessionId(applied.session), applied.generation, last_seq)
         row = self._store.machine.sessions.get(conn.session)
         if row is not None:
@@ -384,34 +395,30 @@ class Attachments:
 
     # --- time and loss --------------------------------------------------------------------------
 
-    def on_revision(self, revision: int) -> None:
-        """This node has applied up to ``revision``: handshakes that waited for it go on."""
-        if self._behind:
-            needed = self._revision_needed
-            ready = [it for it in self._behind.values() if needed(it.request) <= revision]
-            for entry in ready:
-                self._behind.pop(entry.conn, None)
-                self._start(entry.conn, entry.xid, entry.request)
+    def review_behind(self) -> None:
+        """Start the handshakes whose revision this server has reached, and fail those that have
+        waited too long. Each call takes the next REVIEWED_AT_ONCE of them in turn."""
+        if not self._behind:
+            return
+        now_ms, applied = self._now(), self._store.machine.applied_index
+        for conn in list(islice(self._behind, REVIEWED_AT_ONCE)):
+            entry = self._behind.pop(conn, None)
+            if entry is None:
+                continue
+            if self._revision_needed(entry.request) <= applied:
+                self._start(conn, entry.xid, entry.request)
+            elif entry.deadline_ms <= now_ms or self._is_foreign(entry):
+                self._fail(conn, entry.xid, self._too_late(entry))
+            else:
+                self._behind[conn] = entry
 
     def expire(self) -> None:
         """Give up on handshakes that waited too long; the client tries another node."""
-        now_ms = self._now()
-        late = [
-            entry
-            for entry in self._behind.values()
-            if entry.deadline_ms <= now_ms or self._is_foreign(entry)
-        ]
-        for entry in late:
-            self._behind.pop(entry.conn, None)
-            self._fail(entry.conn, entry.xid, self._too_late(entry))
-        since_ms = now_ms - HANDSHAKE_MS_MAX
+        since_ms = self._now() - HANDSHAKE_MS_MAX
         for key in list(takewhile(lambda key: self._spent[key] <= since_ms, self._spent)):
             del self._spent[key]
-        overdue = [
-            key for key, it in self._pending.items() if it.since_ms <= since_ms and it.is_sent
-        ]
-        for key in overdue:
-            pending = self._take(key)
+        for key in [key for key, it in self._sent.items() if it.since_ms <= since_ms]:
+            pending, self._is_stalled = self._take(key), True
             text = "no leader accepted the session in time; try again"
             self._fail(pending.conn, pending.xid, NotReadyError(text))
 
@@ -444,4 +451,4 @@ class Attachments:
 
     def unapplied(self) -> Iterable[bytes]:
         """Commands that a new leader must get."""
-        return [pending.command for pending in self._pending.values() if pending.is_sent]
+        return [pending.command for pending in self._sent.values()]

@@ -48,6 +48,7 @@ class Pause(IntEnum):
     DISPATCH = 64
     """A request handler is running, and must not start the next request from within."""
     CLOSED = 128
+    """The connection is closed, or waits for its turn to be closed. Requests are dropped."""
     LOGIN = 256
     """A credential is being checked."""
     EVENTS = 512
@@ -224,6 +225,11 @@ class Connection:
     def unpause(self, reason: Pause) -> None:
         """Clear one reason. The caller serves the queued requests if no other remains."""
         self.pause_reasons &= ~int(reason)
+
+    @property
+    def is_served(self) -> bool:
+        """Whether it is neither closed nor about to be."""
+        return not self.pause_reasons & int(Pause.CLOSED)
 
     @property
     def is_congested(self) -> bool:

@@ -9,6 +9,7 @@ delays later writes until it is served. A revision's events precede any reply th
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import commands
@@ -37,6 +38,7 @@ from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
 from coord.node.gateway.interfaces import Dispatcher, Service
+from coord.node.gateway.mass_close import close_in_slices
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.part_sender import PartSender
 from coord.node.gateway.quota_counts import QuotaCounts
@@ -74,6 +76,7 @@ _LONG_ADMIN: Final = _SHOW_THE_TREE | {rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS}
 ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
+LINE_UP_WORK: Final = 20
 _AHEAD: Final = int(Pause.AHEAD)
 _BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS) | _AHEAD
 _DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp, QuotaWrite})
@@ -217,19 +220,26 @@ class Gateway(Dispatcher):
             self.lost(conn)
 
     def end_all(self, reason: str, message: str) -> None:
-        """Close every connection (drain, snapshot installed): clients come back and resume."""
-        for conn in list(self.connections):
-            self.end(conn, reason, message)
+        """Close every connection: clients come back and resume."""
+        self.end_many(self.connections, reason, message)
+
+    def end_many(self, conns: Iterable[Connection], reason: str, message: str) -> None:
+        """Stop serving connections at once, and ``end`` them in time slices."""
+        close_in_slices(self.slices, conns, partial(self.end, reason=reason, message=message))
 
     def close_idle(self) -> None:
         """Called every CALL_MS_MAX: end connections without a session that neither ask nor wait for
         anything. No silence ends them otherwise."""
         since_ms = self._liveness.now_ms - SESSIONLESS_IDLE_MS_MAX
-        new = [conn for conn in self.connections if conn.phase is Phase.NEW]
-        for conn in new:
-            is_answered = conn.traffic.received <= conn.traffic.sent
-            if conn.heard_ms <= since_ms and is_answered and not self._streams.has_any(conn):
-                self.end(conn, "idle", "closing idle connection: no session was opened")
+        idle = [
+            conn
+            for conn in self.connections
+            if conn.phase is Phase.NEW
+            and conn.heard_ms <= since_ms
+            and conn.traffic.received <= conn.traffic.sent
+            and not self._streams.has_any(conn)
+        ]
+        self.end_many(idle, "idle", "closing idle connection: no session was opened")
 
     def congested(self, conn: Connection) -> None:
         """The socket takes no more for now: nothing new is served until it has drained."""
@@ -275,15 +285,17 @@ class Gateway(Dispatcher):
             if not is_cut_off:
                 self.close_read_only()
                 return
-            for conn in [conn for conn in self.connections if conn.is_zookeeper]:
-                self.close(conn)
+            conns = [conn for conn in self.connections if conn.is_zookeeper]
+            close_in_slices(self.slices, conns, self.close)
 
     def close_read_only(self, session: int | None = None) -> None:
         """Close the connections served without a quorum, of one session or all: the quorum is back,
         or, before this node knows of that, it has applied that the session has ended."""
-        for conn in [conn for conn in self.connections if conn.phase is Phase.READ_ONLY]:
-            if session is None or conn.session == session:
-                self.close(conn)
+        if self._offers_read_only:
+            conns = [conn for conn in self.connections if conn.phase is Phase.READ_ONLY]
+            if session is not None:
+                conns = [conn for conn in conns if conn.session == session]
+            close_in_slices(self.slices, conns, self.close)
 
     # --- requests -------------------------------------------------------------------------------
 
@@ -346,7 +358,7 @@ class Gateway(Dispatcher):
     def _other(
         self, conn: Connection, kind: type, xid: int, request: Any, seq: int, acked: int
     ) -> None:
-        if conn.phase is Phase.CLOSED:
+        if not conn.is_served:
             return
         if conn.phase is Phase.READ_ONLY and kind in read_only.REFUSED:
             self._wait(conn, xid, read_only.refusal(), 0, 0)
@@ -583,6 +595,7 @@ class Gateway(Dispatcher):
             self._encoder.put_off(conn, request)
             conn.wait_first(Waiting(xid, request, conn.next_seq, conn.acked, 0))
             self.admission.line_up(conn)
+            self.slices.charge(LINE_UP_WORK)
         else:
             self._encoder.ready.pop(conn, None)
             self._answer_in_order(conn, xid, refusal)
@@ -664,7 +677,7 @@ class Gateway(Dispatcher):
             self.unpause(conn, Pause.AHEAD)
         for conn in revoked:
             self.end(conn, "revoked", "the credentials or roles of this connection have changed")
-        self.attachments.on_revision(batch.last)
+        self.attachments.review_behind()
         self.admission.admit(self.unpause)
         self.flush()
 

@@ -106,8 +106,8 @@ class Handshakes(Protocol):
         """Handle an applied entry that opens, attaches or ends a session."""
         ...
 
-    def on_revision(self, revision: int) -> None:
-        """Continue the handshakes that waited for ``revision`` to be applied."""
+    def review_behind(self) -> None:
+        """Continue the handshakes that waited for a revision which is now applied."""
         ...
 
     def tick(self) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from coord.model import commands
 from coord.node.peers.messages import Touches, TouchesConfirmed
 from coord.raft.types import NodeId
-from coord.session.expiry import ExpiryPolicy
+from coord.session.expiry import EXPIRIES_AT_ONCE, ExpiryPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -57,6 +57,9 @@ class LeaderExpiry:
         self._spaces = spaces
         self._unconfirmed: list[_Unconfirmed] = []
         """Batches counted, not yet acknowledged. Invariant: rounds do not fall."""
+        self.has_more = False
+        """The last check may have left overdue sessions, so the next tick checks again."""
+        self._last_proposed = 0
 
     def on_touches(self, peer: NodeId, message: Touches) -> None:
         """A gateway's batch; unanswered unless contact counts here."""
@@ -115,11 +118,16 @@ class LeaderExpiry:
 
     def check(self) -> None:
         """Propose the end of sessions that were silent too long; called every CHECK_INTERVAL_MS."""
+        if self.has_more and self._policy.is_ending(self._last_proposed):
+            return
+        self.has_more = False
         if not self._driver.accepts_proposals:
             return
         ends = self._policy.check(self._clock.monotonic_ms())
+        self.has_more = len(ends) == EXPIRIES_AT_ONCE
         if not ends:
             return
+        self._last_proposed = ends[-1].session
         # Once queued, a proposal is in doubt until the log or a new term has decided: the policy
         # refuses the session's contact until then.
         proposals = [commands.expire_session(*end) for end in ends]

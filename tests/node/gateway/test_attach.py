@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,8 +11,8 @@ from coord.model import requests as rq
 from coord.model.errors import LimitError, NotReadyError, SessionExpiredError
 from coord.model.limits import TICK_MS
 from coord.node.gateway import attach
-from coord.node.gateway.attach import HANDSHAKE_BURST, HANDSHAKES_PER_TICK
-from tests.node.single import Peer, Single
+from coord.node.gateway.attach import HANDSHAKE_BURST, HANDSHAKES_IN_FLIGHT_MAX, HANDSHAKES_PER_TICK
+from tests.node.single import Peer, Single, create
 from tests.node.zookeeper import ZooPeer
 
 if TYPE_CHECKING:
@@ -186,3 +187,53 @@ def test_the_socket_of_a_waiting_zookeeper_handshake_is_read():
     single.pass_ms(40)
 
     assert peer.conn.session in single.store.machine.sessions.ids()
+
+
+def test_few_handshakes_are_proposed_while_none_is_applied():
+    """All that arrived during an election used to enter the log in one burst."""
+    single = Single()
+    single.hands.disk_works = False
+    peers = _crowd(single, 1_000)
+    single.pass_ms(400)
+    assert len(list(single.node.gateway.attachments.unapplied())) == HANDSHAKES_IN_FLIGHT_MAX
+
+    single.hands.disk_works = True
+    single.pass_ms(600)
+
+    assert [peer.conn.session for peer in peers] == single.store.machine.sessions.ids()
+
+
+def test_a_queue_of_handshakes_times_out_together_without_a_leader(monkeypatch):
+    """Not one window of them per timeout."""
+    single = Single()
+    monkeypatch.setattr(single.node.gateway.attachments, "_forwarder", Mock(progress=0))
+    single.node.forwarder.bind(tuple)
+    peers = _crowd(single, 1_000)
+
+    single.pass_ms(attach.HANDSHAKE_MS_MAX + 1_500)
+
+    assert [peer.reply(1).code for peer in peers] == [NotReadyError.code] * 1_000
+
+
+@pytest.mark.parametrize("is_reached", [True, False])
+def test_handshakes_ahead_of_the_server_are_reviewed_in_steps(is_reached):
+    """Thousands were started, or refused, in one iteration of the event loop."""
+    single = Single()
+    client, attachments = single.client(), single.node.gateway.attachments
+    peers = [Peer(single) for _ in range(600)]
+    for peer in peers:
+        peer.send(rq.Connect(0, b"", 60_000, single.store.machine.applied_index + 1, "test"))
+    if is_reached:
+        client.send(create("/a"))
+    steps, review = [], attachments.review_behind
+
+    def counted():
+        before = len(attachments._behind)
+        review()
+        steps.append(before - len(attachments._behind))
+
+    attachments.review_behind = counted
+    single.pass_ms(attach.CATCH_UP_MS_MAX + 500)
+
+    assert max(steps) == attach.REVIEWED_AT_ONCE
+    assert {peer.reply(1).code for peer in peers} == {0 if is_reached else NotReadyError.code}

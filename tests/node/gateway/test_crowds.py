@@ -1,0 +1,132 @@
+"""Thousands of sessions or connections that end together do so in bounded steps."""
+
+from __future__ import annotations
+
+from coord.model import requests as rq
+from coord.model.limits import TICK_MS
+from coord.node.gateway.mass_close import CLOSED_AT_ONCE, FORGET_WORK
+from coord.node.time_slices import TURN_WORK
+from coord.session.expiry import EXPIRIES_AT_ONCE
+from tests.node import zookeeper as zk
+from tests.node.single import Peer, Single, create, get, put
+
+
+def _sessions(single, count, timeout_ms=60_000):
+    peers = [Peer(single) for _ in range(count)]
+    for peer in peers:
+        peer.send(rq.Connect(0, b"", timeout_ms, 0, "test"))
+    while not peers[-1].conn.session:
+        single.pass_ms(TICK_MS)
+    return peers
+
+
+def _overdue_together(single, count):
+    """Returns when the first of them have expired."""
+    for peer in _sessions(single, count, 2_000):
+        peer.send(get("/"))
+    while len(single.store.machine.sessions) == count:
+        single.pass_ms(TICK_MS)
+
+
+def test_sessions_expire_in_one_batch_per_tick():
+    """Another client's write waited behind 2,000 expiries."""
+    single = Single()
+    _overdue_together(single, 300)
+
+    left = [len(single.store.machine.sessions)]
+    while left[-1]:
+        single.pass_ms(TICK_MS)
+        left.append(len(single.store.machine.sessions))
+
+    assert left == [*range(300 - EXPIRIES_AT_ONCE, 0, -EXPIRIES_AT_ONCE), 0]
+
+
+def test_expiries_do_not_pile_up_in_the_log():
+    """The next batch waits until the last one is applied."""
+    single = Single()
+    _overdue_together(single, 300)
+    single.hands.disk_works = False
+    single.pass_ms(200)
+    single.hands.disk_works = True
+    single.run()
+
+    assert len(single.store.machine.sessions) == 300 - 2 * EXPIRIES_AT_ONCE
+    single.pass_ms(100)
+    assert not len(single.store.machine.sessions)
+
+
+def test_a_small_write_passes_a_crowd_of_closing_sessions():
+    """It waited for all of them: 1.4 s behind 10,000."""
+    single = Single()
+    small = single.client()
+    crowd = _sessions(single, 400)
+    start = small.call(create("/a")).revision
+    closes = [peer.send(rq.Close())[0] for peer in crowd]
+
+    assert small.call(put("/a", b"x")).revision <= start + 64 + 1
+    assert [peer.reply(xid).code for peer, xid in zip(crowd, closes, strict=True)] == [0] * 400
+    assert single.store.machine.sessions.ids() == [small.conn.session]
+
+
+def test_a_close_that_waits_is_proposed_when_its_client_hangs_up():
+    """Otherwise its locks would stay until the session expires."""
+    single = Single()
+    crowd = _sessions(single, 100)
+    for peer in crowd:
+        peer.send(rq.Close())
+    assert crowd[-1].conn.waiting
+    single.node.gateway.lost(crowd[-1].conn)
+    single.run()
+
+    assert not len(single.store.machine.sessions)
+
+
+def test_a_single_close_passes_a_full_window():
+    """Only a crowd of closes waits behind large writes."""
+    single = Single()
+    large, leaving = single.client(), single.client()
+    large.call(create("/a"))
+    large.send(*[put("/a", bytes(600_000))] * 3)
+    leaving.send(rq.Close())
+
+    assert large.conn.waiting
+    assert leaving.conn.in_flight
+
+
+def test_connections_are_ended_in_slices_and_served_no_more():
+    """Each gets one notice, although the reason for ending them is reported repeatedly."""
+    single = Single()
+    gateway, peers = single.node.gateway, _sessions(single, 1_000)
+    applied = single.store.machine.applied_index
+    gateway.end_all("draining", "stopping")
+    gateway.end_all("draining", "stopping")
+    peers[-1].send(get("/"), create("/a"), rq.Ping())
+
+    left = [len(gateway.connections)]
+    assert left == [1_000 - CLOSED_AT_ONCE]
+    while single.hands.soon:
+        single.hands.soon.popleft()()
+        left.append(len(gateway.connections))
+        assert left[-2] - left[-1] <= TURN_WORK // FORGET_WORK
+
+    assert (left[-1], single.store.machine.applied_index) == (0, applied)
+    for peer in peers:
+        assert [type(it).__name__ for it in peer.link.received] == ["Reply", "NoticePush"]
+
+
+def test_no_zookeeper_ping_is_answered_after_the_quorum_is_lost():
+    """A reply would tell the client that its session lives, even if the quorum is back by then."""
+    single = Single()
+    peers = [zk.ZooPeer(single) for _ in range(2 * CLOSED_AT_ONCE)]
+    for peer in peers:
+        peer.shake(timeout_ms=60_000)
+    single.pass_ms(200)
+    single.node.gateway.set_cut_off(True)
+    single.node.gateway.set_cut_off(False)
+    assert peers[-1].conn.session
+    assert not peers[-1].is_closed()
+
+    peers[-1].send(zk.Request(11, b"", -2), zk.get("/"))
+    single.run()
+
+    assert all(peer.is_closed() and not peer.replies() for peer in peers)
