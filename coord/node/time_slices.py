@@ -33,6 +33,8 @@ TURN_WORK: Final = 4_000
 """Budget for each queue, in one iteration. The crowd and the long jobs share one."""
 FIRST_SLICE_WORK: Final = 200
 """Budget for the first slice of deferred work: enough for a few small requests."""
+HEARTBEATS_AT_ONCE: Final = 256
+"""Reads as short as a heartbeat that pass a spent budget in one iteration. More are a crowd."""
 JOB_WORK: Final = 20
 """The cost of running a job at all."""
 TURN_MS: Final = 5
@@ -77,6 +79,7 @@ class TimeSlices:
         self._is_turn_due = False
         self._is_in_turn = False
         self._is_resting = False
+        self._heartbeats = 0
         self._ticked_ms = -1
         self._quiet_until_ms = 0
 
@@ -116,11 +119,16 @@ class TimeSlices:
         proposed, and other requests find the budget spent."""
         return self._exclusive is not None and self.left > -TURN_WORK
 
+    def takes_heartbeat(self) -> bool:
+        """Count a very short read that has found the budget spent. Returns whether it may pass."""
+        self._heartbeats += 1
+        return self._heartbeats <= HEARTBEATS_AT_ONCE
+
     def tick(self, now_ms: int) -> None:
         """Measure the loop's lag. Called on every tick."""
         if 0 <= self._ticked_ms < now_ms:
             self.lag_s.observe(max(0, now_ms - self._ticked_ms - TICK_MS) / 1_000)
-        self._ticked_ms = now_ms
+        self._ticked_ms, self._heartbeats = now_ms, 0
         if not self._is_turn_due:
             self.left = INLINE_WORK
 
@@ -140,6 +148,7 @@ class TimeSlices:
             self.scheduler.call_soon(self._turn)
 
     def _turn(self) -> None:
+        self._heartbeats = 0
         self.before_turn()
         if self._exclusive is not None:
             job, describe = self._exclusive

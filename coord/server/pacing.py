@@ -110,7 +110,7 @@ class PacedConnection(ClientConnection):
             self._hold(self._input + data)
         elif size <= PIECE_BYTES_MIN and (
             slices.left > reserve
-            or (size <= HEARTBEAT_BYTES_MAX and (slices.left > -TURN_WORK or slices.is_exclusive))
+            or (size <= HEARTBEAT_BYTES_MAX and slices.takes_heartbeat())
             or (not reserve and slices.takes_writes)
         ):
             ClientConnection.data_received(self, data)

@@ -8,7 +8,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.limits import KIB, MIB
 from coord.node.gateway.connection import CROWD_READS
-from coord.node.time_slices import INLINE_WORK, TURN_WORK
+from coord.node.time_slices import HEARTBEATS_AT_ONCE, INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.sniff import HELLO, VERSION
 from coord.server.newcomers import Newcomers
@@ -269,10 +269,10 @@ async def test_a_crowd_of_very_short_requests_is_decoded_in_slices(single):
     """A ZooKeeper close is as short as a heartbeat. A few of either pass a spent budget."""
     sockets = [Socket(single) for _ in range(500)]
     single.pass_ms(20)
-    single.node.slices.charge(INLINE_WORK)
+    single.node.slices.charge(10 * INLINE_WORK)
     for socket in sockets:
         socket.send(rq.Ping())
 
-    assert 0 < sum(socket.paced._conn.traffic.received for socket in sockets) <= 250
+    assert sum(socket.paced._conn.traffic.received for socket in sockets) == HEARTBEATS_AT_ONCE
     single.run()
     assert all(len(socket.replies) == 1 for socket in sockets)

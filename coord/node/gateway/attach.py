@@ -57,7 +57,7 @@ HANDSHAKE_BURST: Final = 128
 HANDSHAKES_IN_FLIGHT_MAX: Final = 256
 """What is sent during an election or a long command is applied in one burst afterwards."""
 REVIEWED_AT_ONCE: Final = 128
-"""Of the handshakes that are ahead of this server."""
+"""Of the handshakes that are ahead of this server, or overdue."""
 
 
 class _Pending:
@@ -253,8 +253,10 @@ class Attachments:
     def tick(self) -> None:
         """Propose the next waiting handshakes."""
         self._allowance = min(HANDSHAKE_BURST, self._allowance + HANDSHAKES_PER_TICK)
-        self._send_allowed()
-        if self._behind:
+        if self._unsent or self._behind:
+            if self._is_stalled:
+                self._time_out_unsent()
+            self._send_allowed()
             self.review_behind()
             self._gateway.flush()
 
@@ -269,9 +271,7 @@ class Attachments:
                 self._pending.pop(key, None)
                 self._gateway.flush()
             else:
-                self._sent[key] = pending
-                if not self._is_stalled:  # Otherwise the wait for its turn counts, too.
-                    pending.since_ms = self._now()
+                self._sent[key], pending.since_ms = pending, self._now()
                 self._forwarder.forward(pending.command)
 
     def waiting_sessions(self) -> list[int]:
@@ -418,9 +418,24 @@ class Attachments:
         for key in list(takewhile(lambda key: self._spent[key] <= since_ms, self._spent)):
             del self._spent[key]
         for key in [key for key, it in self._sent.items() if it.since_ms <= since_ms]:
-            pending, self._is_stalled = self._take(key), True
-            text = "no leader accepted the session in time; try again"
-            self._fail(pending.conn, pending.xid, NotReadyError(text))
+            self._is_stalled = True
+            self._time_out(key)
+
+    def _time_out_unsent(self) -> None:
+        """Without this, each window of a long queue would wait for a timeout of its own."""
+        since_ms = self._now() - HANDSHAKE_MS_MAX
+        for key in list(islice(self._unsent, REVIEWED_AT_ONCE)):
+            pending = self._pending.get(key)
+            if pending is not None and pending.since_ms > since_ms:
+                return
+            self._unsent.popleft()
+            if pending is not None:
+                self._time_out(key)
+
+    def _time_out(self, key: bytes) -> None:
+        pending = self._take(key)
+        text = "no leader accepted the session in time; try again"
+        self._fail(pending.conn, pending.xid, NotReadyError(text))
 
     def _is_foreign(self, entry: _Behind) -> bool:
         """Whether the session has seen a revision that this cluster never committed. A lagging or

@@ -215,7 +215,8 @@ class Gateway(Dispatcher):
         """Send what is queued, then end the connection."""
         if conn.phase is not Phase.CLOSED:
             self.flush()
-            conn.waiting.clear()
+            if conn.waiting and type(conn.waiting[0].request) is not rq.Close:
+                conn.waiting.clear()  # A close is still proposed: its client will not return.
             self._delivery.close(conn)
             self.lost(conn)
 

@@ -204,7 +204,7 @@ def test_few_handshakes_are_proposed_while_none_is_applied():
 
 
 def test_a_queue_of_handshakes_times_out_together_without_a_leader(monkeypatch):
-    """Not one window of them per timeout."""
+    """Not one window of them per timeout. One that is proposed still gets its whole time."""
     single = Single()
     monkeypatch.setattr(single.node.gateway.attachments, "_forwarder", Mock(progress=0))
     single.node.forwarder.bind(tuple)
@@ -212,6 +212,10 @@ def test_a_queue_of_handshakes_times_out_together_without_a_leader(monkeypatch):
 
     single.pass_ms(attach.HANDSHAKE_MS_MAX + 1_500)
 
+    proposed = len(list(single.node.gateway.attachments.unapplied()))
+    assert 0 < proposed <= HANDSHAKES_IN_FLIGHT_MAX
+    assert sum(peer.reply(1) is None for peer in peers) == proposed
+    single.pass_ms(attach.HANDSHAKE_MS_MAX)
     assert [peer.reply(1).code for peer in peers] == [NotReadyError.code] * 1_000
 
 

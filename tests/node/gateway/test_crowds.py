@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from coord.model import requests as rq
 from coord.model.limits import TICK_MS
 from coord.node.gateway.mass_close import CLOSED_AT_ONCE, FORGET_WORK
@@ -68,14 +70,15 @@ def test_a_small_write_passes_a_crowd_of_closing_sessions():
     assert single.store.machine.sessions.ids() == [small.conn.session]
 
 
-def test_a_close_that_waits_is_proposed_when_its_client_hangs_up():
+@pytest.mark.parametrize("ending", ["lost", "close"])
+def test_a_close_that_waits_is_proposed_when_either_side_hangs_up(ending):
     """Otherwise its locks would stay until the session expires."""
     single = Single()
     crowd = _sessions(single, 100)
     for peer in crowd:
         peer.send(rq.Close())
     assert crowd[-1].conn.waiting
-    single.node.gateway.lost(crowd[-1].conn)
+    getattr(single.node.gateway, ending)(crowd[-1].conn)
     single.run()
 
     assert not len(single.store.machine.sessions)
