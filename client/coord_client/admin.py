@@ -87,7 +87,8 @@ class Admin:
         return bytes(data)
 
     async def sessions(self) -> list[dict[str, Any]]:
-        """Open sessions, in the order they were opened."""
+        """Open sessions, in the order they were opened. ``ephemerals`` has up to 10,000 paths of
+        each, and ``ephemeral_count`` the number of all."""
         found: list[dict[str, Any]] = []
         more, after = True, 0
         while more:

@@ -58,6 +58,8 @@ SESSIONS_MAX: Final = 200_000
 SESSION_ID_MAX: Final = 2**64 - 1
 """coord's own session ids are revisions. Those imported from ZooKeeper use all 64 bits."""
 EPHEMERALS_PER_SESSION_MAX: Final = 50_000
+EPHEMERALS_LISTED_MAX: Final = 10_000
+"""Paths in the description of a session. That is all of them at feature level 1."""
 WRITES_IN_FLIGHT_MAX: Final = 256
 """Unacknowledged write results kept per session; one more is refused."""
 RESULT_BYTES_KEPT_MAX: Final = 4 * MIB

@@ -30,7 +30,13 @@ from coord.model.errors import (
     SessionExpiredError,
     from_code,
 )
-from coord.model.limits import FRAME_BYTES_MAX, KIB, REVISION_MAX, SESSION_ID_MAX
+from coord.model.limits import (
+    EPHEMERALS_LISTED_MAX,
+    FRAME_BYTES_MAX,
+    KIB,
+    REVISION_MAX,
+    SESSION_ID_MAX,
+)
 from coord.model.paths import check_path
 from coord.node.arguments import integer_in
 from coord.node.core.replacement import Addresses, tolerance
@@ -397,18 +403,17 @@ class Admin:
                 f"session {session:#x} is not known (ended sessions are kept for 10 minutes)"
             )
         public = {key: value for key, value in ended.items() if key not in _PRIVATE}
-        return [{"state": "ended", **public, **self._owned(ended["ephemerals"], who)}]
+        paths = ended["ephemerals"]
+        return [{"state": "ended", **public, **self._owned(paths, len(paths), who)}]
 
     def _judged_by(self, conn: Connection | None) -> tuple[Identity, ...]:
         if conn is None:
             return ()
         return authorization.session_viewer(conn.identities_here, conn.address, self._super_digest)
 
-    def _owned(self, paths: list[str], who: tuple[Identity, ...]) -> dict[str, Any]:
-        return {
-            "ephemerals": authorization.visible_paths(self.reader, paths, who),
-            "ephemeral_count": len(paths),
-        }
+    def _owned(self, paths: list[str], count: int, who: tuple[Identity, ...]) -> dict[str, Any]:
+        shown = authorization.visible_paths(self.reader, paths[:EPHEMERALS_LISTED_MAX], who)
+        return {"ephemerals": shown, "ephemeral_count": count}
 
     def _open_session(self, session: int, who: tuple[Identity, ...]) -> dict[str, Any]:
         row = self._store.machine.sessions.get(session)
@@ -422,7 +427,7 @@ class Admin:
             "client": row.client,
             "last_seq": row.last_seq,
             "here": here is not None,
-            **self._owned(self.reader.owners(session), who),
+            **self._owned(self.reader.owners(session), row.ephemerals, who),
         }
 
     def _do_result_of(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
@@ -449,8 +454,13 @@ class Admin:
         who = self._judged_by(conn)
         after = _integer(arguments, "after", 0)
         ids = [session for session in sorted(self._store.machine.sessions.ids()) if session > after]
-        page = ids[:SESSIONS_LISTED_MAX]
-        return [[self._open_session(session, who) for session in page], len(ids) > len(page)]
+        page, room = [], EPHEMERALS_LISTED_MAX
+        for session in ids[:SESSIONS_LISTED_MAX]:
+            room -= self._store.machine.sessions.rows[session].ephemerals
+            if page and room < 0:
+                break
+            page.append(self._open_session(session, who))
+        return [page, len(ids) > len(page)]
 
 
 def _page(past: Iterator[dict[str, Any]], limit: int) -> tuple[list[dict[str, Any]], int]:

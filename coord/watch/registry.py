@@ -15,7 +15,7 @@ from typing import Final, Literal, NamedTuple
 from coord.model.errors import LimitError, NoWatcherError
 from coord.model.limits import PATH_BYTES_MAX, WATCH_BYTES_MAX, WATCHES_PER_CONNECTION_MAX
 from coord.model.paths import parent_of
-from coord.watch.tables import Owner, Usage, WatchTable
+from coord.watch.tables import SHARDS, Owner, Usage, WatchTable
 
 Table = Literal["data", "child", "exist"]
 ONE_SHOT_ID: Final = 0
@@ -72,6 +72,8 @@ class WatchRegistry:
         self._tables = (self.data, self.child, self.persistent, self.recursive)
         self.exact_streams: dict[str, dict[Stream, None]] = {}
         self.recursive_streams: dict[str, dict[Stream, None]] = {}
+        usage.track([self.exact_streams] * SHARDS)
+        usage.track([self.recursive_streams] * SHARDS)
         self._streams: dict[Owner, dict[int, Stream]] = {}
 
     # --- arming ----------------------------------------------------------------------------------
@@ -99,6 +101,7 @@ class WatchRegistry:
         assert watch_id not in streams, "a stream's id is the xid of its request: unique"
         stream = Stream(owner, watch_id, path, StreamMode(mode), with_values=with_values)
         streams[watch_id] = stream
+        self._usage.count_path(path, 1)
         self._table_of(stream).setdefault(path, {})[stream] = None
         self._usage.add(owner, path)
         return stream
@@ -134,6 +137,7 @@ class WatchRegistry:
         del table[stream.path][stream]
         if not table[stream.path]:
             del table[stream.path]
+            self._usage.count_path(stream.path, -1)
         if not self._streams[stream.owner]:
             del self._streams[stream.owner]
         self._usage.remove(stream.owner, stream.path)
@@ -152,13 +156,10 @@ class WatchRegistry:
 
     def counts(self) -> Counts:
         """Owners, watched paths and watches."""
-        paths = {*self.exact_streams, *self.recursive_streams}
-        for table in self._tables:
-            paths.update(table.paths())
-        return Counts(len(self._usage.counts), len(paths), self.total())
+        return Counts(len(self._usage.counts), self._usage.paths, self.total())
 
     def total(self) -> int:
-        """The number of watches. Unlike ``counts``, it does not visit each path."""
+        """The number of watches."""
         return self._usage.watches
 
     @property

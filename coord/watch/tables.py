@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
 Owner = Hashable
 """The recipient of events. It is only compared and hashed."""
@@ -20,7 +20,8 @@ Holders = dict[Owner, Chunk]
 WATCH_BYTES: Final = 400
 """The memory of a watch, apart from its path."""
 CHUNK_PATHS_MAX: Final = 20_000
-_SHARD_MASK: Final = 255
+SHARDS: Final = 256
+_SHARD_MASK: Final = SHARDS - 1
 
 
 class Usage:
@@ -30,6 +31,21 @@ class Usage:
         self.counts: dict[Owner, int] = {}
         self.watches = 0
         self.size = 0
+        self.paths = 0
+        """Paths with a watch of any type."""
+        self._indexes: list[list[dict[str, Any]]] = [[] for _ in range(SHARDS)]
+
+    def track(self, shards: list[dict[str, Any]]) -> None:
+        """Include an index by path in ``paths``, given its dict for each of the SHARDS."""
+        for indexes, shard in zip(self._indexes, shards, strict=True):
+            indexes.append(shard)
+
+    def count_path(self, path: str, change: int) -> None:
+        """Call with 1 before a path enters an index, and with -1 after it has left one."""
+        for index in self._indexes[hash(path) & _SHARD_MASK]:
+            if path in index:
+                return
+        self.paths += change
 
     def add(self, owner: Owner, path: str) -> None:
         """Count a new watch."""
@@ -54,7 +70,8 @@ class WatchTable:
     def __init__(self, usage: Usage) -> None:
         self.watches = 0
         self._usage = usage
-        self._shards: list[dict[str, Holders]] = [{} for _ in range(_SHARD_MASK + 1)]
+        self._shards: list[dict[str, Holders]] = [{} for _ in range(SHARDS)]
+        usage.track(self._shards)
         self._chunks: dict[Owner, list[Chunk]] = {}
 
     def holders(self, path: str) -> Holders | None:
@@ -77,7 +94,11 @@ class WatchTable:
                 chunks.append({})
         chunk = chunks[-1]
         chunk[path] = None
-        self._shards[hash(path) & _SHARD_MASK].setdefault(path, {})[owner] = chunk
+        shard = self._shards[hash(path) & _SHARD_MASK]
+        if path not in shard:
+            self._usage.count_path(path, 1)
+            shard[path] = {}
+        shard[path][owner] = chunk
         self.watches += 1
         self._usage.add(owner, path)
 
@@ -87,7 +108,10 @@ class WatchTable:
 
     def take(self, path: str) -> Holders | None:
         """Start to remove all watches of a path. The caller passes each holder to ``release``."""
-        return self._shards[hash(path) & _SHARD_MASK].pop(path, None)
+        holders = self._shards[hash(path) & _SHARD_MASK].pop(path, None)
+        if holders is not None:
+            self._usage.count_path(path, -1)
+        return holders
 
     def release(self, owner: Owner, path: str, chunk: Chunk) -> None:
         """Finish removing one of the watches that ``take`` returned."""
@@ -115,13 +139,10 @@ class WatchTable:
         chunk = holders.pop(owner)
         if not holders:
             del shard[path]
+            self._usage.count_path(path, -1)
         self.watches -= 1
         self._usage.remove(owner, path)
         return chunk
-
-    def paths(self) -> Iterator[str]:
-        """All watched paths, in no particular order."""
-        return chain.from_iterable(self._shards)
 
     def paths_of(self, owner: Owner) -> Iterator[str]:
         """The paths that one owner watches."""

@@ -233,7 +233,7 @@ class Collector:
     def _ephemerals(self, sessions: Iterator[int]) -> Iterator[tuple[int, tuple[str, ...]]]:
         room = LISTED_MAX
         for session in sessions:
-            paths = self._node.reader.owners(session)[:room]
+            paths = self._node.reader.owners(session, room)
             room -= len(paths)
             yield session, tuple(self._visible(paths))
             if not room:

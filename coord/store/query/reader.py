@@ -13,7 +13,7 @@ from coord.model.acl import Acl
 from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
-from coord.model.limits import MIB, SHORT_NAME_BYTES_MAX
+from coord.model.limits import EPHEMERALS_LISTED_MAX, MIB, SHORT_NAME_BYTES_MAX
 from coord.model.null_data import NULL_DATA
 from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
@@ -242,17 +242,12 @@ class TreeReader:
         found = [below for below, _ in islice(self._walk(path, after), limit)]
         return (found[-1] if found else after), len(found)
 
-    def owners(self, session: int) -> list[str]:
-        """Paths of a session's ephemeral nodes, sorted."""
-        prefix = U64.pack(session)
-        table = self._tables.ephemerals
-        return sorted(
-            unseal("ephemerals", key, record).decode()
-            for key, record in self._txn.scan(table, prefix, successor(prefix))
-        )
+    def owners(self, session: int, limit: int = EPHEMERALS_LISTED_MAX) -> list[str]:
+        """Paths of up to ``limit`` of a session's ephemeral znodes, sorted."""
+        return sorted(self.owned_page(session, b"", limit)[0])
 
     def owned_page(self, session: int, cursor: bytes, limit: int) -> tuple[list[str], bytes]:
-        """Some of ``owners``, unsorted, and the cursor of the next page. b"" starts and ends."""
+        """Some of them, unsorted, and the cursor of the next page. b"" starts and ends."""
         prefix = U64.pack(session)
         scan = self._txn.scan(self._tables.ephemerals, cursor or prefix, successor(prefix))
         rows = list(islice(scan, limit + 1))

@@ -247,7 +247,7 @@ def test_no_index_of_watches_is_one_large_dict(monkeypatch):
 
     assert max(map(len, [*table._shards, *table._chunks["c"]])) <= 100
     assert [table.drop_some("c", 3_000) for _ in range(2)] == [0, 1_000]
-    assert (usage.watches, usage.size, list(table.paths())) == (0, 0, [])
+    assert (usage.watches, usage.size, usage.paths, any(table._shards)) == (0, 0, 0, False)
 
 
 @pytest.mark.parametrize(

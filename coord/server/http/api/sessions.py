@@ -10,7 +10,12 @@ from aiohttp import web
 
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, NoNodeError
-from coord.model.limits import RESULTS_AFTER_END_MS, SESSION_ID_MAX, SESSION_TIMEOUT_MS
+from coord.model.limits import (
+    EPHEMERALS_LISTED_MAX,
+    RESULTS_AFTER_END_MS,
+    SESSION_ID_MAX,
+    SESSION_TIMEOUT_MS,
+)
 from coord.server.http.common.params import SESSION, handle_of, member
 from coord.server.http.common.schemas import (
     COUNT,
@@ -28,6 +33,7 @@ from coord.server.http.common.schemas import (
     one_of,
     or_null,
 )
+from coord.server.http.common.waiting import Pace
 from coord.server.http.context import rights
 from coord.server.http.context.calls import Call, Endpoint, answer
 
@@ -75,9 +81,16 @@ async def ended(call: Call) -> web.StreamResponse:
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
     after = call.query.number("after", 0, 0, SESSION_ID_MAX)
     ids = call.node.sessions_ended(RESULTS_AFTER_END_MS, limit + 1, after)
-    found = [call.node.ended_session(session) for session in ids[:limit]]
+    sessions, read, pace = [], 0, Pace()
+    for session in ids[:limit]:
+        if (found := call.node.ended_session(session)) is not None:
+            sessions.append(_ended_briefly(found))
+            read += len(found["ephemerals"])
+        if read >= EPHEMERALS_LISTED_MAX:
+            read = 0
+            await pace.pause()
     return answer({
-        "sessions": [_ended_briefly(it) for it in found if it is not None],
+        "sessions": sessions,
         "more": len(ids) > limit,
         "next": ids[limit - 1] if len(ids) > limit else None,
     })  # fmt: skip
@@ -124,13 +137,14 @@ def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
         **_open_fields(call, row),
         "attaches": [_attach(*each) for each in row.facts.details.attaches],
         "leaders": _leaders_since(call, row.facts.details.opened_wall_ms),
-        **_owned(call, call.node.reader.owners(row.id)),
+        **_owned(call, call.node.reader.owners(row.id), row.ephemerals),
         "watches": None if conn is None else _watched(call, conn),
     }
 
 
-def _owned(call: Call, paths: list[str]) -> dict[str, Any]:
-    return {"ephemerals": rights.listed(call, paths), "ephemeral_count": len(paths)}
+def _owned(call: Call, paths: list[str], count: int) -> dict[str, Any]:
+    shown = rights.listed(call, paths[:EPHEMERALS_LISTED_MAX])
+    return {"ephemerals": shown, "ephemeral_count": count}
 
 
 def _watched(call: Call, conn: Connection) -> list[str]:
@@ -172,7 +186,7 @@ def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
         },
         "attaches": [_attach(*each) for each in found["attaches"]],
         "leaders": _leaders_since(call, found["opened_wall_ms"], found["ended_wall_ms"]),
-        **_owned(call, found["ephemerals"]),
+        **_owned(call, found["ephemerals"], len(found["ephemerals"])),
     }
 
 

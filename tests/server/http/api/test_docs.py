@@ -41,6 +41,7 @@ BOUNDS = {
         walk.FOUND_MAX,
     ),
     "Waiters listed per queue": (recipes.WAITERS_TOLD_MAX,),
+    "Ephemeral znodes listed per session": (sessions.EPHEMERALS_LISTED_MAX,),
     "Searches, past listings, recipe lists": (services.LONG_WORK_MAX, walk.LOOKED_MAX),
     "Znodes changed since the requested `revision`": (as_of.PATHS_MAX,),
     "Znodes per `recursive` delete, per `make_parents`": (deletes.DELETED_MAX, parents.PARENTS_MAX),

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
+from coord.model import requests as rq
+from coord.model.limits import EPHEMERALS_LISTED_MAX
+from coord.model.znode import CreateMode
 from coord.node.core.leaders import SILENCE, Leadership
 from coord.server.http.backend import local_client
+from tests.node.single import create
 from tests.server.http.api.conftest import ANN, BOB, Api
 
 
@@ -199,3 +205,29 @@ async def test_a_request_succeeds_after_a_handshake_has_timed_out(api, monkeypat
     monkeypatch.undo()
 
     await api.post("/v1/nodes/a", {"value": "1"})
+
+
+@pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
+async def test_many_ephemeral_znodes_are_counted_but_not_all_listed(api):
+    """A page of sessions used to read them all in one iteration of the event loop."""
+    large, small = api.single.client(), api.single.client()
+    total, session = EPHEMERALS_LISTED_MAX + 500, large.conn.session
+    for at in range(0, total, 500):
+        creates = [
+            create(f"/e{n}")._replace(mode=CreateMode.EPHEMERAL) for n in range(at, at + 500)
+        ]
+        assert large.call(rq.Multi(tuple(creates))).code == 0
+
+    first, more = small.call(rq.Admin(rq.SESSIONS, {})).body
+    assert ([it["session"] for it in first], more) == ([session], True)
+    reports = [first[0]]
+    for _ in ("open", "ended"):
+        reports += small.call(rq.Admin(rq.WHY_SESSION, {"session": session})).body
+        reports.append(await api.get(f"/v1/sessions/{session}"))
+        large.call(rq.Close())
+        api.single.pass_ms(100)
+
+    assert [it["state"] for it in reports[1:]] == ["open", "open", "ended", "ended"]
+    sizes = {(len(it["ephemerals"]), it["ephemeral_count"]) for it in reports}
+    assert sizes == {(EPHEMERALS_LISTED_MAX, total)}
+    assert (await api.get("/v1/sessions/ended"))["sessions"][0]["ephemerals"] == total

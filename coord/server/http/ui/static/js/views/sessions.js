@@ -180,6 +180,7 @@ function detail(one) {
         : isOpen
           ? "No ephemeral znodes."
           : "It owned no ephemeral znodes.",
+      one.ephemeral_count,
     ),
     isOpen ? watches(one) : null,
   );
@@ -263,19 +264,17 @@ function step(mark, time, what, more) {
   );
 }
 
-function paths(title, found, none) {
+function paths(title, found, none, total = found.length) {
   const shown = found.slice(0, SHOWN_PATHS);
   const body = found.length
     ? h(
         "ul.panel-body",
         {},
         shown.map((path) => h("li", {}, h("a.link", { href: address("tree", path) }, pathElement(path)))),
-        found.length > shown.length
-          ? h("li.muted", {}, `and ${count(found.length - shown.length)} more`)
-          : null,
+        total > shown.length ? h("li.muted", {}, `and ${count(total - shown.length)} more`) : null,
       )
     : empty(none);
-  return panel(title, body, h("span.muted.small", {}, counted(found.length, "znode")));
+  return panel(title, body, h("span.muted.small", {}, counted(total, "znode")));
 }
 
 function watches(one) {
