@@ -6,7 +6,7 @@ These requests need no session. Those that only the leader can serve are forward
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
@@ -63,6 +63,8 @@ CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
+HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
+"""Of the large transactions that one page searches for the znode's changes."""
 HISTORY_BYTES_MAX: Final = 512 * KIB
 """Of values; the change that goes beyond is the answer's last. A page is built in one step."""
 RECONFIGURE: Final = "reconfigure"
@@ -385,7 +387,7 @@ class Admin:
             if today is None:
                 return [], 0
             raise NoAuthError(f"the ACL of {path} does not allow reading its history")
-        found, following = _page(self.reader.past(path, before), limit)
+        found, following = _page(self.reader, path, before, limit)
         if not found and today is None:
             raise NoNodeError(f"{path} does not exist and has no retained history")
         allowed = [row for row in found if access.may_read_former(path, row["acl"], who)]
@@ -454,7 +456,8 @@ class Admin:
         who = self._judged_by(conn)
         after = _integer(arguments, "after", 0)
         ids = [session for session in sorted(self._store.machine.sessions.ids()) if session > after]
-        page, room = [], EPHEMERALS_LISTED_MAX
+        page: list[dict[str, Any]] = []
+        room = EPHEMERALS_LISTED_MAX
         for session in ids[:SESSIONS_LISTED_MAX]:
             room -= self._store.machine.sessions.rows[session].ephemerals
             if page and room < 0:
@@ -463,13 +466,16 @@ class Admin:
         return [page, len(ids) > len(page)]
 
 
-def _page(past: Iterator[dict[str, Any]], limit: int) -> tuple[list[dict[str, Any]], int]:
+def _page(
+    reader: TreeReader, path: str, before: int | None, limit: int
+) -> tuple[list[dict[str, Any]], int]:
     """(rows, the revision before which to go on; 0: there are no more). All changes that one
     revision made to the path are on one page."""
     rows: list[dict[str, Any]] = []
-    size = 0
-    for row in past:
-        is_full = len(rows) >= limit or size > HISTORY_BYTES_MAX
+    size, journal = 0, reader.journal()
+    for row in reader.past(path, before, journal):
+        is_costly = bool(rows) and journal.spilled_bytes > HISTORY_READ_BYTES_MAX
+        is_full = len(rows) >= limit or size > HISTORY_BYTES_MAX or is_costly
         if is_full and row["revision"] != rows[-1]["revision"]:
             return rows, rows[-1]["revision"]
         rows.append(row)

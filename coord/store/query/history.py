@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from coord.model import requests
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, CompactedError
 from coord.model.events import Change, ChangeKind
+from coord.model.limits import JOURNAL_BLOCK_ENTRIES
 from coord.store.engine.kv import ReadTxn
 from coord.store.tables.journal_rows import (
     CHANGE,
@@ -18,6 +19,7 @@ from coord.store.tables.journal_rows import (
     block_key,
     block_of,
     changes_of,
+    changes_to,
     rows_of,
     spill_key,
     unpack_changes,
@@ -55,12 +57,14 @@ class Touched(NamedTuple):
 class JournalReader:
     """The journal as one read transaction sees it. ``floor``: rows above this are kept."""
 
-    __slots__ = ("_block", "_rows", "_tables", "_txn", "floor")
+    __slots__ = ("_block", "_rows", "_tables", "_txn", "floor", "spilled_bytes")
 
     def __init__(self, txn: ReadTxn, tables: Tables, floor: int) -> None:
         self._txn = txn
         self._tables = tables
         self.floor = floor
+        self.spilled_bytes = 0
+        """Read so far from the records of entries with many changes."""
         self._block = -1
         self._rows: dict[int, Row] = {}
         """Of that block, by revision: the next one asked for is often near."""
@@ -98,8 +102,14 @@ class JournalReader:
         so that the iterator survives later commits."""
         if not row.spilled:
             return iter(self.changes(row))
-        records = (self._spilled(spill_key(row.revision, n)) for n in range(row.spilled))
+        records = self.records(row)
         return chain.from_iterable(map(_in_pieces, list(records) if lasting else records))
+
+    def records(self, row: Row) -> Iterator[bytes]:
+        """The row's changes in their stored form, one record at a time."""
+        if not row.spilled:
+            return iter((row.tail,))
+        return (self._spilled(spill_key(row.revision, n)) for n in range(row.spilled))
 
     def data_of(self, record: bytes | None) -> bytes | None:
         """The data of a node as a row holds it, or None."""
@@ -118,6 +128,7 @@ class JournalReader:
         record = self._txn.get(key, None, self._tables.journal)
         if record is None:
             raise missing("journal", key, "part of a row")
+        self.spilled_bytes += len(record)
         return unseal("journal", key, record)
 
 
@@ -200,9 +211,26 @@ def touched_after(journal: JournalReader, revision: int, limit: int) -> Iterator
     for row in journal.rows_after(revision):
         if given >= limit:
             return
-        for change in journal.changes(row):
+        for change in journal.each_change(row, lasting=False):
             given += 1
-            yield Touched(row.revision, change.path, _stat_of(change.old), change.new is not None)
+            yield _touched(row.revision, change)
+
+
+def touched_page(journal: JournalReader, revision: int) -> tuple[int, Iterator[Touched]]:
+    """(last revision, changes) of the next few rows; ``revision`` if there is none. The rows are
+    read at once, so the iterator survives later commits. Raises CompactedError."""
+    _require_kept(journal, revision)
+    rows = []
+    for row in islice(journal.rows_after(revision), JOURNAL_BLOCK_ENTRIES):
+        rows.append((row.revision, journal.each_change(row)))
+        revision = row.revision
+        if row.spilled:
+            break
+    return revision, (_touched(at, change) for at, changes in rows for change in changes)
+
+
+def _touched(revision: int, change: ChangeRow) -> Touched:
+    return Touched(revision, change.path, _stat_of(change.old), change.new is not None)
 
 
 def node_before(
@@ -295,7 +323,8 @@ def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> i
 
 
 def _changes_of_path(journal: JournalReader, row: Row, path: str) -> list[ChangeRow]:
-    return [change for change in journal.changes(row) if change.path == path]
+    raw = path.encode()
+    return [change for packed in journal.records(row) for change in changes_to(packed, raw)]
 
 
 def _stat_of(record: bytes | None) -> bytes | None:

@@ -30,6 +30,7 @@ from coord.store.query.history import (
     history_of,
     node_before,
     touched_after,
+    touched_page,
 )
 from coord.store.tables.schema import (
     CRC_BYTES,
@@ -273,7 +274,9 @@ class TreeReader:
 
     # -- the past ---------------------------------------------------------------------------------
 
-    def past(self, path: str, before_revision: int | None = None) -> Iterator[dict[str, Any]]:
+    def past(
+        self, path: str, before_revision: int | None = None, journal: JournalReader | None = None
+    ) -> Iterator[dict[str, Any]]:
         """Changes of a path, newest first; those before a revision if one is given.
 
         Keys: revision, kind, path, wall_ms, session, address, who, stat, data, acl (the node's
@@ -281,7 +284,7 @@ class TreeReader:
         """
         key = self._keys.key(path.encode())
         head = head_of(self._txn, self._tables, key, self._find(path))
-        return history_of(self.journal(), path, head, before_revision)
+        return history_of(journal or self.journal(), path, head, before_revision)
 
     def last_revision(self, path: str) -> int:
         """The newest revision that changed or deleted the znode; 0 if history has none."""
@@ -357,6 +360,11 @@ class TreeReader:
     def touched_after(self, revision: int, limit: int) -> Iterator[Touched]:
         """As ``changes_after``, but briefly: what changed, and what it was before."""
         return touched_after(self.journal(), revision, limit)
+
+    def touched_page(self, revision: int) -> tuple[int, Iterator[Touched]]:
+        """(last revision, changes) of the next few entries, in an iterator that survives later
+        commits."""
+        return touched_page(self.journal(), revision)
 
     def node_before(self, path: str, revision: int) -> tuple[bytes, bytes, tuple[Acl, ...]] | None:
         """(data, packed Stat, ACL) of a node before the entry ``revision`` changed it; None: it did

@@ -39,7 +39,7 @@ from coord.model.commands import STAMP
 from coord.model.errors import CorruptionError
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES
 from coord.store.tables.schema import CRC_BYTES, NO_CRC, U64
-from coord.store.tables.znode_record import STAT_AT, STAT_END, path_of
+from coord.store.tables.znode_record import STAT_AT, STAT_END, path_of, raw_path_of
 
 ROW: Final = struct.Struct(">IQ16sHiQQQBBI")
 ROW_HEAD: Final = struct.Struct(">I8s16sHiQQQBBI")
@@ -193,6 +193,23 @@ def unpack_changes(packed: bytes) -> list[ChangeRow]:
         old = NO_CRC + packed[old_at:new_at] if before else None
         new = NO_CRC + packed[new_at:at] if after else None
         found.append(ChangeRow(kind, previous, old, new))
+    return found
+
+
+def changes_to(packed: bytes, path: bytes) -> list[ChangeRow]:
+    """Those of consecutive changes that are to ``path``. Only changes that contain its bytes are
+    decoded."""
+    found: list[ChangeRow] = []
+    at, hit = 0, packed.find(path)
+    while hit >= 0:
+        _, _, before, after = CHANGE.unpack_from(packed, at)
+        end = at + CHANGE.size + before + after
+        if hit < end:
+            (change,) = unpack_changes(packed[at:end])
+            if raw_path_of(change.new or change.old or b"") == path:
+                found.append(change)
+            hit = packed.find(path, end)
+        at = end
     return found
 
 

@@ -27,7 +27,8 @@ from coord.server.http.common.schemas import (
     one_of,
     or_null,
 )
-from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.answers import answer
+from coord.server.http.context.calls import Call, Endpoint
 from coord.server.http.context.rights import require_operator
 
 LEADERS_TOLD_MAX: Final = 64

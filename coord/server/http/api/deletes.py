@@ -72,7 +72,8 @@ def _is_race(error: TransactionError) -> bool:
 async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
     """The node and all below it, children before parents. Raises CoordError."""
     found: list[str] = []
-    after, more, pace = "", True, Pace()
+    await call.take_turn()
+    after, more, pace = "", True, Pace(call.node)
     while more:
         reader: TreeReader = call.node.reader
         page, more = reader.look(path, after, LISTED_AT_ONCE)

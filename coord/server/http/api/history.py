@@ -29,7 +29,8 @@ from coord.server.http.common.schemas import (
     or_null,
 )
 from coord.server.http.common.waiting import Pace
-from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.answers import answer
+from coord.server.http.context.calls import Call, Endpoint
 
 if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
@@ -66,7 +67,8 @@ async def _rows(
 ) -> tuple[list[dict[str, Any]], int]:
     """(newest first, where to go on; 0: there are no more)."""
     rows: list[dict[str, Any]] = []
-    size, pace = 0, Pace()
+    await call.take_turn()
+    size, pace = 0, Pace(call.node)
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
         who = caller.conn.identities_here

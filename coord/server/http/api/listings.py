@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import islice
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
@@ -34,15 +35,16 @@ from coord.server.http.common.schemas import (
     or_null,
 )
 from coord.server.http.common.waiting import wait_applied
-from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.answers import answer
+from coord.server.http.context.calls import Call, Endpoint
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
 
 CHILDREN_MAX: Final = 1_000
-STATS_AT_ONCE: Final = 200
-PAST_STATS_AT_ONCE: Final = 16
-"""A former ACL is read from history together with a value of up to a megabyte."""
+NAME_WORK: Final = 8
+STEP_S: Final = 0.003
+"""Steps are timed, because a former ACL is read from history with a value of any size."""
 WORD_MAX: Final = 256
 
 
@@ -57,6 +59,7 @@ async def children(call: Call) -> web.StreamResponse:
         if revision:
             return await _children_then(call, caller.conn, path, revision, (after, limit))
         await caller.ask(rq.Exists(path, False, int(level)))
+        await call.take_turn(NAME_WORK * limit)
         reads = call.node.reads
         reflects = reads.reader.revision
         names, stat, more = _listed(call, caller.conn, path, after, limit)
@@ -64,7 +67,7 @@ async def children(call: Call) -> web.StreamResponse:
         def look(name: str) -> bytes | None:
             return _readable_stat(call, caller.conn, join(path, name))
 
-        entries = await _entries(names, look if wants_stats else None)
+        entries = await _entries(names, look if wants_stats else None, call.take_turn)
     return _page(path, reflects, stat, entries, more=more)
 
 
@@ -95,35 +98,43 @@ def _readable_stat(call: Call, conn: Connection, path: str) -> bytes | None:
 
 async def _children_then(
     call: Call, conn: Connection, path: str, revision: int, page: tuple[str, int]
-) -> web.Response:
+) -> web.StreamResponse:
     async with call.services.long_work:
         past = await call.services.pasts.at(revision)
         _, stat = past.read(path, conn.identities_here)
         names, more = await past.children(path, *page)
         who = conn.identities_here
+
+        async def pause() -> None:
+            await call.take_turn()
+            await past.caught_up()
+
         entries = await _entries(
-            names, lambda name: past.readable_stat(join(path, name), who), PAST_STATS_AT_ONCE
+            names, lambda name: past.readable_stat(join(path, name), who), pause
         )
     return _page(path, revision, stat, entries, more=more)
 
 
 async def _entries(
-    names: list[str], look: Callable[[str], bytes | None] | None, at_once: int = STATS_AT_ONCE
+    names: list[str],
+    look: Callable[[str], bytes | None] | None,
+    pause: Callable[[], Awaitable[None]],
 ) -> list[dict[str, Any]]:
     if look is None:
         return [{"name": name} for name in names]
     entries: list[dict[str, Any]] = []
-    for start in range(0, len(names), at_once):
-        if start:
-            await asyncio.sleep(0)
-        batch = names[start : start + at_once]
-        entries += [{"name": name, "stat": stat_or_none(look(name))} for name in batch]
+    began_s = perf_counter()
+    for name in names:
+        if perf_counter() - began_s >= STEP_S:
+            await pause()
+            began_s = perf_counter()
+        entries.append({"name": name, "stat": stat_or_none(look(name))})
     return entries
 
 
 def _page(
     path: str, revision: int, stat: bytes, entries: list[dict[str, Any]], *, more: bool
-) -> web.Response:
+) -> web.StreamResponse:
     return answer({
         "path": path,
         "revision": revision,
@@ -178,12 +189,12 @@ async def watchers(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         await caller.ask(rq.Exists(path, False, int(ReadLevel.STALE)))
         authorization.require_role(path, READ, caller.conn.identities_here)
+    await call.take_turn()
     found = call.node.registry.watchers_of(path)
-    listed = [_watcher(owner, is_recursive) for owner, is_recursive in found.items()]
     return answer({
         "path": path,
-        "watchers": listed[:CHILDREN_MAX],
-        "total": len(listed),
+        "watchers": [_watcher(*it) for it in islice(found.items(), CHILDREN_MAX)],
+        "total": len(found),
         "node": int(call.node.id),
     })  # fmt: skip
 

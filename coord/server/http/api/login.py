@@ -16,7 +16,8 @@ from coord.server.http.common.forms import user_of
 from coord.server.http.common.logins import COOKIE, LOGIN_S, Login
 from coord.server.http.common.params import member
 from coord.server.http.common.schemas import FLAG, MILLISECONDS, TEXT, obj, or_null
-from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.answers import answer
+from coord.server.http.context.calls import Call, Endpoint
 
 _PASSWORD_BYTES_MAX: Final = 1_024
 
@@ -70,7 +71,7 @@ async def sign_out(call: Call) -> web.StreamResponse:
     return response
 
 
-def _told(call: Call, login: Login | None) -> web.Response:
+def _told(call: Call, login: Login | None) -> web.StreamResponse:
     own = () if login is None else login.identities
     proven = call.services.authentication.with_certificate(call.request, own)
     told: dict[str, Any] = {

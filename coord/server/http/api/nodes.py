@@ -37,7 +37,8 @@ from coord.server.http.common.schemas import (
     obj,
 )
 from coord.server.http.common.waiting import wait_applied
-from coord.server.http.context.calls import JSON, Call, Endpoint, answer
+from coord.server.http.context.answers import JSON, answer
+from coord.server.http.context.calls import Call, Endpoint
 
 BYTES: Final = "application/octet-stream"
 RACES_MAX: Final = 16
@@ -62,6 +63,7 @@ async def get(call: Call) -> web.StreamResponse:
         else:
             reply = await caller.ask(rq.Get(path, False, int(level)))
             (data, stat), revision = reply.body, reply.revision
+    await call.take_turn(len(data) >> 8)
     if BYTES in call.request.headers.get("Accept", ""):
         return _bare(data, stat, revision)
     value = value_fields(data, as_base64=as_base64)
@@ -105,7 +107,7 @@ async def _value(call: Call) -> bytes:
     return await call.body()
 
 
-async def _set_or_create(call: Call, path: str, data: bytes) -> web.Response:
+async def _set_or_create(call: Call, path: str, data: bytes) -> web.StreamResponse:
     create = checked(rq.CREATE, path, data)
     for _ in range(RACES_MAX):
         try:
@@ -121,7 +123,7 @@ async def _set_or_create(call: Call, path: str, data: bytes) -> web.Response:
     raise NodeExistsError(f"other clients keep creating and deleting {path}; try again")
 
 
-def _written(path: str, revision: int, stat: bytes, *, created: bool) -> web.Response:
+def _written(path: str, revision: int, stat: bytes, *, created: bool) -> web.StreamResponse:
     fields = {"path": path, "revision": revision, "created": created, "stat": stat_fields(stat)}
     return answer(fields, 201 if created else 200)
 

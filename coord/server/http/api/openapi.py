@@ -11,7 +11,8 @@ from coord.server.http.common.errors import CONTENT_TYPE
 from coord.server.http.common.logins import COOKIE, CSRF
 from coord.server.http.common.params import SEQUENCE, SESSION
 from coord.server.http.common.schemas import COMPONENTS, REVISION, TEXT, Schema, number
-from coord.server.http.context.calls import JSON, Endpoint
+from coord.server.http.context.answers import JSON
+from coord.server.http.context.calls import Endpoint
 
 OPENAPI: Final = "3.1.0"
 BYTES: Final = "application/octet-stream"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -13,6 +13,7 @@ from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.instances import WEIGHT_MAX, decode_instance
+from coord.model.limits import MIB
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import (
@@ -47,10 +48,15 @@ from coord.server.http.common.schemas import (
     one_of,
     or_null,
 )
-from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.answers import answer
+from coord.server.http.context.calls import Call, Endpoint
 
 WAITERS_TOLD_MAX: Final = 100
 NAMES_MAX: Final = 10_000
+RECIPE_BYTES_MAX: Final = 16 * MIB
+"""Of one recipe's members or waiters. The rest are only counted."""
+PAGE_BYTES: Final = 4 * MIB
+ENTRY_BYTES: Final = 400
 """Of one line that are looked at; who stands further back is not counted."""
 WAIT_MS_MAX: Final = 60_000
 _MARK_BYTES: Final = frozenset(map(len, MARKS.values()))
@@ -67,7 +73,10 @@ async def _listed(call: Call, kind: str) -> web.StreamResponse:
         look = _Look(call, caller.conn.identities_here)
 
         def pick(path: str, stat: bytes) -> dict[str, Any] | None:
-            return look.told(path, kind) if look.is_home(path, stat, kind) else None
+            told = look.told(path, kind) if look.is_home(path, stat, kind) else None
+            if look.size >= PAGE_BYTES:
+                walk.end_page()
+            return told
 
         found = await walk.find(call, caller, pick)
     return answer({
@@ -84,6 +93,8 @@ class _Look:
     def __init__(self, call: Call, who: tuple[tuple[str, str], ...]) -> None:
         self._node = call.node
         self._who = who
+        self.size = 0
+        """About the bytes that the znodes read so far take in a response."""
 
     def is_home(self, path: str, stat: bytes, kind: str) -> bool:
         """Whether a recipe of this kind lives there."""
@@ -97,6 +108,7 @@ class _Look:
         found = reader.get(path)
         if found is None or not authorization.may_read(reader, path, self._who):
             return None
+        self.size += ENTRY_BYTES + len(found[0])
         return found[0], Stat.unpack(found[1])
 
     def told(self, path: str, kind: str) -> dict[str, Any]:
@@ -109,7 +121,7 @@ class _Look:
             return self._group(path, names, Stat.unpack(stat).num_children)
         line = queue_of(names)
         holder = self._holder(path)
-        told = [it for name in line[: WAITERS_TOLD_MAX + 1] if (it := self._one(path, name))]
+        told = [_entry(*it) for it in self._entries(path, line[: WAITERS_TOLD_MAX + 1])]
         waiters = [it for it in told if holder is None or it["session"] != holder["session"]]
         return {
             "path": path,
@@ -126,13 +138,13 @@ class _Look:
             and (found := self._read(join(path, name)))
             and is_drain_marker(name, found[1])
         }
+        listed = [name for name in names if name not in drained][:FOUND_MAX]
         members = [
             {
-                **_entry(name, *found),
-                "instance": _instance(path, name, found[0], DRAIN_PREFIX + name in drained),
+                **_entry(name, data, stat),
+                "instance": _instance(path, name, data, DRAIN_PREFIX + name in drained),
             }
-            for name in [name for name in names if name not in drained][:FOUND_MAX]
-            if (found := self._read(join(path, name)))
+            for name, data, stat in self._entries(path, listed)
         ]
         return {
             "path": path,
@@ -141,9 +153,14 @@ class _Look:
             "drained": list(drained.values()),
         }
 
-    def _one(self, path: str, name: str) -> dict[str, Any] | None:
-        found = self._read(join(path, name))
-        return None if found is None else _entry(name, *found)
+    def _entries(self, path: str, names: list[str]) -> Iterator[tuple[str, bytes, Stat]]:
+        """The readable children among ``names``, until they have RECIPE_BYTES_MAX."""
+        end = self.size + RECIPE_BYTES_MAX
+        for name in names:
+            if self.size >= end:
+                return
+            if found := self._read(join(path, name)):
+                yield name, *found
 
     def _holder(self, path: str) -> dict[str, Any] | None:
         found = self._read(join(path, HOLDER))
@@ -189,6 +206,7 @@ async def _one(call: Call, kind: str) -> web.StreamResponse:
         reply = await caller.ask(rq.Get(path, False, int(ReadLevel.LINEARIZABLE)))
         if reply.body[0] != MARKS[kind]:
             raise NoNodeError(f"no {kind} exists at {path}")
+        await call.take_turn()
         told = _Look(call, caller.conn.identities_here).told(path, kind)
     return answer({"revision": call.node.reader.revision, **told})
 

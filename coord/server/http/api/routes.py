@@ -23,7 +23,8 @@ from coord.server.http.api import (
 from coord.server.http.api.openapi import document
 from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.params import SESSION, Asked, address_of, session_of
-from coord.server.http.context.calls import JSON, Call, Endpoint
+from coord.server.http.context.answers import JSON, LongAnswer
+from coord.server.http.context.calls import Call, Endpoint
 
 if TYPE_CHECKING:
     from coord.server.http.common.guards import Handler
@@ -73,12 +74,15 @@ def _handler(services: Services, endpoint: Endpoint) -> Handler:
             asked = Asked(address_of(request), identities, session_of(request))
             if endpoint.in_session and asked.session is None:
                 raise BadArgumentsError(f"this request requires the {SESSION} header")
-            return await endpoint.handler(Call(services, endpoint, request, asked))
+            response = await endpoint.handler(Call(services, endpoint, request, asked))
         except CoordError as error:
             return refusal(error)
         except UnicodeEncodeError:
             return refusal(
                 BadArgumentsError("invalid Unicode: the request contains a lone surrogate")
             )
+        if isinstance(response, LongAnswer):
+            await response.deliver(request, services.node.gateway.slices)
+        return response
 
     return handle

@@ -35,7 +35,8 @@ from coord.server.http.common.schemas import (
 )
 from coord.server.http.common.waiting import Pace
 from coord.server.http.context import rights
-from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.answers import answer
+from coord.server.http.context.calls import Call, Endpoint
 
 if TYPE_CHECKING:
     from coord.node.access import SessionRow
@@ -81,7 +82,7 @@ async def ended(call: Call) -> web.StreamResponse:
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
     after = call.query.number("after", 0, 0, SESSION_ID_MAX)
     ids = call.node.sessions_ended(RESULTS_AFTER_END_MS, limit + 1, after)
-    sessions, read, pace = [], 0, Pace()
+    sessions, read, pace = [], 0, Pace(call.node)
     for session in ids[:limit]:
         if (found := call.node.ended_session(session)) is not None:
             sessions.append(_ended_briefly(found))
@@ -111,6 +112,7 @@ def _ended_briefly(found: dict[str, Any]) -> dict[str, Any]:
 async def explained(call: Call) -> web.StreamResponse:
     """An open session with what it owns and watches, or why it ended and what went with it."""
     session = _session_of(call)
+    await call.take_turn()
     row = call.node.sessions.get(session)
     if row is not None:
         return answer({"state": "open", **_open_in_full(call, row)})

@@ -33,8 +33,10 @@ from coord.server.http.common.schemas import (
     obj,
     one_of,
 )
-from coord.server.http.context.calls import Call, Endpoint, answer
+from coord.server.http.context.answers import answer
+from coord.server.http.context.calls import Call, Endpoint
 
+RESULT_WORK: Final = 5
 _OPERATION: Final = obj(
     {"op": one_of(*OPERATIONS), "path": PATH},
     {
@@ -56,6 +58,7 @@ async def commit(call: Call) -> web.StreamResponse:
     """Do all of it or nothing."""
     multi = transaction_of(member(await call.json(), "operations", list))
     reply, body = await perform(call, multi)
+    await call.take_turn(RESULT_WORK * len(body))
     results: list[dict[str, Any]] = [
         result_fields(operation, result[1:])
         for operation, result in zip(multi.operations, body, strict=True)

@@ -44,6 +44,10 @@ class Walk:
             if not _is_within(self._after, self.under):
                 raise BadArgumentsError("after must be the 'next' value of the previous response")
 
+    def end_page(self) -> None:
+        """Let what ``pick`` returns now be the last of this page."""
+        self._limit = 0
+
     @property
     def next(self) -> str | None:
         """What the next request says as ``after``; None at the end."""
@@ -53,7 +57,7 @@ class Walk:
         """What ``pick`` tells, in the order of paths. Raises CoordError."""
         found: list[dict[str, Any]] = []
         await caller.ask(rq.Exists(self.under, False, int(ReadLevel.STALE)))
-        pace = Pace()
+        pace = Pace(call.node)
         # Above its grants, a user searches the granted subtrees one after the other.
         roots = authorization.grants_below(self.under, caller.conn.identities_here) or [self.under]
         begun = next((at for at, root in enumerate(roots) if _is_within(self._after, root)), 0)
@@ -72,7 +76,7 @@ class Walk:
                 told = pick(path, stat)
                 if told is not None:
                     found.append(told)
-                    if len(found) == self._limit:
+                    if len(found) >= self._limit:
                         self.more = self.more or path != page[-1][0]
                         break
                     await pace.pause()

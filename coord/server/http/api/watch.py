@@ -7,8 +7,9 @@ server by sending it as Last-Event-ID.
 from __future__ import annotations
 
 import asyncio
-import json
+from collections.abc import Iterator
 from functools import lru_cache
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from aiohttp import web
@@ -27,8 +28,9 @@ from coord.server.http.backend.local_client import SHARED_BYTES_MAX, SHARED_MAX
 from coord.server.http.backend.watch_feed import Feed, wait_turn
 from coord.server.http.common.errors import word_of
 from coord.server.http.common.forms import KINDS, stat_or_none, value_fields
+from coord.server.http.common.json_chunks import CHUNK_WEIGHT, chunks_of, dumps, room_after
 from coord.server.http.common.schemas import FLAG, TEXT
-from coord.server.http.common.waiting import send, wait_applied
+from coord.server.http.common.waiting import in_turns, send, wait_applied
 from coord.server.http.context.calls import Call, Endpoint
 from coord.watch.registry import StreamMode
 
@@ -130,11 +132,17 @@ async def _tell(
                 told = {"code": word_of(type(error)), "detail": str(error)}
                 await send(call.request, response, _message("end", told))
                 return response
-            messages = []
+            messages, slices = [] if pushes else [b":\n\n"], call.node.gateway.slices
             for push in pushes:
-                await wait_turn(call.node.gateway.slices, push)
-                messages.append(await teller.message(caller, feed, push))
-            await send(call.request, response, b"".join(messages) or b":\n\n")
+                await wait_turn(slices, push)
+                message = await teller.message(caller, feed, push)
+                if isinstance(message, bytes):
+                    messages.append(message)
+                    continue
+                async for chunk in in_turns(slices, message):
+                    await send(call.request, response, b"".join((*messages, chunk)))
+                    messages.clear()
+            await send(call.request, response, b"".join(messages))
             await asyncio.sleep(PACE_S)
     except ConnectionResetError:
         pass  # The client has gone, or was dropped.
@@ -148,8 +156,8 @@ class _Teller:
         self._wanted = wanted
         self._history = history
 
-    async def message(self, caller: Caller, feed: Feed, push: Push) -> bytes:
-        """One message. Raises CoordError if the stream cannot go on."""
+    async def message(self, caller: Caller, feed: Feed, push: Push) -> bytes | Iterator[bytes]:
+        """One message, in chunks if it is long. Raises CoordError if the stream cannot go on."""
         if not isinstance(push, StreamPush):
             error = push.error()
             if not isinstance(error, CompactedError):
@@ -162,21 +170,25 @@ class _Teller:
             return _message("bookmark", {"revision": push.revision}, at)
         if len(push.changes) == 1 and len(push.changes[0].data or b"") <= SHARED_BYTES_MAX:
             return _shared_message(push.revision, push.changes, at)
-        return _changes_message(push.revision, push.changes, at)
+        told = _changes(push.revision, push.changes)
+        if room_after(told, CHUNK_WEIGHT) >= 0:
+            return _message("change", told, at)
+        return chain([_head("change", at)], chunks_of(told), [b"\n\n"])
 
 
-def _changes_message(revision: int, changes: tuple[Change, ...], at: Resume | None) -> bytes:
-    told = {"revision": revision, "changes": [_change(change) for change in changes]}
-    return _message("change", told, at)
+def _changes(revision: int, changes: tuple[Change, ...]) -> dict[str, Any]:
+    return {"revision": revision, "changes": [_change(change) for change in changes]}
 
 
-_shared_message: Final = lru_cache(SHARED_MAX)(_changes_message)
-"""What many watches hear is made once."""
+@lru_cache(SHARED_MAX)
+def _shared_message(revision: int, changes: tuple[Change, ...], at: Resume | None) -> bytes:
+    """What many watches hear is made once."""
+    return _message("change", _changes(revision, changes), at)
 
 
 def _change(change: Change) -> dict[str, Any]:
     """A value is there only if the stream was asked for values."""
-    told = {
+    told: dict[str, Any] = {
         "kind": KINDS[change.kind],
         "path": change.path,
         "stat": stat_or_none(change.stat),
@@ -189,8 +201,12 @@ def _change(change: Change) -> dict[str, Any]:
 
 def _message(event: str, data: dict[str, Any], at: Resume | None = None) -> bytes:
     """``at``: history and revision up to which everything has been told."""
-    head = f"id: {at[0]:x}.{at[1]}\n" if at is not None else ""
-    return f"{head}event: {event}\ndata: {json.dumps(data)}\n\n".encode()
+    return _head(event, at) + f"{dumps(data)}\n\n".encode()
+
+
+def _head(event: str, at: Resume | None) -> bytes:
+    line = f"id: {at[0]:x}.{at[1]}\n" if at is not None else ""
+    return f"{line}event: {event}\ndata: ".encode()
 
 
 ENDPOINTS: Final = (

@@ -15,6 +15,8 @@ from coord.model.znode import Stat
 from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from coord.node.access import NodeAccess
     from coord.store.query.history import Touched
 
@@ -27,6 +29,8 @@ PATHS_MAX: Final = 200_000
 kept may come to: a node takes some 300 bytes."""
 SCANNED_AT_ONCE: Final = 500
 """Changes of history looked at before others have a turn: about 3 ms."""
+PAGE_CHANGES: Final = 20
+"""What reading a page of history counts, even if it has no changes."""
 NAMES_AT_ONCE: Final = 1_000
 
 
@@ -54,6 +58,8 @@ class Past:
         self.used_s = monotonic()
         self._node = node
         self._seen = revision
+        self._rest: Iterator[Touched] = iter(())
+        """The changes up to ``_seen`` that are not noted yet."""
         self._then: dict[str, Then] = {}
         self._gone: dict[str, set[str]] = {}
         """Parent → names of children that existed then and do not exist now."""
@@ -71,29 +77,36 @@ class Past:
     async def caught_up(self) -> None:
         """Know of every change that the node has applied. Raises CompactedError, LimitError."""
         async with self._scanning:
-            pace = Pace()
+            pace = Pace(self._node)
             while self._scan():
                 self.used_s = monotonic()
                 await pace.pause()
 
     def _scan(self) -> bool:
         """One slice; whether there is more."""
-        scanned = 0
-        for touched in self._node.reader.touched_after(self._seen, SCANNED_AT_ONCE):
-            scanned += 1
-            self._seen = touched.revision
-            if touched.path not in self._then:
-                if len(self._then) >= PATHS_MAX:
-                    raise LimitError(
-                        f"more than {PATHS_MAX} znodes have changed since revision {self.revision}"
-                    )
-                created = self._created[touched.path]
-                self._then[touched.path] = Then(touched.revision, touched.old, created)
-            self._note(touched)
-        return scanned >= SCANNED_AT_ONCE
+        room = SCANNED_AT_ONCE
+        while len(self._then) <= PATHS_MAX:
+            if room <= 0:
+                return True
+            room -= 1
+            touched = next(self._rest, None)
+            if touched is not None:
+                self._note(touched)
+                continue
+            seen = self._seen
+            self._seen, self._rest = self._node.reader.touched_page(seen)
+            if self._seen == seen:
+                return False
+            room -= PAGE_CHANGES
+        raise LimitError(
+            f"more than {PATHS_MAX} znodes have changed since revision {self.revision}"
+        )
 
     def _note(self, touched: Touched) -> None:
-        """What it does to the list of children that it stands in."""
+        """Keep the znode's former state, and the change to its parent's children."""
+        if touched.path not in self._then:
+            created = self._created[touched.path]
+            self._then[touched.path] = Then(touched.revision, touched.old, created)
         parent, name = parent_of(touched.path), name_of(touched.path)
         existed = self._then[touched.path].stat is not None
         below = (self._gone if existed else self._made).setdefault(parent, set())
@@ -154,7 +167,7 @@ class Past:
         names: list[str] = []
         while True:
             await self.caught_up()
-            pace = Pace()
+            pace = Pace(self._node)
             listed = self._node.reader.children(path, after, NAMES_AT_ONCE)
             today, more = (listed[0], listed[2]) if listed else ([], False)
             last = today[-1] if more else None

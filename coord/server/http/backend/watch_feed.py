@@ -11,6 +11,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import MIB
 from coord.protocol.native.client import StreamPush
+from coord.server.http.common.waiting import take_turn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -89,18 +90,7 @@ async def wait_turn(slices: TimeSlices, push: Push) -> None:
     """Wait until the event loop's budget has room to render a push."""
     changes = push.changes if isinstance(push, StreamPush) else ()
     work = sum(CHANGE_WORK + (len(change.data or b"") >> 7) for change in changes)
-    if slices.left > 0:
-        slices.charge(work)
-        return
-    granted = asyncio.Event()
-
-    def grant() -> bool:
-        slices.charge(work)
-        granted.set()
-        return True
-
-    slices.add(grant, lambda: {"request": "HTTP watch"})
-    await granted.wait()
+    await take_turn(slices, work)
 
 
 def _bytes_of(push: Push) -> int:

@@ -12,6 +12,7 @@ from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, InvalidAclError
 from coord.model.events import ChangeKind
 from coord.model.znode import CreateMode, Stat
+from coord.server.http.common.json_chunks import Base64
 from coord.server.http.common.params import member
 
 _PERMISSIONS: Final = {
@@ -25,14 +26,14 @@ MODES: Final = {mode.name.lower().replace("_", "-"): mode for mode in CreateMode
 KINDS: Final = {int(kind): kind.name.lower() for kind in ChangeKind}
 
 
-def value_fields(data: bytes, *, as_base64: bool = False) -> dict[str, str]:
+def value_fields(data: bytes, *, as_base64: bool = False) -> dict[str, str | Base64]:
     """Text where the bytes are text, else base64."""
     if not as_base64:
         try:
             return {"value": data.decode(), "encoding": "utf-8"}
         except UnicodeDecodeError:
             pass
-    return {"value": base64.b64encode(data).decode(), "encoding": "base64"}
+    return {"value": Base64(data), "encoding": "base64"}
 
 
 def value_of(body: Mapping[str, Any], name: str = "value") -> bytes:

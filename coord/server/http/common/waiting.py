@@ -10,8 +10,11 @@ from aiohttp import web
 
 from coord.model.errors import NotReadyError
 from coord.model.limits import KIB
+from coord.node.time_slices import TURN_WORK, TimeSlices
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
     from coord.node.access import NodeAccess
 
 APPLIED_S: Final = 5.0
@@ -19,6 +22,7 @@ LOOK_S: Final = 0.01
 STALLED_S: Final = 30.0
 """A client that takes nothing for so long is dropped."""
 CHUNK_BYTES: Final = 256 * KIB
+SHORT_WORK: Final = TURN_WORK // 4
 PAUSE_S_MIN: Final = 0.005
 REST: Final = 6.0
 """Long work rests this many times as long as it worked: it takes a seventh of the loop's time."""
@@ -51,13 +55,41 @@ async def send(request: web.Request, response: web.StreamResponse, data: bytes) 
             raise ConnectionResetError("write timed out: the client is not reading") from None
 
 
+async def take_turn(slices: TimeSlices, work: int) -> None:
+    """Wait until the event loop's budget has room for ``work``, which the caller does next.
+    Long steps always wait, so that one iteration of the loop runs only one of them."""
+    is_short = work <= SHORT_WORK
+    if is_short and slices.left > 0:
+        slices.charge(work)
+        return
+    granted = asyncio.Event()
+
+    def grant() -> bool:
+        slices.charge(work)
+        granted.set()
+        return True
+
+    (slices.defer if is_short else slices.add)(grant, lambda: {"request": "HTTP"})
+    await granted.wait()
+
+
+async def in_turns(slices: TimeSlices, chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+    """Make and handle each chunk in a turn of its own."""
+    await take_turn(slices, TURN_WORK)
+    for chunk in chunks:
+        yield chunk
+        await take_turn(slices, TURN_WORK)
+
+
 class Pace:
     """Of work in slices, each of a few milliseconds at most, beside all that the loop serves."""
 
-    def __init__(self) -> None:
+    def __init__(self, node: NodeAccess) -> None:
+        self._slices = node.gateway.slices
         self._began_s = perf_counter()  # The loop's own clock may stand still within a turn.
 
     async def pause(self) -> None:
         """After a slice: let everybody else go first."""
         await asyncio.sleep(max(PAUSE_S_MIN, REST * (perf_counter() - self._began_s)))
+        await take_turn(self._slices, TURN_WORK)
         self._began_s = perf_counter()

@@ -12,7 +12,10 @@ from aiohttp import web
 
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import KIB, MIB
+from coord.node.time_slices import TURN_WORK
 from coord.server.http.common.params import Asked, Parameters, path_of
+from coord.server.http.common.waiting import take_turn
+from coord.server.http.context.answers import JSON
 
 if TYPE_CHECKING:
     from coord.node.access import NodeAccess
@@ -24,7 +27,6 @@ BODY_BYTES_MAX: Final = 2 * MIB
 LARGE_BODY_BYTES: Final = 64 * KIB
 BODY_S: Final = 30.0
 """How long a body may take to arrive."""
-JSON: Final = "application/json"
 
 Schema = dict[str, Any]
 Handler = Callable[["Call"], Awaitable[web.StreamResponse]]
@@ -93,32 +95,36 @@ class Call:
         async with self.services.large_bodies:
             return await self._read()
 
+    async def take_turn(self, work: int = TURN_WORK) -> None:
+        """Wait for the event loop's budget before a step whose cost depends on user data."""
+        await take_turn(self.node.gateway.slices, work)
+
     async def _read(self) -> bytes:
+        chunks, size = [], 0
         try:
             async with asyncio.timeout(BODY_S):
-                return await self.request.read()
+                # ``request.read`` would let all large bodies arrive in one iteration of the loop.
+                async for chunk in self.request.content.iter_any():
+                    chunks.append(chunk)
+                    size += len(chunk)
+                    if size > BODY_BYTES_MAX:
+                        raise web.HTTPRequestEntityTooLarge(BODY_BYTES_MAX, size)
+                    if size > LARGE_BODY_BYTES:
+                        await self.take_turn()
         except TimeoutError:
             raise BadArgumentsError(f"the body did not arrive within {BODY_S:.0f} s") from None
         except web.RequestPayloadError:
             raise BadArgumentsError("the request body does not match its headers") from None
+        await self.take_turn(size >> 3)  # The handler decodes it next.
+        return b"".join(chunks)
 
     async def json(self) -> dict[str, Any]:
         """The body as a JSON object. Raises BadArgumentsError."""
         raw = await self.body()
         try:
-            if len(raw) > LARGE_BODY_BYTES:
-                found = await asyncio.to_thread(json.loads, raw)
-            else:
-                found = json.loads(raw)
+            found = json.loads(raw)
         except (ValueError, RecursionError) as error:
             raise BadArgumentsError(f"the body is not JSON: {error}") from None
         if not isinstance(found, dict):
             raise BadArgumentsError("the body must be a JSON object")
         return found
-
-
-def answer(value: Mapping[str, Any], status: int = 200) -> web.Response:
-    """JSON."""
-    return web.Response(
-        status=status, text=json.dumps(value) + "\n", content_type=JSON, charset="utf-8"
-    )

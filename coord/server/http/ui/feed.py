@@ -290,13 +290,13 @@ def gather_steps(
         try:
             for change in reader.touched_after(since, LOOK_A_STEP):
                 count += 1
+                if count > LOOK_MAX:
+                    return None
                 since = change.revision
                 _touch(touched, change.path)
                 if change.old is None or not change.exists:
                     _touch(touched, parent_of(change.path))
         except CompactedError:
-            return None
-        if count > LOOK_MAX:
             return None
         if since == before:
             break

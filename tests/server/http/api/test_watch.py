@@ -242,7 +242,7 @@ async def test_pushes_are_rendered_within_the_budget():
     slices = TimeSlices(hands, hands)
     push = StreamPush(1, 5, 0, True, (Change(1, "/a", 5, None, None, None, None),) * 1_000)
     tasks = [asyncio.create_task(watch_feed.wait_turn(slices, push)) for _ in range(3)]
-    for count in (1, 2, 3):
+    for count in (0, 1, 2, 3):
         await asyncio.sleep(0)
         assert sum(task.done() for task in tasks) == count
         if hands.soon:

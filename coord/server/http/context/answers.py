@@ -1,0 +1,45 @@
+"""JSON responses. A long one is encoded and sent in turns with the server's other work."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from aiohttp import web
+
+from coord.model.limits import KIB
+from coord.server.http.common.json_chunks import chunks_of, dumps, room_after
+from coord.server.http.common.waiting import in_turns, send, take_turn
+
+if TYPE_CHECKING:
+    from coord.node.time_slices import TimeSlices
+
+JSON: Final = "application/json"
+SHORT_WEIGHT: Final = 16 * KIB
+
+
+class LongAnswer(web.StreamResponse):
+    """A response that is not encoded yet. The router calls ``deliver``."""
+
+    def __init__(self, value: dict[str, Any], status: int) -> None:
+        super().__init__(status=status, headers={"Content-Type": f"{JSON}; charset=utf-8"})
+        self._chunks = chunks_of(value)
+
+    async def deliver(self, request: web.Request, slices: TimeSlices) -> None:
+        """Encode and send it, unless the client goes away."""
+        chunks = [chunk async for chunk in in_turns(slices, self._chunks)]
+        chunks[-1] += b"\n"
+        self.content_length = sum(map(len, chunks))
+        with suppress(ConnectionError):
+            await self.prepare(request)
+            for number, chunk in enumerate(chunks):
+                if number:  # A client that reads fast never makes ``send`` wait.
+                    await take_turn(slices, len(chunk) >> 8)
+                await send(request, self, chunk)
+
+
+def answer(value: dict[str, Any], status: int = 200) -> web.StreamResponse:
+    """The response with this JSON body."""
+    if room_after(value, SHORT_WEIGHT) < 0:
+        return LongAnswer(value, status)
+    return web.Response(status=status, text=dumps(value) + "\n", content_type=JSON, charset="utf-8")

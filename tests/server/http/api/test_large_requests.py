@@ -1,0 +1,153 @@
+"""Large requests and responses take turns with the server's other work, and stay correct."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import os
+
+from coord.model import requests as rq
+from coord.model.recipes import MARKS
+from coord.server.http.api import listings, recipes
+from coord.server.http.backend import as_of
+from coord.server.http.context.calls import BODY_BYTES_MAX, Call
+from tests.node.single import create, put
+
+
+def _multi(peer, operations):
+    reply = peer.call(rq.Multi(tuple(operations)))
+    peer.send(rq.Ping(), acked=peer.seq)
+    assert reply.code == 0
+    return reply.revision
+
+
+def _directory(api, count):
+    peer, paths = api.single.client(), [f"/d/{number:04}" for number in range(count)]
+    peer.call(create("/d"))
+    return peer, paths, _multi(peer, map(create, paths))
+
+
+async def test_a_long_response_has_its_length_and_the_usual_headers(api):
+    """It is written in chunks."""
+    data = os.urandom(1_000_000)
+    api.single.client().call(create("/a", data))
+
+    found = await api.ask("GET", "/v1/nodes/a")
+
+    assert base64.b64decode(found.json["value"]) == data
+    assert int(found.headers["Content-Length"]) == len(json.dumps(found.json)) + 1
+    assert found.headers["Content-Type"] == "application/json; charset=utf-8"
+    assert found.headers["Cache-Control"] == "no-store"
+
+
+async def test_large_bodies_are_decoded_in_separate_turns(api, monkeypatch):
+    """Sixteen of them took one iteration of the event loop."""
+    api.single.client().call(create("/a"))
+    turns, decoded, loads = [], [], json.loads
+    api.single.node.slices.before_turn = lambda: turns.append(None)
+
+    def counted(raw):
+        if len(raw) > 100_000:
+            decoded.append(len(turns))
+        return loads(raw)
+
+    monkeypatch.setattr(api.single, "run", lambda: _one_iteration(api))
+    monkeypatch.setattr(json, "loads", counted)
+    body = {"value": "x" * 200_000}
+    answers = await asyncio.gather(*(api.ask("PUT", "/v1/nodes/a", body) for _ in range(8)))
+
+    assert [it.status for it in answers] == [200] * 8
+    assert len(set(decoded)) == 8
+
+
+def _one_iteration(api):
+    hands = api.single.hands
+    for _ in range(len(hands.soon)):
+        hands.soon.popleft()()
+    while hands.writes:
+        write, done = hands.writes.popleft()
+        api.single.store.log.write([write])
+        done(None)
+
+
+async def test_a_body_without_a_length_is_refused_above_the_limit(api):
+    """Chunked transfer encoding."""
+
+    async def body():
+        for _ in range(BODY_BYTES_MAX // 100_000 + 1):
+            yield bytes(100_000)
+
+    assert (await api.refused("PUT", "/v1/nodes/a", data=body())).status == 413
+
+
+async def test_pages_of_services_are_bounded_by_their_members(api, monkeypatch):
+    """Every service is on one page, and a single one lists members only up to a size."""
+    monkeypatch.setattr(recipes, "PAGE_BYTES", 15_000)
+    monkeypatch.setattr(recipes, "RECIPE_BYTES_MAX", 10_000)
+    peer, services = api.single.client(), [f"/s{number}" for number in range(5)]
+    for path in services:
+        members = [create(f"{path}/{number}", bytes(3_000)) for number in range(6)]
+        _multi(peer, [create(path, MARKS["group"]), *members])
+
+    pages, after = [], ""
+    while after is not None:
+        page = await api.get(f"/v1/services?after={after}")
+        pages.append([(it["path"], len(it["members"]), it["count"]) for it in page["services"]])
+        after = page["next"]
+
+    assert [len(page) for page in pages] == [2, 2, 1]
+    assert [it for page in pages for it in page] == [(path, 3, 6) for path in services]
+
+
+async def test_the_past_is_scanned_in_steps_within_one_transaction(api):
+    """Its changes were all decoded at once."""
+    peer, paths, revision = _directory(api, 900)
+    _multi(peer, (rq.Delete(path, -1) for path in paths))
+    past = as_of.Past(api.door.services.node, revision)
+
+    assert past._scan()
+    assert 0 < past.size <= as_of.SCANNED_AT_ONCE
+    peer.call(create("/d/new"))
+    assert (await past.children("/d", "", 1_000)).names == [path[3:] for path in paths]
+
+
+async def test_a_past_listing_ignores_changes_between_its_steps(api, monkeypatch):
+    """A child that changed meanwhile was shown with its new stat."""
+    peer, paths, revision = _directory(api, 3)
+    take_turn = Call.take_turn
+
+    async def changing(call, *work):
+        peer.call(put(paths[-1], b"new"))
+        await take_turn(call, *work)
+
+    monkeypatch.setattr(listings, "STEP_S", 0)
+    monkeypatch.setattr(Call, "take_turn", changing)
+    page = await api.get(f"/v1/children/d?revision={revision}")
+
+    assert [it["stat"]["version"] for it in page["children"]] == [0, 0, 0]
+    assert (await api.get(f"/v1/nodes{paths[-1]}"))["stat"]["version"] > 0
+
+
+async def test_a_page_of_history_searches_few_large_transactions(api):
+    """A thousand of them blocked the event loop for seconds. Later pages have the rest."""
+    peer, paths, first = _directory(api, 1_000)
+    revisions = [_multi(peer, (put(path, bytes(100)) for path in paths)) for _ in range(12)]
+
+    rows, _, following = peer.call(rq.Admin(rq.HISTORY, {"path": paths[500]})).body
+    whole = await api.get(f"/v1/history{paths[500]}")
+
+    assert 1 < len(rows) < 8
+    assert following == rows[-1]["revision"]
+    assert [it["revision"] for it in whole["changes"]] == [*reversed(revisions), first]
+
+
+async def test_history_of_a_path_that_occurs_in_other_changes(api):
+    """As a prefix of another path, or within a value."""
+    peer = api.single.client()
+    others = [create(f"/a{number}", b"/a") for number in range(10)]
+    _multi(peer, [*others, create("/a", b"1"), create("/a/a"), put("/a", b"2")])
+
+    changes = (await api.get("/v1/history/a"))["changes"]
+
+    assert [(it["kind"], it["value"]) for it in changes] == [("data", "2"), ("created", "1")]

@@ -1,0 +1,44 @@
+"""Chunks of JSON add up to what ``json.dumps`` writes, and each has a bounded size."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+from unittest.mock import patch
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from coord.server.http.common import json_chunks
+from coord.server.http.common.json_chunks import CHUNK_WEIGHT, Base64, chunks_of
+
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.text() | st.binary().map(Base64),
+    lambda inner: st.lists(inner) | st.dictionaries(st.text() | st.integers(), inner),
+)
+
+
+def _plain(value):
+    return json.dumps(value, default=lambda it: base64.b64encode(it.data).decode()).encode()
+
+
+@given(VALUES, st.sampled_from([66, 72, 300]))
+def test_chunks_add_up_to_the_plain_encoding(value, weight):
+    """Wherever strings and containers are divided."""
+    with patch.object(json_chunks, "CHUNK_WEIGHT", weight):
+        assert b"".join(chunks_of(value)) == _plain(value)
+
+
+@pytest.mark.parametrize(
+    "value",
+    ["x" * 2_000_000, Base64(os.urandom(2_000_000)), [{"name": "x" * 50}] * 30_000],
+    ids=["text", "bytes", "entries"],
+)
+def test_a_large_value_is_divided_at_any_depth(value):
+    """A listing of services took 150 ms to encode."""
+    chunks = list(chunks_of({"services": [{"members": value}]}))
+
+    assert b"".join(chunks) == _plain({"services": [{"members": value}]})
+    assert max(map(len, chunks)) <= 2 * CHUNK_WEIGHT
