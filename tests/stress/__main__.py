@@ -23,8 +23,10 @@ import sys
 import traceback
 from pathlib import Path
 
+from aiohttp import ClientError
+
 from coord_client.errors import CoordError
-from tests.stress import crowd_cases, watch_cases  # noqa: F401 (they register their cases)
+from tests.stress import crowd_cases, http_cases, operator_cases, watch_cases  # noqa: F401 (cases)
 from tests.stress.cases import CASES
 from tests.stress.quiet_disk import data_directory
 from tests.stress.world import Result, World, running_cluster
@@ -59,7 +61,7 @@ async def _run(cluster, name, root, size):
             world = World(cluster, result, stack)
             await world.find_leader()
             await CASES[name][0](world, root, size)
-    except (AssertionError, CoordError, EOFError, OSError) as error:
+    except (AssertionError, ClientError, CoordError, EOFError, OSError) as error:
         result.errors.append(f"{type(error).__name__}: {error}")
         traceback.print_exc()
         for node in cluster.nodes.values():

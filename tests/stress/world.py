@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from coord_client import connect
-from tests.integration.processes import Cluster, ServedNode
+from tests.integration.processes import HOST, Cluster, ServedNode, free_port
 from tests.stress.server import RECORDED_MS, WAIT_RECORDED_MS
 from tests.stress.zookeeper import SESSION_TIMEOUT_MS, Session
 
@@ -61,6 +61,7 @@ class ProbedNode(ServedNode):
     """A server that records its long event loop iterations."""
 
     probes: Path
+    http: str
 
     def command(self, initial, *more):
         """The command line, with the probe in front."""
@@ -184,6 +185,7 @@ def running_cluster(directory, count, *, profile):
         "COORD_LIMITS_CONNECTIONS_PER_ADDRESS_MAX": "12000",
         "COORD_TREE_REAP_INTERVAL_MS": "1000",
         "COORD_ZOOKEEPER_REQUEST_BYTES_MAX": "20MiB",
+        "COORD_ZOOKEEPER_WORDS": "*",
         "STRESS_PROFILE": "1" if profile else "",
     }
     # The probe writes on the event loop, so it must not wait for the disk that the load fills.
@@ -191,7 +193,8 @@ def running_cluster(directory, count, *, profile):
     try:
         for node in cluster.nodes.values():
             node.__class__, node.probes = ProbedNode, Path(probes.name)
-            node.start(cluster.initial, environment=environment)
+            node.http = f"{HOST}:{free_port()}"
+            node.start(cluster.initial, environment={**environment, "COORD_NODE_HTTP": node.http})
         for node in cluster.nodes.values():
             node.wait_ready()
         yield cluster
