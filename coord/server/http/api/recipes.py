@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain
 from typing import Any, Final
 
 from aiohttp import web
@@ -53,11 +54,12 @@ from coord.server.http.context.calls import Call, Endpoint
 
 WAITERS_TOLD_MAX: Final = 100
 NAMES_MAX: Final = 10_000
-RECIPE_BYTES_MAX: Final = 16 * MIB
-"""Of one recipe's members or waiters. The rest are only counted."""
-PAGE_BYTES: Final = 4 * MIB
-ENTRY_BYTES: Final = 400
 """Of one line that are looked at; who stands further back is not counted."""
+STEP_BYTES: Final = 4 * MIB
+"""Of znodes read in one step. A page also ends with the recipe that reaches this."""
+ENTRY_BYTES: Final = 400
+DECODED_BYTES: Final = 100 * ENTRY_BYTES
+"""Of members in one turn."""
 WAIT_MS_MAX: Final = 60_000
 _MARK_BYTES: Final = frozenset(map(len, MARKS.values()))
 _WORDS: Final = {"lock": "locks", "election": "elections", "group": "services"}
@@ -74,17 +76,23 @@ async def _listed(call: Call, kind: str) -> web.StreamResponse:
 
         def pick(path: str, stat: bytes) -> dict[str, Any] | None:
             told = look.told(path, kind) if look.is_home(path, stat, kind) else None
-            if look.size >= PAGE_BYTES:
+            if look.size >= STEP_BYTES:
                 walk.end_page()
             return told
 
         found = await walk.find(call, caller, pick)
+    revision = call.node.reader.revision
+    await look.add_members(call)
     return answer({
-        "revision": call.node.reader.revision,
+        "revision": revision,
         _WORDS[kind]: found,
         "more": walk.more,
         "next": walk.next,
     })  # fmt: skip
+
+
+_Child = tuple[str, bytes, Stat]
+"""Name, value and stat."""
 
 
 class _Look:
@@ -95,13 +103,30 @@ class _Look:
         self._who = who
         self.size = 0
         """About the bytes that the znodes read so far take in a response."""
+        self._services: list[tuple[dict[str, Any], Iterator[_Child]]] = []
+        """Those told so far, each with the members that it lacks."""
+
+    async def add_members(self, call: Call) -> None:
+        """Complete the services in turns. Decoding takes several times as long as reading."""
+        room = 0
+        for service, children in self._services:
+            path, drained = service["path"], set(service["drained"])
+            for name, data, stat in children:
+                if room <= 0:
+                    await call.take_turn()
+                    room = DECODED_BYTES
+                room -= ENTRY_BYTES + (len(data) >> 3)
+                instance = _instance(path, name, data, name in drained)
+                service["members"].append({**_entry(name, data, stat), "instance": instance})
+
+    def is_marked(self, path: str, kind: str) -> bool:
+        """Whether the caller may read a recipe of this kind there."""
+        found = self._read(path)
+        return found is not None and found[0] == MARKS[kind]
 
     def is_home(self, path: str, stat: bytes, kind: str) -> bool:
         """Whether a recipe of this kind lives there."""
-        if Stat.unpack(stat).data_length not in _MARK_BYTES:
-            return False
-        found = self._read(path)
-        return found is not None and found[0] == MARKS[kind]
+        return Stat.unpack(stat).data_length in _MARK_BYTES and self.is_marked(path, kind)
 
     def _read(self, path: str) -> tuple[bytes, Stat] | None:
         reader = self._node.reader
@@ -121,7 +146,7 @@ class _Look:
             return self._group(path, names, Stat.unpack(stat).num_children)
         line = queue_of(names)
         holder = self._holder(path)
-        told = [_entry(*it) for it in self._entries(path, line[: WAITERS_TOLD_MAX + 1])]
+        told = [_entry(*it) for it in self._children(path, line[: WAITERS_TOLD_MAX + 1])]
         waiters = [it for it in told if holder is None or it["session"] != holder["session"]]
         return {
             "path": path,
@@ -138,29 +163,25 @@ class _Look:
             and (found := self._read(join(path, name)))
             and is_drain_marker(name, found[1])
         }
-        listed = [name for name in names if name not in drained][:FOUND_MAX]
-        members = [
-            {
-                **_entry(name, data, stat),
-                "instance": _instance(path, name, data, DRAIN_PREFIX + name in drained),
-            }
-            for name, data, stat in self._entries(path, listed)
-        ]
-        return {
+        unread = iter([name for name in names if name not in drained][:FOUND_MAX])
+        read, end = [], self.size + STEP_BYTES
+        for child in self._children(path, unread):
+            read.append(child)
+            if self.size >= end:
+                break
+        # All but very large services are thus read at one revision.
+        later = self._children(path, (name for name in unread if self.is_marked(path, "group")))
+        service = {
             "path": path,
-            "members": members,
+            "members": [],
             "count": children - len(drained),
             "drained": list(drained.values()),
         }
+        self._services.append((service, chain(read, later)))
+        return service
 
-    def _entries(self, path: str, names: list[str]) -> Iterator[tuple[str, bytes, Stat]]:
-        """The readable children among ``names``, until they have RECIPE_BYTES_MAX."""
-        end = self.size + RECIPE_BYTES_MAX
-        for name in names:
-            if self.size >= end:
-                return
-            if found := self._read(join(path, name)):
-                yield name, *found
+    def _children(self, path: str, names: Iterable[str]) -> Iterator[_Child]:
+        return ((name, *found) for name in names if (found := self._read(join(path, name))))
 
     def _holder(self, path: str) -> dict[str, Any] | None:
         found = self._read(join(path, HOLDER))
@@ -203,12 +224,14 @@ async def _one(call: Call, kind: str) -> web.StreamResponse:
     """One recipe."""
     path = call.path
     async with call.caller() as caller:
-        reply = await caller.ask(rq.Get(path, False, int(ReadLevel.LINEARIZABLE)))
-        if reply.body[0] != MARKS[kind]:
-            raise NoNodeError(f"no {kind} exists at {path}")
+        await caller.ask(rq.Get(path, False, int(ReadLevel.LINEARIZABLE)))
         await call.take_turn()
-        told = _Look(call, caller.conn.identities_here).told(path, kind)
-    return answer({"revision": call.node.reader.revision, **told})
+        look = _Look(call, caller.conn.identities_here)
+        if not look.is_marked(path, kind):
+            raise NoNodeError(f"no {kind} exists at {path}")
+        told = {"revision": call.node.reader.revision, **look.told(path, kind)}
+    await look.add_members(call)
+    return answer(told)
 
 
 # --- taking part --------------------------------------------------------------------------------

@@ -41,11 +41,8 @@ BOUNDS = {
         walk.FOUND_MAX,
     ),
     "Waiters listed per queue": (recipes.WAITERS_TOLD_MAX,),
-    "Members listed per service": (
-        walk.FOUND_MAX,
-        f"{recipes.RECIPE_BYTES_MAX // MIB} MiB",
-        f"{recipes.PAGE_BYTES // MIB} MiB",
-    ),
+    "Members listed per service": (walk.FOUND_MAX,),
+    "Page of recipes": (f"{recipes.STEP_BYTES // MIB} MiB",),
     "Ephemeral znodes listed per session": (sessions.EPHEMERALS_LISTED_MAX,),
     "Searches, past listings, recipe lists": (services.LONG_WORK_MAX, walk.LOOKED_MAX),
     "Znodes changed since the requested `revision`": (as_of.PATHS_MAX,),

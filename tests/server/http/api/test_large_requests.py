@@ -7,7 +7,10 @@ import base64
 import json
 import os
 
+import pytest
+
 from coord.model import requests as rq
+from coord.model.acl import ALL, Acl
 from coord.model.recipes import MARKS
 from coord.server.http.api import listings, recipes
 from coord.server.http.backend import as_of
@@ -52,7 +55,7 @@ async def test_large_bodies_are_decoded_in_separate_turns(api, monkeypatch):
             decoded.append(len(turns))
         return loads(raw)
 
-    monkeypatch.setattr(api.single, "run", lambda: _one_iteration(api))
+    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
     monkeypatch.setattr(json, "loads", counted)
     body = {"value": "x" * 200_000}
     answers = await asyncio.gather(*(api.ask("PUT", "/v1/nodes/a", body) for _ in range(8)))
@@ -81,10 +84,12 @@ async def test_a_body_without_a_length_is_refused_above_the_limit(api):
     assert (await api.refused("PUT", "/v1/nodes/a", data=body())).status == 413
 
 
-async def test_pages_of_services_are_bounded_by_their_members(api, monkeypatch):
-    """Every service is on one page, and a single one lists members only up to a size."""
-    monkeypatch.setattr(recipes, "PAGE_BYTES", 15_000)
-    monkeypatch.setattr(recipes, "RECIPE_BYTES_MAX", 10_000)
+@pytest.mark.parametrize(
+    ("step_bytes", "sizes"), [(30_000, [2, 2, 1]), (5_000, [1, 1, 1, 1, 1, 0])]
+)
+async def test_pages_of_services_are_bounded_by_their_members(api, monkeypatch, step_bytes, sizes):
+    """Every service is on one page with all its members, even if it is larger than a page."""
+    monkeypatch.setattr(recipes, "STEP_BYTES", step_bytes)
     peer, services = api.single.client(), [f"/s{number}" for number in range(5)]
     for path in services:
         members = [create(f"{path}/{number}", bytes(3_000)) for number in range(6)]
@@ -96,8 +101,29 @@ async def test_pages_of_services_are_bounded_by_their_members(api, monkeypatch):
         pages.append([(it["path"], len(it["members"]), it["count"]) for it in page["services"]])
         after = page["next"]
 
-    assert [len(page) for page in pages] == [2, 2, 1]
-    assert [it for page in pages for it in page] == [(path, 3, 6) for path in services]
+    assert [len(page) for page in pages] == sizes
+    assert [it for page in pages for it in page] == [(path, 6, 6) for path in services]
+
+
+@pytest.mark.parametrize(("turn", "status", "members"), [(0, 404, 0), (1, 200, 1)])
+async def test_a_service_is_not_read_after_its_acl_has_changed(
+    api, monkeypatch, turn, status, members
+):
+    """While the request waits for its first turn, or for a later one."""
+    peer, turns, take_turn = api.single.client(), [], Call.take_turn
+    _multi(peer, [create("/s", MARKS["group"]), create("/s/a"), create("/s/b")])
+
+    async def revoking(call, *work):
+        if len(turns) == turn:
+            assert peer.call(rq.SetAcl("/s", (Acl(ALL, "digest", "ann:x"),), -1)).code == 0
+        turns.append(None)
+        await take_turn(call, *work)
+
+    monkeypatch.setattr(recipes, "STEP_BYTES", 1)
+    monkeypatch.setattr(Call, "take_turn", revoking)
+    found = await api.ask("GET", "/v1/services/s")
+
+    assert (found.status, len(found.json.get("members", ()))) == (status, members)
 
 
 async def test_the_past_is_scanned_in_steps_within_one_transaction(api):
