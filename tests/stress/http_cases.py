@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import contextlib
 import json
@@ -140,3 +141,20 @@ async def http_backup(world, root, size):
     await _fill(*await world.sessions(1), root, size, bytes(100))
     async with _http(world) as http, world.measured():
         assert len(await _ask(http, "/v1/backup")) > 100 * size
+
+
+@case(100, 20_000)
+async def web_ui(world, root, size):
+    """Fifty tabs show a directory in which one multi sets, and another deletes, SIZE znodes."""
+    (session,) = await world.sessions(1)
+    paths = await _fill(session, root, size)
+    async with _http(world) as http:
+        tabs = [await http.get(f"/page/feed?dir={root}") for _ in range(50)]
+        reading = gather(*(_until(it, b"last-child") for it in tabs))
+        async with world.measured():
+            await session.call(zk.multi(*(zk.put(path, b"x") for path in paths)))
+            await session.call(zk.multi(*map(zk.delete, paths)))
+            while not reading.done():  # After a large change a tab reloads, and misses it.
+                await session.call(zk.create(f"{root}/last-child-", flags=2))
+                await asyncio.wait([reading], timeout=0.5)
+        await reading

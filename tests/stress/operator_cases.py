@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+from subprocess import DEVNULL, PIPE
 
 from coord.model import limits
 from tests.integration.processes import four_letter_word
@@ -29,3 +31,21 @@ async def inspection(world, root, size):
         for session in sessions:
             assert (await client.why_session(session.id))["ephemeral_count"] == size
             assert listed[session.id] == size
+
+
+@case(100, 20_000)
+async def past_changes(world, root, size):
+    """After ten multis of SIZE sets, an operator reads history, the log and a revert's plan."""
+    (session,), client = await world.sessions(1), await world.client()
+    paths = await _fill(session, root, size)
+    before = session.zxid
+    for number in range(10):
+        await session.call(zk.multi(*(zk.put(path, bytes([number])) for path in paths)))
+    revert = ("revert", root, "--recursive", "--to", str(before), "--dry-run")
+    async with world.measured():
+        assert len(await client.history(paths[-1])) == 11
+        assert [run async for run in client.admin.log_tail(before)]
+        command = (sys.executable, "-m", "coord", *revert, "--hosts", world.leader.client)
+        process = await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=PIPE)
+        _, errors = await process.communicate()
+        assert process.returncode == 0, errors.decode()
