@@ -432,6 +432,8 @@ def test_history_is_a_table() -> None:
     assert found["kind"] == "data"
     hints = [_run(client, "history", "/a", "-n", limit).stderr for limit in "234"]
     assert hints == ["older changes exist; show them with --before 11\n", "", ""]
+    nothing = _run(client, "history", "/a", "--before", "10").stdout
+    assert nothing == "no history is retained for /a before revision 10\n"
     assert found["stat"]["version"] == 3
 
 

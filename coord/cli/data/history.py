@@ -67,7 +67,8 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
             output.json_line(record_fields(record))
         return
     if not records:
-        output.echo(f"no history is retained for {path}")
+        earlier = f" before revision {before}" if before else ""
+        output.echo(f"no history is retained for {path}{earlier}")
         return
     table = output.Table(("revision", "time (UTC)", "change", "session", "client", "value"))
     for record in records:

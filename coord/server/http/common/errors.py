@@ -80,6 +80,8 @@ def of_exception(error: web.HTTPException, method: str, path: str) -> web.Respon
         answer = problem(error.status, f"{path} does not support {method}; use {allowed}")
         answer.headers["Allow"] = allowed
         return answer
+    if isinstance(error, web.HTTPRequestEntityTooLarge):
+        return problem(error.status, error.text or error.reason, code="too-large", definite=True)
     return problem(error.status, error.text or error.reason)
 
 

@@ -81,7 +81,10 @@ async def test_a_body_without_a_length_is_refused_above_the_limit(api):
         for _ in range(BODY_BYTES_MAX // 100_000 + 1):
             yield bytes(100_000)
 
-    assert (await api.refused("PUT", "/v1/nodes/a", data=body())).status == 413
+    refused = await api.refused("PUT", "/v1/nodes/a", data=body())
+
+    assert (refused.status, refused.json["code"]) == (413, "too-large")
+    assert refused.json["definite"]
 
 
 @pytest.mark.parametrize(
