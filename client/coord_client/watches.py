@@ -327,9 +327,12 @@ class Subscription:
         if (
             self._buffered_changes > BUFFER_CHANGES_MAX or self._buffered_bytes > BUFFER_BYTES_MAX
         ) and batch.listing is None:
-            self.is_behind = True
-            self._table.suspend(self)
+            self._overflow()
         self._notify()
+
+    def _overflow(self) -> None:
+        self.is_behind = True
+        self._table.suspend(self)
 
     def _notify(self) -> None:
         if self._wake is not None and not self._wake.done():
@@ -407,6 +410,7 @@ class ChangeFeed(Subscription):
     def __init__(self, table: WatchTable, path: str, mode: int) -> None:
         super().__init__(table, path, mode, values=True, listing=False)
         self._synced_id = 0
+        self._is_awaited = False
 
     @property
     def revision(self) -> int:
@@ -434,9 +438,22 @@ class ChangeFeed(Subscription):
         return True
 
     async def wait(self) -> None:
-        """Wait for a batch, a failure or the next registration of the watch."""
+        """Wait for a batch, a failure, the next registration of the watch or :meth:`wake`.
+        The caller then takes all batches."""
         if not self._buffer and self._error is None:
-            await self._wait()
+            self._is_awaited = True
+            try:
+                await self._wait()
+            finally:
+                self._is_awaited = False
+
+    def wake(self) -> None:
+        """End :meth:`wait`."""
+        self._notify()
+
+    def _overflow(self) -> None:
+        if not self._is_awaited:  # Otherwise the buffer is emptied in the loop's next iteration.
+            super()._overflow()
 
     def start_over(self) -> None:
         """The cluster was replaced, so the stream cannot continue."""

@@ -133,6 +133,26 @@ async def test_one_revision_through_loads_and_faults(coord_cluster, monkeypatch)
         assert len(model.states) > 10
 
 
+async def test_a_backlog_larger_than_the_buffer_is_replayed_once(coord_cluster, monkeypatch):
+    """The watch paused after each bufferful, so a cache never caught up with a busy writer."""
+    monkeypatch.setattr("coord_client.watches.BUFFER_CHANGES_MAX", 25)
+    async with to(coord_cluster.hosts) as writer, to(coord_cluster.hosts) as reader:
+        model = Model(writer)
+        cache = await model.observe(TreeCache(reader, "/t")).start()
+        coord_cluster.partition(reader)
+        await until(lambda: cache.is_stale)
+        for _ in range(50):
+            await model.step()
+        asked, ask = [], reader._watches.ask
+        monkeypatch.setattr(
+            reader._watches, "ask", lambda it, **k: (asked.append(it), ask(it, **k))
+        )
+        coord_cluster.heal()
+
+        await model.check()
+        assert len(asked) == 1
+
+
 async def test_compacted_history_becomes_one_update(monkeypatch):
     """The old contents stay readable until the new ones are complete."""
     options = partial(StoreOptions, limits=ApplyLimits(history_entries=64))

@@ -15,6 +15,7 @@ import math
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import ClassVar, Final, Self
 
 from coord.model.errors import (
@@ -209,8 +210,7 @@ class Cache:
                     await self._load(feed)
                     failures = 0
                     while True:
-                        await self._advance(feed)
-                        self._apply(feed)
+                        await self._advance(feed, partial(self._apply, feed))
             except CoordError as error:
                 if not isinstance(error, _RETRIED) and error.code not in TRANSIENT:
                     if self._error is None:
@@ -222,11 +222,24 @@ class Cache:
             failures += 1
             await self._client.back_off(failures)
 
-    async def _advance(self, feed: ChangeFeed) -> None:
-        if feed.watch_id and not feed.is_synced:
-            await self._sync(feed)
-        else:
+    async def _advance(self, feed: ChangeFeed, take: Callable[[], None]) -> None:
+        """Wait for events and ``take`` them. A newly registered watch is synced meanwhile."""
+        if not feed.watch_id or feed.is_synced:
             await feed.wait()
+            take()
+            return
+        # The reply follows all missed events. If they were left to fill the buffer, the watch would
+        # pause and be replayed again, and a busy writer would stay ahead forever.
+        syncing = asyncio.ensure_future(self._sync(feed))
+        syncing.add_done_callback(lambda _: feed.wake())
+        try:
+            while not syncing.done():
+                await feed.wait()
+                take()
+            syncing.result()
+        finally:
+            if not syncing.cancel() and not syncing.cancelled():
+                syncing.exception()  # The feed's own error takes precedence.
 
     async def _load(self, feed: ChangeFeed) -> None:
         contents = Contents(self.path)
@@ -242,8 +255,7 @@ class Cache:
                 contents.put(path, record)
             collect()
         while not feed.is_synced:
-            await self._advance(feed)
-            collect()
+            await self._advance(feed, collect)
         for path in sorted(newer):  # Parents first.
             contents.put(path, newer[path])
         before, is_first = self._contents, not self._revision
