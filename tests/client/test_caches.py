@@ -9,6 +9,7 @@ import runpy
 import textwrap
 import threading
 from functools import partial
+from unittest.mock import Mock
 from urllib.request import urlretrieve
 
 import pytest
@@ -143,14 +144,12 @@ async def test_a_backlog_larger_than_the_buffer_is_replayed_once(coord_cluster, 
         await until(lambda: cache.is_stale)
         for _ in range(50):
             await model.step()
-        asked, ask = [], reader._watches.ask
-        monkeypatch.setattr(
-            reader._watches, "ask", lambda it, **k: (asked.append(it), ask(it, **k))
-        )
+        ask = Mock(wraps=reader._watches.ask)
+        monkeypatch.setattr(reader._watches, "ask", ask)
         coord_cluster.heal()
 
         await model.check()
-        assert len(asked) == 1
+        assert ask.call_count == 1
 
 
 async def test_compacted_history_becomes_one_update(monkeypatch):
