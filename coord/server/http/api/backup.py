@@ -73,6 +73,7 @@ async def _sent(call: Call, meta: SnapshotMeta) -> web.StreamResponse:
                 break
             offset += len(data)
             await send(call.request, response, data)
+            await call.take_turn()  # A client that reads fast never makes ``send`` wait.
     except ConnectionResetError:
         pass  # The length that was announced tells the client that it is not whole.
     if offset < meta.length and call.request.transport is not None:

@@ -18,6 +18,7 @@ from coord.model import requests as rq
 from coord.model.errors import (
     BadArgumentsError,
     CompactedError,
+    ConnectionLostError,
     CoordError,
     LimitError,
 )
@@ -66,11 +67,15 @@ async def watch(call: Call) -> web.StreamResponse:
     """Tell what happens until the client goes or the node stops."""
     wanted = _wanted(call)
     services = call.services
+    for gone in [it for it in services.feeds if it.is_abandoned()]:
+        # An idle stream would notice only at its next write, and count until then.
+        gone.end(ConnectionLostError("the client closed the connection"))
+        services.feeds.discard(gone)
     if len(services.feeds) >= WATCHES_MAX:
         raise LimitError(f"too many HTTP watches (limit {WATCHES_MAX}); try another server")
     if wanted.resume is not None and wanted.resume[0] == call.node.history_id:
         await wait_applied(call.node, wanted.resume[1])
-    feed = Feed()
+    feed = Feed(lambda: call.request.transport is None)
     services.feeds.add(feed)
     try:
         async with services.callers.of_its_own(call.asked, "http watch") as caller:

@@ -33,7 +33,9 @@ _CHANGE_BYTES: Final = 500
 class Feed:
     """What one stream has still to tell. ``end`` may come at any time and is told last."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
+        self.is_abandoned = is_abandoned
+        """Whether the client has closed its connection."""
         self.on_congested: Callable[[bool], None] = lambda _is_congested: None
         self._pending: list[Push] = []
         self._bytes = 0

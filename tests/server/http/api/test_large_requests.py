@@ -6,14 +6,17 @@ import asyncio
 import base64
 import json
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.recipes import MARKS
+from coord.node.access import NodeAccess
 from coord.server.http.api import listings, recipes
 from coord.server.http.backend import as_of
+from coord.server.http.common.waiting import CHUNK_BYTES
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
 from tests.node.single import create, put
 
@@ -180,3 +183,21 @@ async def test_history_of_a_path_that_occurs_in_other_changes(api):
     changes = (await api.get("/v1/history/a"))["changes"]
 
     assert [(it["kind"], it["value"]) for it in changes] == [("data", "2"), ("created", "1")]
+
+
+async def test_a_backup_is_sent_one_chunk_per_turn(api, monkeypatch):
+    """A client that read fast got all of it in one iteration of the event loop."""
+    data, turns, read_in = os.urandom(4 * CHUNK_BYTES), [], []
+    api.single.node.slices.before_turn = lambda: turns.append(None)
+    meta = SimpleNamespace(index=1, length=len(data), checksum=bytes(32))
+
+    def read(_node, _checksum, offset, size):
+        read_in.append(len(turns))
+        return data[offset : offset + size]
+
+    monkeypatch.setattr(NodeAccess, "take_snapshot", lambda _node, tell: tell(meta) or True)
+    monkeypatch.setattr(NodeAccess, "read_snapshot", read)
+    async with api.client.get(api.url("/v1/backup")) as response:
+        assert await response.read() == data
+
+    assert len(set(read_in)) == 4

@@ -22,6 +22,7 @@ from coord.server.http.backend import watch_feed
 from coord.server.http.common import waiting
 from coord.watch import notify
 from tests.node.single import Hands
+from tests.polling import until
 from tests.server.http.api.conftest import ANN, Api
 
 
@@ -214,6 +215,19 @@ async def test_watches_are_bounded(api: Api, monkeypatch: pytest.MonkeyPatch) ->
         await stream.next()
         refused = await api.refused("GET", "/v1/watch/")
         assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
+
+
+async def test_a_watch_whose_client_has_gone_makes_room(api, monkeypatch):
+    """It counted until the server next wrote to it, up to ten seconds later."""
+    monkeypatch.setattr(watch, "WATCHES_MAX", 1)
+    await api.post("/v1/nodes/idle", {})
+    async with watching(api, "idle") as stream:
+        await stream.next()
+        (feed,) = api.door.services.feeds
+    await until(feed.is_abandoned)
+
+    async with watching(api, "idle") as stream:
+        assert (await stream.next()).event == "open"
 
 
 @pytest.mark.uncompiled
