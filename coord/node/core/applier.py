@@ -95,6 +95,8 @@ class Applier:
         """Told of a read round as soon as a majority has confirmed it."""
         self.is_behind = False
         """The last run left committed entries unapplied, although the tree can be written."""
+        self.backlogs = 0
+        """How often ``is_behind`` has become true."""
         self.on_behind: Callable[[], bool] = lambda: False
         """Called once per run while ``is_behind``. Returns True if it needs the next iteration of
         the loop more urgently than apply does."""
@@ -189,6 +191,7 @@ class Applier:
         has_entries = bool(self._committed) or self._applying is not None
         self.is_behind = has_entries and not self._apply_failures and not self._suspended
         if self.is_behind and not was_behind:
+            self.backlogs += 1
             self.on_behind()
 
     def _apply_slice(self) -> None:

@@ -44,6 +44,8 @@ DELAY_MS: Final = 10
 """How long apply must stand still first. Looking ahead applies each entry twice."""
 ENTRIES_PER_MS: Final = 8
 """It must stand still one more millisecond for so many waiting entries."""
+SLOW_ENTRY_MS: Final = 4
+"""Apply counts as standing still while its entries take this long on average."""
 POLL_MS: Final = 5
 TURN_MS: Final = 5
 TURN_STEPS: Final = 200
@@ -90,7 +92,7 @@ class EarlyReplies:
         """The highest revision in an early reply."""
         self._round = 0
         """The last read round whose index the lookahead has reached."""
-        self._stalled_at, self._since_ms = -1, 0
+        self._backlog, self._stalled_at, self._since_ms = -1, -1, 0
         self._is_poll_due = False
 
     def reader_of(self, conn: Connection) -> TreeReader:
@@ -126,8 +128,10 @@ class EarlyReplies:
         """Committed entries are waiting to be applied. Returns True while the paths of a long
         command are being read, because every request after it waits for that."""
         now_ms, machine = self._clock.monotonic_ms(), self._store.machine
-        if machine.current_index != self._stalled_at:
-            self._stalled_at, self._since_ms = machine.current_index, now_ms
+        index, backlog = machine.current_index, self._applier.backlogs
+        is_fast = SLOW_ENTRY_MS * (index - self._stalled_at) > now_ms - self._since_ms
+        if is_fast or backlog != self._backlog:
+            self._backlog, self._stalled_at, self._since_ms = backlog, index, now_ms
         has_long = self.lookahead is not None and self.lookahead.last_long > machine.applied_index
         is_due = (has_long or self._has_stalled(now_ms - self._since_ms)) and self._is_wanted()
         is_reading = is_due and self._turn(now_ms + TURN_MS)

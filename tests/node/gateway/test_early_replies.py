@@ -329,3 +329,18 @@ def test_a_backlog_of_short_transactions_is_executed_once(monkeypatch):
     single.resume()
     assert {peer.reply(xid).code for peer, xid in zip(peers, xids, strict=True)} == {0}
     assert len(sets) == 450
+
+
+@pytest.mark.parametrize(("entry_ms", "early"), [(6, 1), (2, 0)])
+def test_a_write_passes_a_series_of_slow_entries(entry_ms, early):
+    """None of them alone delays apply enough. Fast ones are not worth looking ahead for."""
+    single = Stalled()
+    peer, machine, hands = single.client(), single.store.machine, single.hands
+    hands.monotonic_ms = lambda: hands.now_ms + entry_ms * machine.current_index
+    single.pass_ms(20)
+    single.other.send(*[rq.Multi((put("/big", b""),) * 100)] * 8)
+    (xid,) = peer.send(put("/app/key", b"x"))
+    single.run()
+    single.pass_ms(20)
+
+    assert (peer.reply(xid).code, single.node.gateway.early.sent) == (0, early)
