@@ -19,6 +19,7 @@ from coord.server.http.backend import as_of
 from coord.server.http.common.waiting import CHUNK_BYTES
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
 from tests.node.single import create, put
+from tests.server.http.api.conftest import ROOT
 
 
 def _multi(peer, operations):
@@ -197,7 +198,7 @@ async def test_a_backup_is_sent_one_chunk_per_turn(api, monkeypatch):
 
     monkeypatch.setattr(NodeAccess, "take_snapshot", lambda _node, tell: tell(meta) or True)
     monkeypatch.setattr(NodeAccess, "read_snapshot", read)
-    async with api.client.get(api.url("/v1/backup")) as response:
+    async with api.client.get(api.url("/v1/backup"), headers=ROOT) as response:
         assert await response.read() == data
 
     assert len(set(read_in)) == 4
