@@ -50,7 +50,7 @@ async def history(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         with contextlib.suppress(NoNodeError):  # Its past may be known all the same.
             await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
-        rows, following = await _rows(call, caller, before, limit, with_values=with_values)
+        rows, following = await _rows(call, caller, path, before, limit, with_values=with_values)
     reader = call.node.reader
     return answer({
         "path": path,
@@ -63,7 +63,7 @@ async def history(call: Call) -> web.StreamResponse:
 
 
 async def _rows(
-    call: Call, caller: Caller, before: int, limit: int, *, with_values: bool
+    call: Call, caller: Caller, path: str, before: int, limit: int, *, with_values: bool
 ) -> tuple[list[dict[str, Any]], int]:
     """(newest first, where to go on; 0: there are no more)."""
     rows: list[dict[str, Any]] = []
@@ -72,7 +72,7 @@ async def _rows(
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
         who = caller.conn.identities_here
-        found, before = call.node.history(call.path, before or None, wanted, who)
+        found, before = call.node.history(path, before or None, wanted, who)
         if not with_values:
             found = [{**row, "data": None} for row in found]
         rows += found
