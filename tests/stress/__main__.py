@@ -26,7 +26,12 @@ from pathlib import Path
 from aiohttp import ClientError
 
 from coord_client.errors import CoordError
-from tests.stress import crowd_cases, http_cases, operator_cases, watch_cases  # noqa: F401 (cases)
+from tests.stress import (  # noqa: F401 (importing them registers their cases)
+    crowd_cases,
+    http_cases,
+    operator_cases,
+    watch_cases,
+)
 from tests.stress.cases import CASES
 from tests.stress.quiet_disk import data_directory
 from tests.stress.world import Result, World, running_cluster
