@@ -40,6 +40,8 @@ APPLY_BYTES_MAX: Final = 64 * KIB
 """Commands in one batch, unless the first is larger. A batch is published in one step."""
 APPLY_CHANGES_MAX: Final = 1_000
 """A short command that ends a session can make 10,000 changes."""
+FLUSH_POLL_MS: Final = 2
+"""How often an otherwise idle loop checks on a flush that waits for a thread."""
 APPLY_RETRY_MS: Final = 200
 APPLY_FAILURES_TO_LEAVE: Final = 10
 """After 2 s of failed applies a leader hands over."""
@@ -73,6 +75,7 @@ class Applier:
         self._applying: Generator[None, None, AppliedBatch] | None = None
         """The batch ``_current`` on its way into the tree."""
         self._apply_pause_due = False
+        self._is_poll_due = False
         self._reads: deque[tuple[int, Index]] = deque()
         self._storage_failures: tuple[type[Exception], ...] = (
             StorageError,
@@ -211,9 +214,21 @@ class Applier:
             if has_waited or over_ms >= 0:
                 if over_ms > 0:
                     self.report(over_ms + budget_ms, self._describe)
-                if self.has_work():
+                if has_waited and self._store.tree.is_waiting:
+                    self._poll_flush()
+                elif self.has_work():
                     self._pause_apply(0)
                 return
+
+    def _poll_flush(self) -> None:
+        """Unlike a pause, this lets entries that are committed meanwhile be applied at once."""
+        if not self._is_poll_due:
+            self._is_poll_due = True
+            self._scheduler.call_later(FLUSH_POLL_MS, self._end_poll)
+
+    def _end_poll(self) -> None:
+        self._is_poll_due = False
+        self._wake()
 
     def _describe(self) -> dict[str, object]:
         return {"request": "apply", "revision": self._store.machine.applied_index}
@@ -227,7 +242,7 @@ class Applier:
 
     def _apply_step(self) -> bool:
         """A step of the batch on its way; between two batches, one of the fold. True: there was
-        only a fold to go on with, which nobody waits for."""
+        only a fold to go on with, which nobody waits for or which waits for a thread."""
         machine = self._store.machine
         if self._flush_waiters and self._applying is None:
             self._serve_flush_waiters()
@@ -236,7 +251,7 @@ class Applier:
         if self._applying is None and machine.has_fold_work():
             machine.fold_step()
             if not self._committed or machine.must_fold:
-                return not machine.must_fold
+                return not machine.must_fold or self._store.tree.is_waiting
         if self._applying is None and machine.counts.has_work:
             machine.counts.step()
             if not self._committed:

@@ -39,7 +39,6 @@ _META_PAGES: Final = 2
 _SPARE_TXNS: Final = 4
 WRITEBACK_BYTES: Final = 2 * MIB
 WRITEBACK_WAIT_S: Final = 1.5
-_STEP_S: Final = 0.001
 DAMAGE: Final[tuple[type[Exception], ...]] = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
@@ -240,17 +239,19 @@ class LmdbEnvironment:
             self._writer, self._writer_due_s = writer, time.monotonic() + WRITEBACK_WAIT_S
 
     def is_writing_back(self) -> bool:
-        """Whether earlier commits are still on their way to the disk, after a brief wait. False
-        once that has taken WRITEBACK_WAIT_S, because a large file can take much longer."""
+        """Whether earlier commits are still on their way to the disk. False once that has taken
+        WRITEBACK_WAIT_S, because a large file can take much longer."""
         if self._writer is None or time.monotonic() >= self._writer_due_s:
             return False
-        self._writer.join(_STEP_S)
         return self._writer.is_alive()
 
     @staticmethod
-    def in_thread(job: Callable[[], None]) -> Generator[None, None, None]:
-        """Run a write transaction on a thread, since a large commit cannot be divided. Each step
-        waits briefly for it, and closing the generator waits to the end. Raises as ``job`` does."""
+    def in_thread(
+        job: Callable[[], None], must_block: Callable[[], bool] = lambda: False
+    ) -> Generator[None, None, None]:
+        """Run a write transaction on a thread, since a large commit cannot be divided. A step waits
+        for the thread only if ``must_block``; closing the generator always does. Raises as ``job``
+        does."""
         outcomes: list[BaseException | None] = []
         thread = Thread(target=lambda: outcomes.append(outcome_of(job)), name="tree-writer")
         try:
@@ -259,9 +260,8 @@ class LmdbEnvironment:
             job()
             return
         try:
-            while thread.is_alive():
+            while thread.is_alive() and not must_block():
                 yield
-                thread.join(_STEP_S)
         finally:
             thread.join()
         if outcomes[0] is not None:

@@ -57,6 +57,9 @@ EARLY_FOLD_BYTES: Final = 2 * MIB
 gathering them would only lengthen the commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A fold that writes more is written by a thread if the engine can."""
+DENSE_THREAD_BYTES: Final = 1 * MIB
+"""The same for a fold of large values. It spends its time in the kernel, which can take 15 ms per
+MiB to find new pages, and hardly needs the interpreter's lock."""
 RECORD_BYTES: Final = 128
 """What a changed record adds to that size: its key and the engine's overhead."""
 _BY_PATH: Final = frozenset({"nodes", "gone", "ephemerals"})
@@ -224,6 +227,8 @@ class WriteBehind:
         """The last fold has."""
         self._is_urgent = False
         """The caller is blocked until the fold ends."""
+        self.is_waiting = False
+        """The fold waits for a thread. Its steps return at once and do nothing meanwhile."""
         self.pins: set[PinnedView] = set()
 
     # --- Environment ----------------------------------------------------------------------------
@@ -360,12 +365,11 @@ class WriteBehind:
 
     def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
         steps = self._write(frozen, finish)
-        in_thread = getattr(self._engine, "in_thread", None)
-        if in_thread is not None and self._commit_bytes(frozen) >= THREAD_BYTES:
-            # Otherwise dirty pages pile up until Linux writes them all, ahead of the log's commits.
-            while not self._is_urgent and cast("Any", self._engine).is_writing_back():
-                yield
-            steps = in_thread(partial(to_end, steps))
+        is_dense = self._frozen_bytes >= DENSE_BYTES * self._frozen_changes
+        if hasattr(self._engine, "in_thread"):
+            is_large = self._commit_bytes(frozen) >= THREAD_BYTES
+            if is_large or (is_dense and self._frozen_bytes >= DENSE_THREAD_BYTES):
+                steps = self._on_thread(steps, after_writeback=is_large)
         try:
             yield from steps
         finally:
@@ -375,7 +379,7 @@ class WriteBehind:
                 self._renew()
                 adopt()
         write_back = getattr(self._engine, "write_back", None)
-        if write_back is not None and self._frozen_bytes >= DENSE_BYTES * self._frozen_changes:
+        if write_back is not None and is_dense:
             write_back(self._frozen_bytes)
         # Until a record is settled, ``dirty`` repeats the engine and hides what ``clean`` has.
         settled = self._frozen_changes  # A large commit has taken a step by itself.
@@ -388,6 +392,17 @@ class WriteBehind:
                 table.settle(changed)
                 settled += len(changed)
         self.folds += 1
+
+    def _on_thread(self, steps: Steps, *, after_writeback: bool) -> Steps:
+        engine: Any = self._engine
+        self.is_waiting = True
+        try:
+            # Otherwise dirty pages pile up until Linux writes them all, ahead of the log's commits.
+            while after_writeback and not self._is_urgent and engine.is_writing_back():
+                yield
+            yield from engine.in_thread(partial(to_end, steps), lambda: self._is_urgent)
+        finally:
+            self.is_waiting = False
 
     def _commit_bytes(self, frozen: Frozen) -> int:
         """About what the engine will write. Its pages are half full, and scattered ones take a

@@ -1,0 +1,93 @@
+"""The event loop neither blocks nor spins while a thread writes the tree."""
+
+from __future__ import annotations
+
+from threading import Event, current_thread
+
+import pytest
+
+from coord.model.limits import MIB
+from coord.store.engine.lmdb_kv import LmdbEnvironment, LmdbWriteTxn
+from tests.node.gateway.test_time_slices import MEGABYTE, iterate
+from tests.node.single import Single, create, put
+from tests.store.tree_fixtures import Log, make_lmdb
+
+pytestmark = pytest.mark.uncompiled
+
+
+def waiting_server():
+    """A server whose flush waits for a thread, a client, and an event that lets the thread end."""
+    single, may_end = Single(), Event()
+
+    def in_thread(job, must_block):
+        while not (may_end.is_set() or must_block()):
+            yield
+        job()
+
+    single.store.tree.engine.in_thread = in_thread
+    peer = single.client()
+    for number in range(3):
+        peer.send(create(f"/{number}", MEGABYTE))
+        assert not all(iterate(single) for _ in range(100)), "the loop spins"
+    assert single.store.tree.is_waiting
+    return single, peer, may_end
+
+
+def test_writes_are_applied_at_once_meanwhile():
+    """The flush ends soon after its thread, even if no request arrives."""
+    single, peer, may_end = waiting_server()
+
+    assert peer.call(put("/0", b"x")).code == 0
+    assert single.store.machine.is_folding
+
+    may_end.set()
+    single.pass_ms(10)
+    assert not single.store.machine.is_folding
+
+
+def test_apply_resumes_after_it_had_to_wait_for_the_thread():
+    """It stops when the next flush is due before this one has ended."""
+    single, peer, may_end = waiting_server()
+    xids = peer.send(*[put("/0", bytes(15_000))] * 250)
+    assert not all(iterate(single) for _ in range(1_000)), "the loop spins"
+    assert single.store.machine.must_fold
+    assert peer.reply(xids[-1]) is None
+
+    may_end.set()
+    single.pass_ms(30)
+
+    assert [peer.reply(xid).code for xid in xids] == [0] * 250
+
+
+@pytest.mark.parametrize(("size", "thread"), [(MIB // 4, "MainThread"), (MIB // 2, "tree-writer")])
+def test_large_values_are_flushed_by_a_thread(tmp_path, monkeypatch, size, thread):
+    """A commit of 3 MiB took up to 50 ms on the event loop. It does not wait for writeback."""
+    log = Log(make_lmdb(tmp_path / "env"))
+    for number in range(3):
+        log.create(f"/{number}", bytes(size))
+    threads, commit = [], LmdbWriteTxn.commit
+    monkeypatch.setattr(
+        LmdbWriteTxn, "commit", lambda it: (threads.append(current_thread().name), commit(it))
+    )
+    monkeypatch.setattr(log.env.engine, "is_writing_back", lambda: pytest.fail("it was asked"))
+
+    list(log.machine.fold_steps())
+
+    assert threads == [thread]
+    assert not log.env.is_waiting
+    log.reopen()
+    assert log.reader.get("/2")[0] == bytes(size)
+    log.env.close()
+
+
+def test_a_step_waits_for_the_thread_only_if_it_must():
+    """Each step used to block the event loop for a millisecond."""
+    may_end, must_block, ended = Event(), Event(), []
+    steps = LmdbEnvironment.in_thread(lambda: ended.append(may_end.wait()), must_block.is_set)
+    for _ in range(100_000):
+        next(steps)
+
+    must_block.set()
+    may_end.set()
+
+    assert (list(steps), ended) == ([], [True])
