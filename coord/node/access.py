@@ -18,7 +18,7 @@ from coord.store.tables.sessions import SessionRow
 from coord.store.tables.tree_metadata import FIRST_HISTORY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 
     from coord.model.accounts import Accounts
     from coord.model.acl import Identity
@@ -136,6 +136,12 @@ class NodeAccess:
         if self.history_id != FIRST_HISTORY:
             return self.history_id
         return int.from_bytes(self.cluster_id[:8], "big")
+
+    def history_start(
+        self, path: str, before: int, who: tuple[Identity, ...]
+    ) -> Generator[None, None, int]:
+        """Search in steps for an equivalent ``before`` with which ``history`` is quick."""
+        return self._node.admin.history_start(path, before, who)
 
     def history(
         self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]

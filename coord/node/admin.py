@@ -6,7 +6,7 @@ These requests need no session. Those that only the leader can serve are forward
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
@@ -46,6 +46,7 @@ from coord.node.peers.messages import AdminAnswer, AdminCall
 from coord.node.subtree_history import changed_since
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
+from coord.store.query.history import JournalReader, page_start
 
 if TYPE_CHECKING:
     from coord.node.account_admin import AccountAdmin
@@ -162,6 +163,21 @@ class Admin:
                 self._reply(conn, xid, self._run(conn, request.op, request.arguments))
         except CoordError as error:
             self._fail(conn, xid, error)
+
+    def call_in_steps(
+        self, conn: Connection, xid: int, request: rq.Admin
+    ) -> Generator[None, None, None]:
+        """``call``, with pauses in the search for the start of a page of history."""
+        if request.op == rq.HISTORY and not conn.needs_login and _has_before(request.arguments):
+            arguments = request.arguments
+            try:
+                path, before = _path(arguments), _integer(arguments, "before")
+                before = yield from self.history_start(path, before, conn.identities_here)
+            except CoordError as error:
+                self._fail(conn, xid, error)
+                return
+            request = request._replace(arguments={**arguments, "before": before})
+        self.call(conn, xid, request)
 
     def _answer(self, conn: Connection, xid: int, request: rq.Admin) -> None:
         try:
@@ -374,6 +390,21 @@ class Admin:
         rows, following = self.history(path, before, limit, who)
         return [[_shown(self.reader, row, who) for row in rows], self.reader.floor, following]
 
+    def history_start(
+        self, path: str, before: int, who: tuple[Identity, ...]
+    ) -> Generator[None, None, int]:
+        """An equivalent ``before`` with which ``history`` is quick. Nothing is searched for a
+        caller who may not read the znode. Raises BadArgumentsError, NoAuthError."""
+        authorization.require_role(path, READ, who)
+        if not authorization.HistoryAccess(self.reader).may_read(path, who):
+            return before
+        head = self.reader.last_revision(path)
+        return (yield from page_start(self._journal, path, head, before))
+
+    def _journal(self) -> JournalReader:
+        """Installing a snapshot can replace the reader between two steps."""
+        return self.reader.journal()
+
     def history(
         self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
     ) -> tuple[list[dict[str, Any]], int]:
@@ -464,6 +495,10 @@ class Admin:
                 break
             page.append(self._open_session(session, who))
         return [page, len(ids) > len(page)]
+
+
+def _has_before(arguments: dict[str, Any]) -> bool:
+    return "path" in arguments and bool(arguments.get("before")) and arguments.get("since") is None
 
 
 def _page(

@@ -48,7 +48,7 @@ from coord.node.gateway.write_encoding import LongWrite, WriteEncoder, is_long
 from coord.node.gateway.write_limits import WriteLimits
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from coord.node.core.forwarding import Forwarder
     from coord.node.gateway.audit import Audit
@@ -72,7 +72,7 @@ _GAP: Final = SequenceGapError.code
 LARGE_FRAME_BYTES: Final = 16 * KIB
 _SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF})
 """Admin requests whose answers a stream that is catching up must not be behind."""
-_LONG_ADMIN: Final = _SHOW_THE_TREE | {rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS}
+_LONG_ADMIN: Final = frozenset({rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS})
 ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
@@ -412,16 +412,16 @@ class Gateway(Dispatcher):
 
     def _call_admin(self, conn: Connection, xid: int, request: rq.Admin) -> None:
         """Some calls take milliseconds: others have a turn before the next request."""
-
-        def call() -> bool:
+        if request.op in _SHOW_THE_TREE:
+            steps = self._admin.call_in_steps(conn, xid, request)
+            self._turns.add(conn, partial(self._admin_step, steps), request)
+        else:
             self.slices.charge(LONG_ADMIN_WORK if request.op in _LONG_ADMIN else ADMIN_WORK)
             self._admin.call(conn, xid, request)
-            return True
 
-        if request.op in _SHOW_THE_TREE:
-            self._turns.add(conn, call, request)
-        else:
-            call()
+    def _admin_step(self, steps: Iterator[None]) -> bool:
+        self.slices.charge(LONG_ADMIN_WORK)
+        return next(steps, True) is True
 
     def _wait(self, conn: Connection, xid: int, request: Any, seq: int, acked: int) -> None:
         round_id = 0

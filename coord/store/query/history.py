@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Generator, Iterator
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from coord.model import requests
 from coord.model.acl import Acl
+from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError, CompactedError
 from coord.model.events import Change, ChangeKind
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES
@@ -40,6 +41,8 @@ DECODED_BYTES: Final = 64 * 1_024
 """Of a row's changes at a time. The end of one session can have made 50,000."""
 SKIPPED_MAX: Final = 500
 """Changes of a path passed over to find where its history is to begin: some 50 ms."""
+SEARCHED_BYTES: Final = 1_024 * 1_024
+"""Of large transactions, in one step of that search."""
 
 Unread = dict[int, tuple[bytes, bytes]]
 """By ``id`` of a Change, the blob keys of its new and old value; b"" where nothing is left out."""
@@ -259,9 +262,11 @@ def history_of(
     if before is not None:
         if before <= journal.floor:
             return
-        known = journal.row_at(before)
-        links = _changes_of_path(journal, known, path) if known else []
-        head = links[0].previous if links else _newest_before(journal, path, head, before)
+        previous = _previous(journal, path, before)
+        if previous is None and head >= before:
+            oldest = to_end(page_start(lambda: journal, path, head, before))
+            previous = _previous(journal, path, oldest)
+        head = head if previous is None else previous
     while head > journal.floor:
         row = journal.row_at(head)
         assert row is not None, f"history of {path} names revision {head}, which has no row"
@@ -272,17 +277,38 @@ def history_of(
         head = changes[0].previous
 
 
-def _newest_before(journal: JournalReader, path: str, head: int, before: int) -> int:
-    """The newest revision below ``before`` that changed the path, from ``head`` on."""
+def page_start(
+    new_journal: Callable[[], JournalReader], path: str, head: int, before: int
+) -> Generator[None, None, int]:
+    """An equivalent ``before`` for which ``history_of`` has nothing to search: the oldest revision
+    from ``before`` on that changed the path, if there is one. It pauses after every SEARCHED_BYTES,
+    and commits may happen meanwhile. Raises as ``history_of`` does."""
+    journal, oldest = new_journal(), before
+    if before <= journal.floor or _previous(journal, path, before) is not None:
+        return before
     for _ in range(SKIPPED_MAX + 1):
+        if journal.spilled_bytes >= SEARCHED_BYTES:
+            yield
+            journal = new_journal()
         if head < before:
-            return head
-        row = journal.row_at(head)
-        head = _changes_of_path(journal, row, path)[0].previous if row is not None else 0
+            return oldest
+        previous = _previous(journal, path, head)
+        if previous is None:  # History was trimmed past ``before``.
+            return before
+        oldest, head = head, previous
     raise BadArgumentsError(
         f"{path} has changed more than {SKIPPED_MAX} times since revision {before}; set "
         "`before` to a revision that changed this znode"
     )
+
+
+def _previous(journal: JournalReader, path: str, revision: int) -> int | None:
+    """The path's change before the one at ``revision``; None if history has none there."""
+    row, raw = journal.row_at(revision), path.encode()
+    for packed in () if row is None else journal.records(row):
+        if changes := changes_to(packed, raw):
+            return changes[0].previous
+    return None
 
 
 class LastAcls:

@@ -6,12 +6,13 @@ import pytest
 
 from coord.model import commands, requests
 from coord.model.acl import OPEN, READ_ONLY, Acl
+from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError, CompactedError, CorruptionError
 from coord.model.limits import HISTORY_ENTRIES_MAX
 from coord.model.znode import CreateMode
 from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
-from coord.store.query.history import SKIPPED_MAX, history_of
+from coord.store.query.history import SKIPPED_MAX, history_of, page_start
 from coord.store.tables.journal_rows import ROW, Row, block_end, block_of, rows_of
 from tests.store.tree_fixtures import Log, changes_of, check_structure, contents, log
 
@@ -100,6 +101,28 @@ def test_the_beginning_of_a_page_is_not_searched_for_ever(log: Log) -> None:
     with pytest.raises(BadArgumentsError, match="more than 500 times since revision 2"):
         changes_of(log.reader, "/a", 2)
     assert [one["revision"] for one in changes_of(log.reader, "/a", 3)] == [1]
+
+
+@pytest.mark.uncompiled
+def test_the_search_for_a_page_survives_commits_and_trimming(log: Log, monkeypatch) -> None:
+    """It reads a new journal after each pause."""
+    monkeypatch.setattr("coord.store.query.history.SEARCHED_BYTES", 0)
+    log.create("/a")
+    log.create("/b")
+    head = [log.set("/a", b"").index for _ in range(4)][-1]
+    floor = 0
+
+    def journal():
+        found = log.reader.journal()
+        found.floor = floor
+        return found
+
+    changed, trimmed = (page_start(journal, "/a", head, 2) for _ in range(2))
+    next(changed), next(trimmed)
+    log.set("/a", b"")
+    assert to_end(changed) == 3
+    floor = 4
+    assert to_end(trimmed) == 2
 
 
 def test_a_page_before_all_that_is_kept_is_empty(log: Log) -> None:

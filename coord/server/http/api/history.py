@@ -69,6 +69,8 @@ async def _rows(
     rows: list[dict[str, Any]] = []
     await call.take_turn()
     size, pace = 0, Pace(call.node)
+    if before:
+        before = await pace.run(call.node.history_start(path, before, caller.conn.identities_here))
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
         who = caller.conn.identities_here

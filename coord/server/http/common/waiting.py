@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from time import perf_counter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from aiohttp import web
 
@@ -13,7 +13,7 @@ from coord.model.limits import KIB
 from coord.node.time_slices import TURN_WORK, TimeSlices
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator, Generator, Iterator
 
     from coord.node.access import NodeAccess
 
@@ -26,6 +26,8 @@ SHORT_WORK: Final = TURN_WORK // 4
 PAUSE_S_MIN: Final = 0.005
 REST: Final = 6.0
 """Long work rests this many times as long as it worked: it takes a seventh of the loop's time."""
+
+_Result = TypeVar("_Result")
 
 
 async def wait_applied(node: NodeAccess, revision: int) -> None:
@@ -93,3 +95,13 @@ class Pace:
         await asyncio.sleep(max(PAUSE_S_MIN, REST * (perf_counter() - self._began_s)))
         await take_turn(self._slices, TURN_WORK)
         self._began_s = perf_counter()
+
+    async def run(self, steps: Generator[None, None, _Result]) -> _Result:
+        """Take all steps, with a pause between each two."""
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                result: _Result = end.value
+                return result
+            await self.pause()

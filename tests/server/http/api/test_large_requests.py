@@ -18,6 +18,7 @@ from coord.server.http.api import listings, recipes
 from coord.server.http.backend import as_of
 from coord.server.http.common.waiting import CHUNK_BYTES
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
+from coord.store.query import history
 from tests.node.single import create, put
 from tests.server.http.api.conftest import ROOT
 
@@ -202,3 +203,26 @@ async def test_a_backup_is_sent_one_chunk_per_turn(api, monkeypatch):
         assert await response.read() == data
 
     assert len(set(read_in)) == 4
+
+
+@pytest.mark.uncompiled
+async def test_the_start_of_a_page_of_history_is_searched_in_turns(api, monkeypatch):
+    """A ``before`` that did not change the znode had 500 large transactions read in one step."""
+    monkeypatch.setattr(history, "SEARCHED_BYTES", 1)
+    peer, paths, first = _directory(api, 20)
+    before = peer.call(create("/other")).revision
+    for _ in range(6):
+        _multi(peer, (put(path, b"x") for path in paths))
+    turns, read_in, changes_to = [], [], history.changes_to
+    api.single.node.slices.before_turn = lambda: turns.append(None)
+    monkeypatch.setattr(
+        history, "changes_to", lambda *it: (read_in.append(len(turns)), changes_to(*it))[1]
+    )
+
+    native = peer.call(rq.Admin(rq.HISTORY, {"path": paths[9], "before": before})).body[0]
+    native_turns = len(set(read_in))
+    http = (await api.get(f"/v1/history{paths[9]}?before={before}"))["changes"]
+
+    assert [it["revision"] for it in native] == [it["revision"] for it in http] == [first]
+    assert native_turns >= 6
+    assert len(set(read_in)) - native_turns >= 6
