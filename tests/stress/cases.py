@@ -80,6 +80,16 @@ async def set_value(world, root, size):
         await gather(*(it.set(root, value, timeout_s=300) for it in clients for _ in range(50)))
 
 
+@case(4, 100)
+async def medium_values(world, root, size):
+    """SIZE clients pipeline 50 writes of 15 kB, just below the size that counts as large."""
+    sessions = await world.sessions(size)
+    await sessions[0].call(zk.create(root))
+    writes = [zk.put(root, os.urandom(15_000))] * 50
+    async with world.measured():
+        await gather(*(it.call(*writes) for it in sessions))
+
+
 @case(1_000, VALUE_BYTES_MAX)
 async def get_value(world, root, size):
     """Fifty clients pipeline 20 reads of SIZE bytes."""

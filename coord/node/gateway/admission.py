@@ -44,9 +44,12 @@ _STAT_BYTES: Final = 100
 _ACL_ENTRY_BYTES: Final = 32
 
 WINDOW_BYTES: Final = 512 * KIB
-"""With this much in flight, about 20 ms of work, only light writes are accepted at once."""
+"""With this much in flight, by the weights below about 20 ms of work, only light writes are accepted
+at once."""
 WINDOW_WRITES: Final = 384
 """So many writes also fill it. Each costs more than an operation of a transaction."""
+BYTE_WEIGHT: Final = 2
+"""What a byte of a command counts in the window. Every server stores it three times."""
 OPERATION_BYTES: Final = 512
 """What an operation counts in the window besides its size."""
 EPHEMERAL_OPERATIONS: Final = 2
@@ -56,6 +59,11 @@ CLOSE_OPERATIONS: Final = 15
 LIGHT_IN_FLIGHT_MAX: Final = 8
 LIGHT_BYTES_MAX: Final = 16 * KIB
 _LIGHT_DATA_BYTES_MAX: Final = LIGHT_BYTES_MAX - OPERATION_BYTES
+SMALL_DATA_BYTES_MAX: Final = 2 * KIB
+"""A light write with more data is a medium write."""
+MEDIUM_IN_FLIGHT_MAX: Final = 12
+"""A medium write passes a full window only while the server has fewer writes in flight. So many
+cannot fill the window, and therefore cannot starve the line."""
 READ_IN_LINE_MAX: Final = 16
 """Native connections in line whose sockets are still read, so that their heartbeats arrive."""
 _WINDOW_FULL: Final = OverloadedError("this server is busy with large writes; retry later")
@@ -95,6 +103,8 @@ class Admission:
         """With whether the connection's next write is large."""
         self._bulk: set[Connection] = set()
         """Those in line whose next write is a bulk write."""
+        self._medium: dict[Connection, None] = {}
+        """Those in line with a light write and nothing in flight, in their order."""
         self._transactions: list[tuple[Connection, int, int]] = []
         """(connection, seq, operations) of the transactions in flight."""
         self._operations = 0
@@ -109,7 +119,7 @@ class Admission:
             return True
         operations = self.writes_in_flight + self._operations
         operations += CLOSE_OPERATIONS * len(self._closing)
-        return self.bytes_in_flight + OPERATION_BYTES * operations >= WINDOW_BYTES
+        return BYTE_WEIGHT * self.bytes_in_flight + OPERATION_BYTES * operations >= WINDOW_BYTES
 
     def _awaits_flush(self) -> bool:
         """At least one large write passes per flush: small writes can keep flushes going."""
@@ -151,11 +161,25 @@ class Admission:
         if _is_large(request):
             if not self._accepts_large(conn, _data_bytes(request)):
                 return _WINDOW_FULL
-        elif len(conn.in_flight) >= LIGHT_IN_FLIGHT_MAX and self._is_window_full():
+        elif (
+            (conn.in_flight or self.writes_in_flight >= MEDIUM_IN_FLIGHT_MAX)
+            and self._is_window_full()
+            and not self._may_pass(conn, _data_bytes(request))
+        ):
             return _WINDOW_FULL
         if type(request) is rq.Multi:
             self._count(conn, seq, len(request.operations))
         return None
+
+    def _may_pass(self, conn: Connection, data_bytes: int) -> bool:
+        """Whether a light write is accepted although the window is full."""
+        if len(conn.in_flight) >= LIGHT_IN_FLIGHT_MAX:
+            return False
+        if conn is self._ended:  # It cannot wait: it would be dropped.
+            return True
+        if data_bytes > SMALL_DATA_BYTES_MAX and self.writes_in_flight >= MEDIUM_IN_FLIGHT_MAX:
+            return False
+        return data_bytes + sum([len(it[2]) for it in conn.in_flight]) <= LIGHT_BYTES_MAX
 
     def _close_refusal(self, conn: Connection, seq: int) -> CoordError | None:
         """Closing a session deletes its ephemeral znodes, so it can be a large write. Many small
@@ -204,8 +228,7 @@ class Admission:
         self.writes_in_flight -= len(conn.in_flight)
         self.bytes_in_flight -= sum(len(command) for _, _, command in conn.in_flight)
         conn.in_flight.clear()
-        self._line.pop(conn, None)
-        self._bulk.discard(conn)
+        self._leave_line(conn)
         self._closing.discard(conn)
 
     # --- the line -------------------------------------------------------------------------------
@@ -220,14 +243,21 @@ class Admission:
         self._line[conn] = type(request) is rq.Close or _is_large(request)
         if _data_bytes(request) >= BULK_BYTES:
             self._bulk.add(conn)
+        elif not self._line[conn] and not conn.in_flight:
+            self._medium[conn] = None
         self._store.machine.on_flushed = self._request_turn
+
+    def _leave_line(self, conn: Connection) -> None:
+        self._line.pop(conn, None)
+        self._bulk.discard(conn)
+        self._medium.pop(conn, None)
 
     def let_pass(self, conn: Connection) -> bool:
         """Take a connection out of the line if it would not have had to join it now. The window
         stays full for as long as a long command is being applied."""
         if self._line.get(conn, True) or conn.in_flight or self.is_full():
             return False
-        del self._line[conn]
+        self._leave_line(conn)
         return True
 
     def admit(self, release: Callable[[Connection, Pause], None]) -> None:
@@ -238,6 +268,13 @@ class Admission:
             self._closing = {conn for conn in self._closing if conn.in_flight}
         if self._line:
             self._admit(release, is_own_turn=False)
+            # The window stays full for as long as a long command is being applied.
+            while (
+                self._medium and self.writes_in_flight < MEDIUM_IN_FLIGHT_MAX and not self.is_full()
+            ):
+                conn = next(iter(self._medium))
+                self._leave_line(conn)
+                release(conn, Pause.ADMISSION)
 
     def _admit(self, release: Callable[[Connection, Pause], None], *, is_own_turn: bool) -> None:
         while self._line and not self.is_full() and not self._is_window_full():
@@ -251,8 +288,7 @@ class Admission:
                 # Encoding it must not add to the iteration that has published a large batch.
                 self._request_turn()
                 return
-            del self._line[conn]
-            self._bulk.discard(conn)
+            self._leave_line(conn)
             release(conn, Pause.ADMISSION)
 
     def _request_turn(self) -> None:

@@ -20,8 +20,9 @@ if TYPE_CHECKING:
 
 BULK_BYTES: Final = 128 * KIB
 """A bulk write carries at least this much data."""
-PAUSE_MS_PER_MIB_MAX: Final = 250
-"""Latency may come from distance and not from load, so it must not set the pause alone."""
+PAUSE_MS_PER_MIB_MAX: Final = 500
+"""Latency may come from distance and not from load, so it must not set the pause alone. A lower
+limit would end pauses early on a slow machine, where they matter most."""
 PAUSE_MS_MAX: Final = 500
 RETRY_MS: Final = 10
 RECENT_MS: Final = 1_000
@@ -55,6 +56,9 @@ class BulkPacer:
         self._gap_ms = 0
         """How long after that a pause may end."""
         self._small_until_ms = 0
+        self._writer = 0
+        """The session of the last write that was applied while the pacer was not active."""
+        self._writer_until_ms = 0
         self._latest_ms = 0
         """When the pause ends in any case."""
 
@@ -66,9 +70,11 @@ class BulkPacer:
 
     def on_applied(self, batch: AppliedBatch) -> None:
         """Start a pause if the batch completes the newest bulk write."""
-        if not self._is_active:
-            return
         now_ms = self._clock.monotonic_ms()
+        if not self._is_active:
+            if batch.results and (last := batch.results[-1]).kind < OPEN_SESSION:
+                self._writer, self._writer_until_ms = last.session, now_ms + RECENT_MS
+            return
         sessions = {it.session for it in batch.results if it.kind < OPEN_SESSION}
         if sum([len(it.data or b"") for it in batch.changes]) < BULK_BYTES:
             if sessions - {self._session}:
@@ -77,12 +83,17 @@ class BulkPacer:
             self._others += 1
             self._other_ms = now_ms
         else:
-            if self._bytes and now_ms < self._small_until_ms and not self.is_paused:
+            if self._bytes and self.is_contended(self._session) and not self.is_paused:
                 self._pause(now_ms - self._accepted_ms)
             self._bytes = self._others = 0
         if now_ms - self._accepted_ms > RECENT_MS + PAUSE_MS_MAX:
             self._is_active = False
             self._bytes = self._others = 0
+
+    def is_contended(self, session: int) -> bool:
+        """Whether other sessions have made small writes recently."""
+        until_ms = max(self._small_until_ms, self._writer_until_ms * (self._writer != session))
+        return self._clock.monotonic_ms() < until_ms
 
     def _pause(self, took_ms: int) -> None:
         # Every other writer gets the time for a write and a pause of its own.

@@ -655,7 +655,7 @@ class Gateway(Dispatcher):
         if batch.changes:
             self._delivery.publish(batch)
         if batch.parts:
-            self._parts.on_applied(batch.parts)
+            self._parts.on_applied(batch.parts, self.admission.pacer.is_contended)
         attached, touched = self.attached, []
         for applied in batch.results:
             if applied.kind >= commands.OPEN_SESSION:

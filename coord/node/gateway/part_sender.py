@@ -13,13 +13,14 @@ from coord.model import commands
 from coord.model.limits import COMMAND_BYTES_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from coord.node.core.forwarding import Forwarder
     from coord.node.gateway.connection import Connection
 
 PARTS_AHEAD: Final = 2
-"""Entries of one write that are sent and not yet applied."""
+"""Entries of one write that are sent and not yet applied. Two keep the network, the disks and the
+processors busy at once, so only one is sent ahead while other sessions write."""
 
 
 @dataclass(slots=True)
@@ -59,13 +60,15 @@ class PartSender:
         """Whether the connection's next write must wait, because it would overtake parts."""
         return conn in self._writes
 
-    def on_applied(self, parts: list[tuple[int, int, int, int]]) -> None:
+    def on_applied(
+        self, parts: list[tuple[int, int, int, int]], is_contended: Callable[[int], bool]
+    ) -> None:
         """Send one more entry for each part that has been applied."""
         for session, generation, seq, number in parts:
             for conn, write in list(self._writes.items()):
                 if (conn.session, conn.generation, write.seq) == (session, generation, seq):
                     self._forwarder.progress += 1
-                    self._send(conn, number + 1 + PARTS_AHEAD)
+                    self._send(conn, number + 1 + (1 if is_contended(session) else PARTS_AHEAD))
 
     def finish(self, conn: Connection) -> None:
         """Send the rest at once: the connection has ended, and a close may follow the write."""

@@ -85,3 +85,19 @@ def test_a_pause_outlasts_the_bulk_write_of_another_server(busy_ms, paused_ms):
     assert bulk.reply(xid) is None
     single.pass_ms(20)
     assert bulk.reply(xid).code == 0
+
+
+def test_the_first_one_is_followed_by_a_pause_too():
+    """Small writes queued behind it, so none was seen until several had passed without a pause."""
+    single = Single()
+    bulk, other = single.client(), single.client()
+    other.call(create("/a"))
+    single.hands.disk_works = False
+    first, second = bulk.send(put("/a", VALUE), put("/a", VALUE))
+    single.pass_ms(40)
+    single.hands.disk_works = True
+    single.pass_ms(20)
+
+    assert (bulk.reply(first).code, bulk.reply(second)) == (0, None)
+    single.pass_ms(30)
+    assert bulk.reply(second).code == 0

@@ -53,6 +53,21 @@ def test_a_small_write_passes_the_parts_of_a_large_one():
     assert single.node.forwarder.resends == 0
 
 
+@pytest.mark.parametrize(("is_alone", "ahead"), [(True, PARTS_AHEAD), (False, 1)])
+def test_parts_are_sent_one_at_a_time_while_others_write(is_alone, ahead):
+    """Two kept every server busy from the first part to the last."""
+    single = Single(feature_level=2)
+    large, other = roomy_client(single), single.client()
+    large.ok(zk.create("/a")) if is_alone else other.call(create("/a"))
+    (xid,) = large.send(zk.put("/a", VALUE))
+    wait_proposed(large)
+
+    steps = [it // WRITE_PART_BYTES for it in growth(single, single.store.log.written_bytes)]
+
+    assert max([it for it in steps if it][2:]) == ahead
+    assert large.reply(xid).err == 0
+
+
 def test_the_largest_value_does_not_get_small_writes_refused():
     """It reached the limit on bytes in flight alone, so other clients backed off for seconds."""
     single = Single(feature_level=2)

@@ -10,7 +10,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.limits import MIB
 from coord.node.gateway import queries
-from coord.node.gateway.admission import WINDOW_BYTES
+from coord.node.gateway.admission import MEDIUM_IN_FLIGHT_MAX, WINDOW_BYTES
 from coord.node.gateway.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
 from coord.node.gateway.reads import READ_WORK
 from coord.node.gateway.streams import DROPPED_AT_ONCE
@@ -359,6 +359,51 @@ def test_a_small_write_does_not_queue_behind_a_flood(heavy):
     assert all(own == sorted(own) for own in revisions)
     assert revisions[2][0] < revisions[1][-1]
     assert single.node.gateway.admission.bytes_in_flight == 0
+
+
+@pytest.mark.parametrize(("size", "passed"), [(100, 8), (5_000, 3), (15_000, 1)])
+def test_few_bytes_of_a_pipeline_pass_a_full_window(size, passed):
+    """Eight writes of any size below 16 KiB did: 12 MB from a hundred connections."""
+    single = Single()
+    flood, peer = single.client(), single.client()
+    peer.call(create("/a"))
+    flood.send(put("/a", MEGABYTE))
+
+    xids = peer.send(*[put("/a", bytes(size))] * 10)
+
+    assert len(peer.conn.in_flight) == passed
+    single.pass_ms(10)
+    assert [peer.reply(xid).code for xid in xids] == [0] * 10
+
+
+def test_a_crowd_of_medium_writes_takes_turns():
+    """A small write passes them, and those in line need not wait for the window to have room."""
+    single = Single()
+    small, peers = single.client(), [single.client() for _ in range(100)]
+    admission, start = single.node.gateway.admission, small.call(create("/a")).revision
+    admission.bytes_in_flight += WINDOW_BYTES  # As if a long command were being applied.
+
+    xids = [peer.send(put("/a", bytes(15_000)))[0] for peer in peers]
+
+    assert small.call(put("/a", b"x")).revision == start + MEDIUM_IN_FLIGHT_MAX + 1
+    revisions = [peer.reply(xid).revision for peer, xid in zip(peers, xids, strict=True)]
+    assert revisions == sorted(revisions)
+
+
+def test_a_waiting_medium_write_and_a_close_survive_a_hang_up():
+    """They cannot stay in line without their connection."""
+    single = Single()
+    flood, peer = single.client(), single.client()
+    peer.call(create("/a"))
+    session = peer.conn.session
+    flood.send(put("/a", MEGABYTE))
+    peer.send(put("/a", bytes(15_000)), put("/a", bytes(14_000)), rq.Close())
+
+    single.node.gateway.lost(peer.conn)
+    single.run()
+
+    assert len(flood.call(get("/a")).body[0]) == 14_000
+    assert single.store.machine.sessions.get(session) is None
 
 
 def test_a_batch_of_transactions_is_applied_in_parts(monkeypatch):
