@@ -11,6 +11,7 @@ those connections wait in the same line.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
@@ -44,8 +45,7 @@ _STAT_BYTES: Final = 100
 _ACL_ENTRY_BYTES: Final = 32
 
 WINDOW_BYTES: Final = 512 * KIB
-"""With this much in flight, by the weights below about 20 ms of work, only light writes are accepted
-at once."""
+"""With this much in flight, about 20 ms of work, only light writes are accepted at once."""
 WINDOW_WRITES: Final = 384
 """So many writes also fill it. Each costs more than an operation of a transaction."""
 BYTE_WEIGHT: Final = 2
@@ -61,9 +61,9 @@ LIGHT_BYTES_MAX: Final = 16 * KIB
 _LIGHT_DATA_BYTES_MAX: Final = LIGHT_BYTES_MAX - OPERATION_BYTES
 SMALL_DATA_BYTES_MAX: Final = 2 * KIB
 """A light write with more data is a medium write."""
-MEDIUM_IN_FLIGHT_MAX: Final = 12
-"""A medium write passes a full window only while the server has fewer writes in flight. So many
-cannot fill the window, and therefore cannot starve the line."""
+MEDIUM_PASSING_MAX: Final = 6
+"""Medium writes in flight that have passed a full window. So few cannot fill it by themselves, and
+therefore cannot starve the line."""
 READ_IN_LINE_MAX: Final = 16
 """Native connections in line whose sockets are still read, so that their heartbeats arrive."""
 _WINDOW_FULL: Final = OverloadedError("this server is busy with large writes; retry later")
@@ -104,7 +104,9 @@ class Admission:
         self._bulk: set[Connection] = set()
         """Those in line whose next write is a bulk write."""
         self._medium: dict[Connection, None] = {}
-        """Those in line with a light write and nothing in flight, in their order."""
+        """Those in line whose next write is a medium one, in their order."""
+        self._passing: list[tuple[Connection, int]] = []
+        """(connection, seq) of the medium writes in flight that have passed a full window."""
         self._transactions: list[tuple[Connection, int, int]] = []
         """(connection, seq, operations) of the transactions in flight."""
         self._operations = 0
@@ -162,24 +164,25 @@ class Admission:
             if not self._accepts_large(conn, _data_bytes(request)):
                 return _WINDOW_FULL
         elif (
-            (conn.in_flight or self.writes_in_flight >= MEDIUM_IN_FLIGHT_MAX)
+            self.writes_in_flight
             and self._is_window_full()
-            and not self._may_pass(conn, _data_bytes(request))
+            and not self._passes(conn, seq, _data_bytes(request))
         ):
             return _WINDOW_FULL
         if type(request) is rq.Multi:
             self._count(conn, seq, len(request.operations))
         return None
 
-    def _may_pass(self, conn: Connection, data_bytes: int) -> bool:
+    def _passes(self, conn: Connection, seq: int, data_bytes: int) -> bool:
         """Whether a light write is accepted although the window is full."""
-        if len(conn.in_flight) >= LIGHT_IN_FLIGHT_MAX:
+        if conn is self._ended:  # It cannot wait: it would be dropped, with a close behind it.
+            return len(conn.in_flight) < 2 * LIGHT_IN_FLIGHT_MAX
+        if data_bytes <= SMALL_DATA_BYTES_MAX:
+            return len(conn.in_flight) < LIGHT_IN_FLIGHT_MAX
+        if conn.in_flight or len(self._passing) >= MEDIUM_PASSING_MAX:
             return False
-        if conn is self._ended:  # It cannot wait: it would be dropped.
-            return True
-        if data_bytes > SMALL_DATA_BYTES_MAX and self.writes_in_flight >= MEDIUM_IN_FLIGHT_MAX:
-            return False
-        return data_bytes + sum([len(it[2]) for it in conn.in_flight]) <= LIGHT_BYTES_MAX
+        self._passing.append((conn, seq))
+        return True
 
     def _close_refusal(self, conn: Connection, seq: int) -> CoordError | None:
         """Closing a session deletes its ephemeral znodes, so it can be a large write. Many small
@@ -241,9 +244,10 @@ class Admission:
             conn.stop_reading()
         request = conn.waiting[0].request
         self._line[conn] = type(request) is rq.Close or _is_large(request)
-        if _data_bytes(request) >= BULK_BYTES:
+        data_bytes = _data_bytes(request)
+        if data_bytes >= BULK_BYTES:
             self._bulk.add(conn)
-        elif not self._line[conn] and not conn.in_flight:
+        elif data_bytes > SMALL_DATA_BYTES_MAX and not self._line[conn]:
             self._medium[conn] = None
         self._store.machine.on_flushed = self._request_turn
 
@@ -255,7 +259,7 @@ class Admission:
     def let_pass(self, conn: Connection) -> bool:
         """Take a connection out of the line if it would not have had to join it now. The window
         stays full for as long as a long command is being applied."""
-        if self._line.get(conn, True) or conn.in_flight or self.is_full():
+        if self._line.get(conn, True) or conn in self._medium or conn.in_flight or self.is_full():
             return False
         self._leave_line(conn)
         return True
@@ -264,15 +268,20 @@ class Admission:
         """Let connections go on while there is room, first come first served."""
         if self._transactions:
             self._forget_applied()
+        if self._passing:
+            self._passing = [it for it in self._passing if _is_in_flight(*it)]
         if self._closing:  # A close that fails leaves its connection open.
             self._closing = {conn for conn in self._closing if conn.in_flight}
         if self._line:
             self._admit(release, is_own_turn=False)
-            # The window stays full for as long as a long command is being applied.
-            while (
-                self._medium and self.writes_in_flight < MEDIUM_IN_FLIGHT_MAX and not self.is_full()
-            ):
-                conn = next(iter(self._medium))
+        if self._medium:
+            self._admit_medium(release)
+
+    def _admit_medium(self, release: Callable[[Connection, Pause], None]) -> None:
+        """They must not wait for room: a long command or small writes can keep the window full."""
+        idle = (conn for conn in self._medium if not conn.in_flight)
+        for conn in list(islice(idle, MEDIUM_PASSING_MAX - len(self._passing))):
+            if conn in self._medium and not self.is_full():
                 self._leave_line(conn)
                 release(conn, Pause.ADMISSION)
 
@@ -304,13 +313,17 @@ class Admission:
         self._transactions = [
             (conn, seq, operations)
             for conn, seq, operations in self._transactions
-            if conn.in_flight and conn.in_flight[0][0] <= seq
+            if _is_in_flight(conn, seq)
         ]
         self._operations = sum(operations for _, _, operations in self._transactions)
 
     def in_line(self) -> Iterator[Connection]:
         """The waiting connections that are not read. Their silence is not their clients'."""
         return (conn for conn in self._line if conn.paused)
+
+
+def _is_in_flight(conn: Connection, seq: int) -> bool:
+    return bool(conn.in_flight) and conn.in_flight[0][0] <= seq
 
 
 def _is_large(request: Any) -> bool:

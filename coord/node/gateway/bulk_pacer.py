@@ -57,7 +57,7 @@ class BulkPacer:
         """How long after that a pause may end."""
         self._small_until_ms = 0
         self._writer = 0
-        """The session of the last write that was applied while the pacer was not active."""
+        """The session of the last small write that was applied while the pacer was not active."""
         self._writer_until_ms = 0
         self._latest_ms = 0
         """When the pause ends in any case."""
@@ -72,7 +72,8 @@ class BulkPacer:
         """Start a pause if the batch completes the newest bulk write."""
         now_ms = self._clock.monotonic_ms()
         if not self._is_active:
-            if batch.results and (last := batch.results[-1]).kind < OPEN_SESSION:
+            is_bulk = bool(batch.changes) and len(batch.changes[-1].data or b"") >= BULK_BYTES
+            if batch.results and not is_bulk and (last := batch.results[-1]).kind < OPEN_SESSION:
                 self._writer, self._writer_until_ms = last.session, now_ms + RECENT_MS
             return
         sessions = {it.session for it in batch.results if it.kind < OPEN_SESSION}

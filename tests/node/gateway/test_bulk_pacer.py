@@ -46,6 +46,19 @@ def test_a_lone_writer_is_not_delayed():
     assert bulk.call(put("/a", VALUE)).code == 0
 
 
+@pytest.mark.uncompiled
+def test_an_earlier_bulk_write_is_not_taken_for_a_small_one():
+    """The pacer had not examined it, because it came through another server."""
+    single = Single()
+    bulk, other, pacer = single.client(), single.client(), single.node.gateway.admission.pacer
+    pacer.on_accepted = lambda _session, _size: None
+
+    other.call(create("/a", VALUE))
+    assert not pacer.is_contended(bulk.conn.session)
+    other.call(create("/b"))
+    assert pacer.is_contended(bulk.conn.session)
+
+
 def test_other_writes_pass_a_paused_one():
     """Those that fill the window and join the line behind it, too."""
     single, bulk, other = slow_bulk_write(40)

@@ -10,7 +10,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.limits import MIB
 from coord.node.gateway import queries
-from coord.node.gateway.admission import MEDIUM_IN_FLIGHT_MAX, WINDOW_BYTES
+from coord.node.gateway.admission import MEDIUM_PASSING_MAX, WINDOW_BYTES
 from coord.node.gateway.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
 from coord.node.gateway.reads import READ_WORK
 from coord.node.gateway.streams import DROPPED_AT_ONCE
@@ -361,7 +361,7 @@ def test_a_small_write_does_not_queue_behind_a_flood(heavy):
     assert single.node.gateway.admission.bytes_in_flight == 0
 
 
-@pytest.mark.parametrize(("size", "passed"), [(100, 8), (5_000, 3), (15_000, 1)])
+@pytest.mark.parametrize(("size", "passed"), [(100, 8), (5_000, 1), (15_000, 1)])
 def test_few_bytes_of_a_pipeline_pass_a_full_window(size, passed):
     """Eight writes of any size below 16 KiB did: 12 MB from a hundred connections."""
     single = Single()
@@ -376,18 +376,29 @@ def test_few_bytes_of_a_pipeline_pass_a_full_window(size, passed):
     assert [peer.reply(xid).code for xid in xids] == [0] * 10
 
 
-def test_a_crowd_of_medium_writes_takes_turns():
-    """A small write passes them, and those in line need not wait for the window to have room."""
+@pytest.mark.parametrize("pipelined", [1, 2])
+def test_a_crowd_of_medium_writes_takes_turns(pipelined):
+    """A small write passes them, and they go on although other writes keep the window full."""
     single = Single()
     small, peers = single.client(), [single.client() for _ in range(100)]
-    admission, start = single.node.gateway.admission, small.call(create("/a")).revision
-    admission.bytes_in_flight += WINDOW_BYTES  # As if a long command were being applied.
+    start = small.call(create("/a")).revision
+    single.node.gateway.admission.writes_in_flight += 1_000
 
-    xids = [peer.send(put("/a", bytes(15_000)))[0] for peer in peers]
+    sent = [peer.send(*[put("/a", bytes(15_000))] * pipelined) for peer in peers]
 
-    assert small.call(put("/a", b"x")).revision == start + MEDIUM_IN_FLIGHT_MAX + 1
-    revisions = [peer.reply(xid).revision for peer, xid in zip(peers, xids, strict=True)]
+    assert small.call(put("/a", b"x")).revision == start + MEDIUM_PASSING_MAX + 1
+    revisions = [peer.reply(xids[-1]).revision for peer, xids in zip(peers, sent, strict=True)]
     assert revisions == sorted(revisions)
+
+
+def test_a_small_write_follows_a_large_one_of_its_session_at_once():
+    """Such as the release of a lock."""
+    single = Single()
+    peer = single.client()
+
+    peer.send(create("/a", MEGABYTE), create("/b"))
+
+    assert len(peer.conn.in_flight) == 2
 
 
 def test_a_waiting_medium_write_and_a_close_survive_a_hang_up():
@@ -397,7 +408,7 @@ def test_a_waiting_medium_write_and_a_close_survive_a_hang_up():
     peer.call(create("/a"))
     session = peer.conn.session
     flood.send(put("/a", MEGABYTE))
-    peer.send(put("/a", bytes(15_000)), put("/a", bytes(14_000)), rq.Close())
+    peer.send(*[put("/a", bytes(15_000))] * 15, put("/a", bytes(14_000)), rq.Close())
 
     single.node.gateway.lost(peer.conn)
     single.run()
