@@ -117,7 +117,8 @@ class Admin:
     ) -> list[dict[str, Any]]:
         """Return a znode's changes, newest first: revision, kind, time, session, address, value.
 
-        ``before`` limits the result to lower revisions. Paths in the records include the chroot.
+        ``before`` limits the result to lower revisions. The changes of one revision are never
+        split, even if they exceed ``limit``. Paths in the records include the chroot.
         """
         arguments: dict[str, object] = {"path": self._full(path), "limit": limit}
         if before is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from types import TracebackType
@@ -211,10 +210,18 @@ class Client:
                 self._session.let_go()
                 self.on_state_change(self._session.state)  # Holds end before the service hears.
                 if wait_s := self.cleanup_wait_s:
-                    with contextlib.suppress(CoordError):
-                        await self._call(rq.Close(), Kind.WRITE, wait_s, bounded=False)
+                    await self._close_session(wait_s)
         finally:
             await self._stop()
+
+    async def _close_session(self, wait_s: float) -> None:
+        session = self._session.session_id
+        try:
+            await self._call(rq.Close(), Kind.WRITE, wait_s, bounded=False)
+        except OperationTimeoutError:
+            log.warning("closing session %#x timed out; it may remain until it expires", session)
+        except CoordError:
+            pass  # It has ended already, or cannot be reached.
 
     async def _stop(self) -> None:
         self._watches.close(ConnectionLostError("the client was closed", definite=True))

@@ -242,6 +242,20 @@ async def test_cancelled_close_goes_on(is_reachable: bool) -> None:
 
 
 @in_virtual_time
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_a_close_that_times_out_is_logged(is_reachable, caplog):
+    """Its ephemeral znodes stayed, and nothing said why."""
+    cluster = FakeCluster()
+    client = await client_of(cluster).start()
+    if not is_reachable:
+        cluster.frozen = {"n1", "n2", "n3"}
+
+    await client.close()
+
+    assert ("may remain until it expires" in caplog.text) is not is_reachable
+
+
+@in_virtual_time
 async def test_cancelled_start_leaves_no_connection(cluster: FakeCluster) -> None:
     """Nobody has the client then, so nobody can close it."""
     cluster.frozen = {"n1", "n2", "n3"}
