@@ -274,7 +274,7 @@ class Admission:
             self._closing = {conn for conn in self._closing if conn.in_flight}
         if self._line:
             self._admit(release, is_own_turn=False)
-        if self._medium:
+        if self._medium and not self._is_turn_due:  # They would take the large write's room.
             self._admit_medium(release)
 
     def _admit_medium(self, release: Callable[[Connection, Pause], None]) -> None:
@@ -308,6 +308,7 @@ class Admission:
     def _turn(self) -> None:
         self._is_turn_due = False
         self._admit(self._release, is_own_turn=True)
+        self._admit_medium(self._release)
 
     def _forget_applied(self) -> None:
         self._transactions = [

@@ -539,3 +539,18 @@ def test_a_busy_server_snapshots_without_flushing_in_one_step():
     single.run()
 
     assert snapshots.newest().index == due
+
+
+def test_medium_writes_do_not_starve_a_large_one():
+    """They refilled the window between its becoming free and the large write's turn."""
+    single = Single()
+    large, peers = single.client(), [single.client() for _ in range(30)]
+    start = large.call(create("/a")).revision
+    for peer in peers:
+        peer.send(*[put("/a", bytes(15_000))] * 20)
+
+    (xid,) = large.send(put("/a", bytes(100_000)))
+    single.pass_ms(10)
+
+    assert large.reply(xid).revision < start + 200
+    assert not any(peer.conn.backlog for peer in peers)
