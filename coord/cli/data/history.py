@@ -43,7 +43,7 @@ def record_fields(record: dict[str, Any]) -> dict[str, Any]:
     type=click.IntRange(min=1),
     default=20,
     show_default=True,
-    help="Maximum number of changes.",
+    help="Maximum number of changes; those of one revision are never split.",
 )
 @click.option(
     "--before", type=NUMBER, metavar="REVISION", help="Show only changes before this revision."

@@ -306,8 +306,8 @@ def _previous(journal: JournalReader, path: str, revision: int) -> int | None:
     """The path's change before the one at ``revision``; None if history has none there."""
     row, raw = journal.row_at(revision), path.encode()
     for packed in () if row is None else journal.records(row):
-        if changes := changes_to(packed, raw):
-            return changes[0].previous
+        for change in changes_to(packed, raw):
+            return change.previous
     return None
 
 

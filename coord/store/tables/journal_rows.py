@@ -196,10 +196,9 @@ def unpack_changes(packed: bytes) -> list[ChangeRow]:
     return found
 
 
-def changes_to(packed: bytes, path: bytes) -> list[ChangeRow]:
+def changes_to(packed: bytes, path: bytes) -> Iterator[ChangeRow]:
     """Those of consecutive changes that are to ``path``. Only changes that contain its bytes are
     decoded."""
-    found: list[ChangeRow] = []
     at, hit = 0, packed.find(path)
     while hit >= 0:
         _, _, before, after = CHANGE.unpack_from(packed, at)
@@ -207,10 +206,9 @@ def changes_to(packed: bytes, path: bytes) -> list[ChangeRow]:
         if hit < end:
             (change,) = unpack_changes(packed[at:end])
             if raw_path_of(change.new or change.old or b"") == path:
-                found.append(change)
+                yield change
             hit = packed.find(path, end)
         at = end
-    return found
 
 
 def body_of(row: Row, changes: list[ChangeRow]) -> tuple[Any, ...]:
