@@ -279,7 +279,7 @@ class Admission:
 
     def _admit_medium(self, release: Callable[[Connection, Pause], None]) -> None:
         """They must not wait for room: a long command or small writes can keep the window full."""
-        idle = (conn for conn in self._medium if not conn.in_flight)
+        idle = filter(lambda conn: not conn.in_flight, self._medium)  # Lazy also when compiled.
         for conn in list(islice(idle, MEDIUM_PASSING_MAX - len(self._passing))):
             if conn in self._medium and not self.is_full():
                 self._leave_line(conn)
