@@ -368,7 +368,7 @@ class Gateway(Dispatcher):
                 self._pong(conn, xid, request)
             else:
                 self._liveness.ping(conn, xid)
-        elif conn.is_logging_in and (kind is rq.Connect or kind is rq.Admin):
+        elif kind is rq.Connect and (conn.waiting or conn.is_logging_in):
             self._wait(conn, xid, request, seq, acked)
         elif kind is rq.Connect:
             self._connect(conn, xid, request)
@@ -403,11 +403,14 @@ class Gateway(Dispatcher):
         return frame or conn.codec.error(xid, reader.revision, checked)
 
     def _must_wait(self, conn: Connection, request: rq.Admin) -> bool:
-        """An admin call overtakes the session's reads and writes if the server has time for it."""
+        """An admin call overtakes the session's reads and writes if the server has time for it.
+        It never overtakes a login, which decides what it may do."""
         return (
             self.slices.left <= 0
+            or conn.is_logging_in
             or bool(conn.pause_reasons & _BUSY)
             or (conn.pause_reasons != 0 and request.op in _SHOW_THE_TREE)
+            or rq.Auth in [type(it.request) for it in conn.waiting]
         )
 
     def _call_admin(self, conn: Connection, xid: int, request: rq.Admin) -> None:

@@ -22,6 +22,7 @@ from coord.model.errors import (
 from coord.node.gateway import hashing, throttle
 from coord.node.gateway.identity import digest_of
 from coord.node.gateway.logins import LOGIN_MS_MAX
+from coord.node.time_slices import FIRST_SLICE_WORK, INLINE_WORK
 from coord.protocol.zookeeper.sasl import password_hashes
 from tests.node import zookeeper as zk
 from tests.node.accounts import REQUIRED, auth, change, logged_in, request
@@ -368,3 +369,35 @@ def test_other_names_stay_digest_identities_unless_login_is_required(world):
 
     assert bob.link.is_closed
     assert Peer(single).call(auth(b"bob:any")).code == attempt(world, b"bob:any") == FAILED
+
+
+@pytest.mark.parametrize("left", [0, 1, FIRST_SLICE_WORK, INLINE_WORK])
+@pytest.mark.parametrize(
+    ("credentials", "codes"),
+    [
+        ([ANN], [0, 0]),
+        ([b"ann:guess"], [FAILED, DENIED]),
+        ([b"ann:guess", ANN], [FAILED, 0, 0]),
+        ([], [DENIED]),
+    ],
+)
+def test_a_handshake_keeps_its_order_on_a_busy_server(world, left, credentials, codes):
+    """The connect overtook a postponed login, so a client with the right password was refused."""
+    peer = Peer(world.single)
+    world.single.node.gateway.slices.left = left
+    connect = rq.Connect(0, b"", 10_000, 0, "test")
+    xids = peer.send(rq.Admin(rq.STATUS, {}), *map(auth, credentials), connect)
+    world.single.run()
+
+    replies = [(it.xid, it.code) for it in peer.link.received]
+    assert replies == list(zip(xids, [0, *codes], strict=True))
+
+
+@pytest.mark.parametrize(("login", "code"), [(b"root:toor", 0), (ANN, DENIED)])
+def test_an_admin_call_waits_for_a_login_behind_a_write(world, login, code):
+    """Admin calls overtake writes. They also overtook a login, and used the earlier identity."""
+    peer = logged_in(world.single, ANN)
+    xids = peer.send(put("/t/app/k", b"x"), auth(login), rq.Admin(rq.LOG_TAIL, {"from": 1}))
+    world.single.run()
+
+    assert [peer.reply(xid).code for xid in xids] == [0, 0, code]
