@@ -4,8 +4,8 @@ Another client makes small writes meanwhile. A run fails on an election, a lost 
 loop iteration above 50 ms of CPU, a p99 of 100 ms for the small writes, or 512 MiB of heap in a
 server. Elections and latencies are meaningful only on an otherwise idle machine.
 
-Two columns only explain a slow write: "commit ms" is the longest write to a log, and "pause ms" the
-longest time that an event loop was off the CPU.
+Three columns only explain a slow write: "commit ms" is the longest write to a log, "pause ms" the
+longest time that an event loop was off the CPU, and "steal %" the CPU time that a hypervisor took.
 """
 
 # ruff: noqa: T201
@@ -27,6 +27,7 @@ from aiohttp import ClientError
 
 from coord_client.errors import CoordError
 from tests.stress import (  # noqa: F401 (importing them registers their cases)
+    account_cases,
     crowd_cases,
     http_cases,
     operator_cases,
@@ -38,7 +39,7 @@ from tests.stress.world import Result, World, running_cluster
 
 SIZES = ("usual", "tenfold", "limit")
 CASE_S_MAX = 900
-ROW = "{:<14} {:>9} {:>8} {:>9} {:>9} {:>7} {:>7} {:>9} {:>9} {:>8}  {}"
+ROW = "{:<14} {:>9} {:>8} {:>9} {:>9} {:>7} {:>7} {:>9} {:>9} {:>8} {:>7}  {}"
 
 
 def _parser():
@@ -81,7 +82,8 @@ def _show(result, options):
         return
     figures = (f"{result.seconds:.1f}", result.elections, round(result.slice_ms))
     verdict = "FAILED: " + ", ".join(failures) if failures else "ok"
-    more = (result.p99_ms, result.max_ms, result.heap_mib, result.commit_ms, result.pause_ms)
+    causes = (result.commit_ms, result.pause_ms, result.steal_percent)
+    more = (result.p99_ms, result.max_ms, result.heap_mib, *causes)
     print(ROW.format(result.case, result.size, *figures, *map(round, more), verdict), flush=True)
     for stack, cpu_ms in result.stacks:
         print(f"    {cpu_ms:>3} ms {stack}", flush=True)
@@ -100,7 +102,7 @@ def main():
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     if not options.json:
         head = ("case", "size", "seconds", "elections", "slice ms", "p99 ms", "max ms", "heap MiB")
-        print(ROW.format(*head, "commit ms", "pause ms", ""), flush=True)
+        print(ROW.format(*head, "commit ms", "pause ms", "steal %", ""), flush=True)
     failed = 0
     for name in options.cases or CASES:
         with (

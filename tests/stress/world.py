@@ -42,6 +42,8 @@ class Result:
     """The longest write to a server's log."""
     pause_ms: float = 0
     """The longest time for which a server's event loop was off the CPU."""
+    steal_percent: float = 0
+    """The share of the machine's CPU time that a hypervisor gave to other guests."""
     errors: list[str] = field(default_factory=list)
     stacks: list = field(default_factory=list)
     """With ``--profile``, where the longest slice spent its time."""
@@ -55,6 +57,11 @@ class Result:
             f"heap of {HEAP_MIB_MAX} MiB or more": self.heap_mib >= HEAP_MIB_MAX,
         }
         return [name for name, is_so in exceeded.items() if is_so] + self.errors
+
+
+def _cpu_ticks():
+    """The machine's CPU time by state, from user to steal."""
+    return [int(it) for it in Path("/proc/stat").read_text(encoding="ascii").split()[1:9]]
 
 
 class ProbedNode(ServedNode):
@@ -143,10 +150,12 @@ class World:
         sampler = asyncio.create_task(self._sample_heap())
         try:
             await writer.stdout.readline()
-            term, began = await self._term(), time.monotonic()
+            term, began, ticks = await self._term(), time.monotonic(), _cpu_ticks()
             yield
             result.seconds = time.monotonic() - began
             await asyncio.sleep(max(SETTLE_S, WINDOW_S_MIN - result.seconds))
+            spent = [now - before for before, now in zip(ticks, _cpu_ticks(), strict=True)]
+            result.steal_percent = 100 * spent[-1] / sum(spent)
         finally:
             sampler.cancel()
             writer.stdin.close()

@@ -50,6 +50,10 @@ class Session:
         while self.events < count:
             await self._message()
 
+    async def wait_closed(self):
+        """Wait until the server closes the connection, and check that it sent nothing more."""
+        assert not await self._reader.read(), "a connection got a message before it was closed"
+
     async def _message(self):
         frame = await self._frame()
         xid, zxid, error = struct.unpack_from(">iqi", frame)
