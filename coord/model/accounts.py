@@ -7,7 +7,9 @@ revoking a credential or a grant takes effect wherever ``who`` is evaluated agai
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -67,7 +69,10 @@ def login(name: str, method: str, credential: object = "") -> tuple[Identity, ..
 
 def value_of(scheme: str, identities: Iterable[Identity]) -> str:
     """The id of the first identity with this scheme; empty if there is none."""
-    return next((value for each, value in identities if each == scheme), "")
+    for each, value in identities:
+        if each == scheme:
+            return value
+    return ""
 
 
 def method_of(proven: Iterable[Identity]) -> str:
@@ -78,6 +83,12 @@ def method_of(proven: Iterable[Identity]) -> str:
 def is_anonymous(proven: tuple[Identity, ...]) -> bool:
     """A digest identity does not count as a login, because any password yields one."""
     return not is_superuser(proven) and not value_of(PROOF, proven)
+
+
+def dependencies_of(proven: tuple[Identity, ...]) -> tuple[str, ...]:
+    """The user names, credentials and certificate subjects whose records decide what ``proven`` may
+    do. A digest identity depends on its name, because a user of that name replaces it."""
+    return tuple([it.partition(":")[0] if scheme == "digest" else it for scheme, it in proven])
 
 
 class Accounts:
@@ -91,6 +102,9 @@ class Accounts:
         self.subjects: dict[str, str] = {}
         """User names by certificate subject."""
         self._who: dict[tuple[Identity, ...], Who] = {}
+        self._scopes: dict[tuple[str, ...], Identity] = {}
+        """By set of roles."""
+        self._sorted: dict[str, list[str]] = {}
 
     def edited(self, edits: Iterable[Edit]) -> Accounts:
         """A copy with these records replaced."""
@@ -113,12 +127,30 @@ class Accounts:
         new.subjects = {it.certificate: name for name, it in new.users.items() if it.certificate}
         return new
 
+    def keys_after(self, kind: str, after: str) -> Iterator[str]:
+        """The names or ids in the table "users", "roles" or "tokens" that sort after ``after``."""
+        keys = self._sorted.get(kind)
+        if keys is None:
+            keys = self._sorted[kind] = sorted(getattr(self, kind))
+        return islice(keys, bisect_right(keys, after), None)
+
+    def changes_since(self, old: Accounts) -> set[str]:
+        """The values of ``dependencies_of`` whose records differ from those in ``old``."""
+        roles = {name for name, grants in self.roles.items() if grants != old.roles.get(name)}
+        changed = {f"token:{key}" for key in old.tokens.keys() - self.tokens.keys()}
+        changed.update(old.users.keys() - self.users.keys())
+        for name, user in self.users.items():
+            if user != old.users.get(name) or not roles.isdisjoint(user.roles):
+                changed.update((name, user.certificate or name))
+        return changed
+
     def who(self, proven: tuple[Identity, ...]) -> Who:
         """``proven`` with the user's roles and grants. A revoked credential has no grants."""
         found = self._who.get(proven)
         if found is None:
             if len(self._who) >= _WHO_CACHED_MAX:
                 self._who.clear()
+                self._scopes.clear()
             found = self._who[proven] = self._with_grants(proven)
         return found
 
@@ -127,13 +159,19 @@ class Accounts:
             return proven
         user = self._user(proven)
         roles = () if user is None else user.roles
-        grants: Grants = {}
-        for role in roles:
-            for prefix, perms in self.roles[role].items():
-                grants[prefix] = grants.get(prefix, 0) | perms
-        scope = SUPER if grants.get(ROOT) == ALL else scope_identity(grants)
         own = [each for each in proven if each[0] not in (ROLE, SCOPE)]
-        return (*own, *[(ROLE, role) for role in roles], scope)
+        return (*own, *[(ROLE, role) for role in roles], self._scope_of(roles))
+
+    def _scope_of(self, roles: tuple[str, ...]) -> Identity:
+        scope = self._scopes.get(roles)
+        if scope is None:
+            grants: Grants = {}
+            for role in roles:
+                for prefix, perms in self.roles[role].items():
+                    grants[prefix] = grants.get(prefix, 0) | perms
+            scope = SUPER if grants.get(ROOT) == ALL else scope_identity(grants)
+            self._scopes[roles] = scope
+        return scope
 
     def _user(self, proven: tuple[Identity, ...]) -> User | None:
         """The user that logged in, unless it or its credential has been revoked since."""

@@ -135,8 +135,12 @@ def covers(new: Who, old: Who) -> bool:
     after, before = _scope(new), _scope(old)
     if after is None or after == before:
         return True
-    if before is None:
-        return False
+    return before is not None and _includes(after, before)
+
+
+@lru_cache(maxsize=64)
+def _includes(after: str, before: str) -> bool:
+    """Cached, because a change of a role asks this for each of its connections."""
     grants = _decoded(before)[0]
     return all(not perms & ~_granted(after, prefix) for prefix, perms in grants.items())
 

@@ -221,8 +221,13 @@ def _records(accounts: Accounts, kind: str, after: str, user: str) -> list[dict[
     """One more than a page, sorted by name or id. ``user`` selects tokens."""
 
     def page(table: dict[str, Any]) -> list[tuple[str, Any]]:
-        keys = sorted(key for key in table if key > after)
-        return [(key, table[key]) for key in keys[: LISTED_MAX + 1]]
+        found = []
+        for key in accounts.keys_after(kind, after):
+            if kind != "tokens" or user in ("", table[key].user):
+                found.append((key, table[key]))
+            if len(found) > LISTED_MAX:
+                break
+        return found
 
     if kind == "users":
         return [
@@ -242,7 +247,6 @@ def _records(accounts: Accounts, kind: str, after: str, user: str) -> list[dict[
         ]
     if kind != "tokens":
         raise BadArgumentsError("kind must be users, roles or tokens")
-    selected = {key: it for key, it in accounts.tokens.items() if user in ("", it.user)}
     return [
         {
             "id": key,
@@ -251,5 +255,5 @@ def _records(accounts: Accounts, kind: str, after: str, user: str) -> list[dict[
             "expires_ms": it.expires_ms or None,
             "description": it.description,
         }
-        for key, it in page(selected)
+        for key, it in page(accounts.tokens)
     ]

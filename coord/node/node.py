@@ -160,7 +160,13 @@ class Node:
         self._barrier = barrier = ReadBarrier(self.rounds, forwarder.wake, clock, BARRIER_MS_MAX)
         self.logins = Logins(
             Verifier(
-                lambda: store.machine.accounts, settings, clock, hashing, barrier, random_bytes
+                lambda: store.machine.accounts,
+                settings,
+                clock,
+                hashing,
+                barrier,
+                self.turns.slices,
+                random_bytes,
             ),
             clock,
             lambda: self.reader.revision,

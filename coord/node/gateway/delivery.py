@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 from heapq import nlargest
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from coord.model.errors import CompactedError, LimitError
@@ -118,15 +119,19 @@ class Delivery:
 
     # --- matching -------------------------------------------------------------------------------
 
-    def publish(self, batch: AppliedBatch) -> None:
-        """Start to deliver a batch's events. The caller then queues its replies and flushes."""
+    def publish(self, batch: AppliedBatch, first: Iterator[bool] | None = None) -> None:
+        """Start to deliver a batch's events. The caller then queues its replies and flushes.
+
+        ``first``: steps that must end before matching. They yield False, and hold what it holds.
+        """
         assert self._matching is None, "apply waits while a batch is matched"
-        if len(batch.changes) <= LISTED_CHANGES_AT_ONCE and not self._streams.registry.total():
+        is_short = first is None and len(batch.changes) <= LISTED_CHANGES_AT_ONCE
+        if is_short and not self._streams.registry.total():
             self._streams.update_listings(batch.changes)
             return
         if self._outboxes.dirty:
             self._outboxes.flush()
-        steps = self._match(batch)
+        steps = self._match(batch) if first is None else chain(first, self._match(batch))
         if not next(steps, True):
             self._matching = batch
             fields: dict[str, object] = {"request": "match watches", "revision": batch.last}

@@ -9,6 +9,7 @@ delays later writes until it is served. A revision's events precede any reply th
 
 from __future__ import annotations
 
+from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -38,7 +39,7 @@ from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
 from coord.node.gateway.interfaces import Dispatcher, Service
-from coord.node.gateway.mass_close import close_in_slices
+from coord.node.gateway.mass_close import close_in_slices, close_later
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.part_sender import PartSender
 from coord.node.gateway.quota_counts import QuotaCounts
@@ -77,6 +78,8 @@ ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
 LINE_UP_WORK: Final = 20
+REAUTHORIZED_AT_ONCE: Final = 128
+_REVOKED: Final = "the credentials or roles of this connection have changed"
 _AHEAD: Final = int(Pause.AHEAD)
 _BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS) | _AHEAD
 _DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp, QuotaWrite})
@@ -398,6 +401,9 @@ class Gateway(Dispatcher):
         checked = screened(conn, request)
         if not isinstance(checked, CoordError):
             return self._reads.serve(conn, xid, request)
+        if self.slices.is_exclusive:  # The job may be about to give it a new grant.
+            self._turns.postpone(conn, xid, request)
+            return None
         reader = self._reads.reader
         frame = ancestor_reply(reader, conn, xid, request)
         return frame or conn.codec.error(xid, reader.revision, checked)
@@ -654,9 +660,7 @@ class Gateway(Dispatcher):
         self._reads.reader.refresh()
         self.admission.pacer.on_applied(batch)
         reached = [] if self.early.lookahead is None else self.early.on_applied(batch)
-        revoked = self.logins.reauthorize()
-        if batch.changes:
-            self._delivery.publish(batch)
+        revoked = self._publish(batch)
         if batch.parts:
             self._parts.on_applied(batch.parts, self.admission.pacer.is_contended)
         attached, touched = self.attached, []
@@ -680,10 +684,41 @@ class Gateway(Dispatcher):
         for conn in reached:
             self.unpause(conn, Pause.AHEAD)
         for conn in revoked:
-            self.end(conn, "revoked", "the credentials or roles of this connection have changed")
+            self.end(conn, "revoked", _REVOKED)
         self.attachments.review_behind()
         self.admission.admit(self.unpause)
         self.flush()
+
+    def _publish(self, batch: AppliedBatch) -> list[Connection]:
+        """Apply a change of the accounts, and then deliver the events. Returns the connections that
+        the caller must close, after it has queued their replies."""
+        affected = self.logins.take_affected()
+        if len(affected) > REAUTHORIZED_AT_ONCE:
+            self._delivery.publish(batch, self._reauthorize(affected))
+            return []
+        revoked = self.logins.reauthorize(affected) if affected else affected
+        if batch.changes:
+            self._delivery.publish(batch)
+        return revoked
+
+    def _reauthorize(self, conns: list[Connection]) -> Iterator[bool]:
+        """The steps of an account change that affects many connections. Apply, reads and events
+        wait for them, so the slow part, closing the sockets, is left to an ordinary job."""
+        revoked: deque[Connection] = deque()
+        for at in range(0, len(conns), REAUTHORIZED_AT_ONCE):
+            yield False
+            self.flush()
+            for conn in self.logins.reauthorize(conns[at : at + REAUTHORIZED_AT_ONCE]):
+                if conn.phase is not Phase.CLOSED:
+                    conn.waiting.clear()
+                    self.lost(conn)
+                    revoked.append(conn)
+        close_later(self.slices, revoked, self._close_revoked)
+
+    def _close_revoked(self, conn: Connection) -> None:
+        if notice := conn.codec.notice(self._reads.reader.revision, "revoked", _REVOKED):
+            conn.link.write(notice)
+        conn.link.close()
 
     def answer(self, conn: Connection, applied: Applied) -> bool:
         """Reply to the write that was applied; False if it is not one this connection awaits

@@ -59,6 +59,10 @@ class Responder(ABC):
         """Tell a native client why, then close the connection."""
 
     @abstractmethod
+    def end_many(self, conns: Iterable[Connection], reason: str, message: str) -> None:
+        """Stop serving connections at once, and ``end`` them in time slices."""
+
+    @abstractmethod
     def set_cut_off(self, is_cut_off: bool) -> None:
         """Record whether the leader has stopped acknowledging this server's heartbeats."""
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from coord.model import authorization, commands
 from coord.model import requests as rq
-from coord.model.accounts import is_anonymous, value_of
+from coord.model.accounts import Accounts, dependencies_of, is_anonymous, value_of
 from coord.model.acl import PROOF, USER, identities_of_address
 from coord.model.errors import AuthFailedError, CoordError, OverloadedError
 from coord.node.gateway.connection import Pause, Phase
@@ -52,8 +52,10 @@ class Logins:
         self._clock = clock
         self._revision = revision
         self._propose = propose
-        self._accounts = verifier.accounts()
-        self._identified: dict[Connection, None] = {}
+        self._accounts: Accounts | None = verifier.accounts()
+        """The version that all connections are authorized by. None: they differ."""
+        self._identified: dict[Connection, tuple[str, ...]] = {}
+        """With the account records that each depends on."""
         self._anonymous: dict[Connection, int] = {}
         """Login deadlines, earliest first. Empty unless a login is required."""
         self._expiries: dict[Connection, int] = {}
@@ -123,7 +125,9 @@ class Logins:
             why = f"a connection can have at most {IDENTITIES_MAX} identities"
             raise AuthFailedError(why).at_limit("identities")
         conn.identities = identities
-        self._identified[conn] = None
+        self._identified[conn] = dependencies_of(identities)
+        if self.verifier.accounts() is not self._accounts:  # A snapshot has replaced them.
+            self._accounts = None
         if expiry_ms := self.verifier.accounts().expiry_ms(proven):
             self._expiries[conn] = expiry_ms
         self._authorize(conn)
@@ -141,21 +145,28 @@ class Logins:
 
     # --- revocation -----------------------------------------------------------------------------
 
-    def reauthorize(self) -> list[Connection]:
-        """Apply a change of the accounts, if any; return the connections that must be closed."""
+    def take_affected(self) -> list[Connection]:
+        """The connections whose accounts have changed since the last call. The caller must
+        ``reauthorize`` them before it serves a read or sends an event."""
         accounts = self.verifier.accounts()
         if accounts is self._accounts:
             return []
-        self._accounts, wall_ms = accounts, self._clock.wall_ms()
-        verdicts: dict[tuple[Proven, authorization.Who], bool] = {}
-        revoked = []
-        for conn in self._identified:
-            proven, before = conn.identities or (), conn.identities_here
+        before, self._accounts = self._accounts, accounts
+        if before is None:
+            return list(self._identified)
+        changed = accounts.changes_since(before)
+        if not changed:
+            return []
+        return [conn for conn, names in self._identified.items() if not changed.isdisjoint(names)]
+
+    def reauthorize(self, conns: list[Connection]) -> list[Connection]:
+        """Give connections their current grants. Returns those that must be closed."""
+        accounts, wall_ms, revoked = self.verifier.accounts(), self._clock.wall_ms(), []
+        for conn in conns:
+            before = conn.identities_here
             self._authorize(conn)
-            if (proven, before) not in verdicts:
-                is_kept = authorization.covers(conn.identities_here, before)
-                verdicts[proven, before] = is_kept and accounts.is_current(proven, wall_ms)
-            if not verdicts[proven, before]:
+            is_kept = authorization.covers(conn.identities_here, before)
+            if not is_kept or not accounts.is_current(conn.identities or (), wall_ms):
                 revoked.append(conn)
         return revoked
 
@@ -163,12 +174,12 @@ class Logins:
         """Called periodically: close connections with an expired token or an overdue login."""
         if self._expiries:
             wall_ms = self._clock.wall_ms()
-            for conn in [conn for conn, at_ms in self._expiries.items() if at_ms <= wall_ms]:
-                self.gateway.end(conn, "revoked", "the token has expired")
+            expired = [conn for conn, at_ms in self._expiries.items() if at_ms <= wall_ms]
+            self.gateway.end_many(expired, "revoked", "the token has expired")
         if self._anonymous:
             now_ms = self._clock.monotonic_ms()
-            for conn in [conn for conn, at_ms in self._anonymous.items() if at_ms <= now_ms]:
-                self.gateway.end(conn, "idle", authorization.LOGIN_REQUIRED)
+            overdue = [conn for conn, at_ms in self._anonymous.items() if at_ms <= now_ms]
+            self.gateway.end_many(overdue, "idle", authorization.LOGIN_REQUIRED)
 
     def lost(self, conn: Connection) -> None:
         """End the session of a ZooKeeper client that opened it anonymously or missed the login

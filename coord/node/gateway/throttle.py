@@ -6,6 +6,7 @@ Every bucket belongs to a source address, so failures elsewhere never delay a us
 from __future__ import annotations
 
 import ipaddress
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from coord.model.errors import OverloadedError
@@ -27,7 +28,13 @@ PER_SOURCE: Final = _Rate(50, 1_000)
 
 def source_of(address: str) -> str:
     """The host of "host:port", or its /64 network, which one IPv6 client usually controls."""
-    host = ip_of(address.rpartition(":")[0]) or ""
+    return _source_of_host(address.rpartition(":")[0])
+
+
+@lru_cache(maxsize=4_096)
+def _source_of_host(text: str) -> str:
+    """Cached, because parsing the address would slow every login."""
+    host = ip_of(text) or ""
     return str(ipaddress.ip_network((host, 64), strict=False)) if ":" in host else host
 
 

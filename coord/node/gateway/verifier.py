@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hmac
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -22,8 +22,11 @@ if TYPE_CHECKING:
     from coord.node.gateway.hashing import HashQueue
     from coord.node.ports import Clock
     from coord.node.settings import NodeSettings
+    from coord.node.time_slices import TimeSlices
 
 VERDICTS_MAX: Final = 20_000
+LOGIN_WORK: Final = 150
+CONTINUE_WORK: Final = 10
 _WRONG_PASSWORD: Final = "wrong user name or password"  # noqa: S105
 
 Proven = tuple[Identity, ...]
@@ -49,6 +52,7 @@ class Verifier:
         clock: Clock,
         hashing: HashQueue,
         barrier: ReadBarrier,
+        slices: TimeSlices,
         random_bytes: Callable[[int], bytes],
     ) -> None:
         self.accounts = accounts
@@ -58,6 +62,7 @@ class Verifier:
         self._clock = clock
         self._hashing = hashing
         self._barrier = barrier
+        self._slices = slices
         self._random_bytes = random_bytes
         self._throttle = Throttle()
         self._cache_key = b""
@@ -65,6 +70,8 @@ class Verifier:
         """HTTP Basic sends its password with every request, and clients reconnect in crowds. Wrong
         passwords are kept too: a client that repeats an outdated one is not guessing."""
         self._checking: dict[_Key, list[Callable[[bool], None]]] = {}
+        self._due: deque[tuple[Callable[[bool], None], bool]] = deque()
+        """Attempts that can continue, each with the result that it has waited for."""
 
     def verify(self, request: Auth, address: str, done: Done, *, logged_in: bool = False) -> None:
         """Call ``done``, now or later, with the identities or the reason for the refusal.
@@ -109,7 +116,25 @@ class Verifier:
     def _finish(self, attempt: _Attempt, outcome: Proven | CoordError) -> None:
         failure = "throttled" if isinstance(outcome, OverloadedError) else "failed"
         self.outcomes[failure if isinstance(outcome, CoordError) else "ok"] += 1
+        self._slices.charge(LOGIN_WORK)
         attempt.done(outcome)
+
+    def _continue(self, then: Callable[[bool], None], result: bool) -> None:
+        """Call ``then`` within the budget: thousands can wait for one hash or one read round."""
+        if self._slices.left > 0 and not self._due:
+            self._slices.charge(CONTINUE_WORK)
+            then(result)
+            return
+        if not self._due:
+            self._slices.add(self._continue_some, lambda: {"request": "Auth"})
+        self._due.append((then, result))
+
+    def _continue_some(self) -> bool:
+        while self._due and self._slices.left > 0:
+            then, result = self._due.popleft()
+            self._slices.charge(CONTINUE_WORK)
+            then(result)
+        return not self._due
 
     def _reject(self, attempt: _Attempt, seen: Accounts, reason: str) -> None:
         """Catch up first: the credential may be newer than this server's state."""
@@ -120,7 +145,7 @@ class Verifier:
             else:
                 self._try(attempt._replace(is_retry=True))
 
-        self._barrier.wait(decide)
+        self._barrier.wait(partial(self._continue, decide))
 
     def _token(self, attempt: _Attempt) -> Proven | None:
         """Not throttled, because a token cannot be guessed. None: rejected."""
@@ -184,7 +209,7 @@ class Verifier:
         if is_right:
             self._throttle.refund(source, name)
         for conclude in self._checking.pop(key):
-            conclude(is_right)
+            self._continue(conclude, is_right)
 
     def _remember(self, key: _Key, *, verdict: bool) -> None:
         self._verdicts[key] = verdict

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-from types import SimpleNamespace
-
 import pytest
 
 from coord.model import commands, passwords
@@ -25,47 +22,12 @@ from coord.node.gateway.logins import LOGIN_MS_MAX
 from coord.node.time_slices import FIRST_SLICE_WORK, INLINE_WORK
 from coord.protocol.zookeeper.sasl import password_hashes
 from tests.node import zookeeper as zk
-from tests.node.accounts import REQUIRED, auth, change, logged_in, request
+from tests.node.accounts import auth, change, logged_in, request
 from tests.node.single import Peer, Single, create, get, put
 
 ANN = b"ann:open sesame"
 DENIED = NoAuthError.code
 FAILED = AuthFailedError.code
-
-
-@pytest.fixture
-def hashes(monkeypatch):
-    """Replaces scrypt by a fast hash, and lists the hashed passwords."""
-    seen = []
-
-    def derive(password, form):
-        seen.append(password)
-        return hashlib.sha256(form.salt + password).digest()
-
-    monkeypatch.setattr(passwords, "_derive", derive)
-    return seen
-
-
-@pytest.fixture
-def world(hashes):
-    """Login is required. The user ann can write /t/app and read /config."""
-    single = Single(super_digest=digest_of("root:toor"), **REQUIRED)
-    root = logged_in(single, b"root:toor")
-    for path in ("/t", "/t/app", "/t/app/k", "/t/apple", "/config", "/other"):
-        assert root.call(create(path)).code == 0
-    change(root, "add_role", role="app", grants=[["/t/app", "write"], ["/config", "read"]])
-    change(
-        root,
-        "add_user",
-        name="ann",
-        password="open sesame",
-        add_roles=["app"],
-        sasl=True,
-        certificate="CN=ann",
-    )
-    token = change(root, "create_token", name="ann")
-    hashes.clear()
-    return SimpleNamespace(single=single, root=root, token=token)
 
 
 def attempt(world, credential, address="203.0.113.1:1"):

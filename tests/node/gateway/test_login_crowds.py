@@ -1,0 +1,178 @@
+"""Thousands of logins, or a change of their accounts, are handled in bounded steps."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import passwords
+from coord.model import requests as rq
+from coord.model.accounts import edit
+from coord.model.limits import TICK_MS
+from coord.node.gateway.gateway import REAUTHORIZED_AT_ONCE
+from coord.node.gateway.mass_close import CLOSED_AT_ONCE
+from coord.node.gateway.verifier import LOGIN_WORK
+from coord.node.time_slices import INLINE_WORK, TURN_WORK
+from tests.node.accounts import auth, change, logged_in, request
+from tests.node.gateway.test_logins import ANN, DENIED, FAILED
+from tests.node.single import Peer, get, put
+
+CROWD = 3 * REAUTHORIZED_AT_ONCE
+WATCH = rq.Watch("/t/app", 2, True, None)
+
+
+def _crowd(single, credential):
+    peers = [Peer(single) for _ in range(CROWD)]
+    for peer in peers:
+        peer.send(auth(credential), rq.Connect(0, b"", 60_000, 0, "test"))
+    while not all(peer.conn.session for peer in peers):
+        single.pass_ms(TICK_MS)
+    assert [peer.call(WATCH).code for peer in peers] == [0] * CROWD
+    return peers
+
+
+def _steps(single):
+    """Yields after each callback or log write, until nothing is left to do."""
+    hands = single.hands
+    while hands.soon or hands.writes:
+        if hands.soon:
+            hands.soon.popleft()()
+        else:
+            write, done = hands.writes.popleft()
+            single.store.log.write([write])
+            done(None)
+        yield
+
+
+def _largest_step(single, count):
+    """The largest growth of ``count()`` in one step."""
+    before, largest = count(), 0
+    for _ in _steps(single):
+        largest, before = max(largest, count() - before), count()
+    return largest
+
+
+@pytest.fixture
+def reviewed(world, monkeypatch):
+    """The connections that have been authorized again."""
+    logins, seen = world.single.node.logins, []
+    reauthorize = logins.reauthorize
+    monkeypatch.setattr(logins, "reauthorize", lambda it: seen.extend(it) or reauthorize(it))
+    return seen
+
+
+@pytest.mark.parametrize(("password", "code"), [(ANN, 0), (b"ann:outdated", FAILED)])
+def test_logins_that_wait_for_one_hash_end_in_slices(world, password, code):
+    """A restarted server answered all of them in the step that ended the hash."""
+    single = world.single
+    peers = [Peer(single) for _ in range(1_000)]
+    for peer in peers:
+        peer.send(auth(password))
+
+    largest = _largest_step(single, single.node.logins.outcomes.total)
+
+    assert largest <= (INLINE_WORK + 2 * TURN_WORK) // LOGIN_WORK
+    assert [peer.reply(1).code for peer in peers] == [code] * 1_000
+
+
+@pytest.mark.uncompiled
+def test_a_change_reviews_only_the_connections_that_depend_on_it(world, reviewed):
+    """Creating a token took 600 ms beside 10,000 logged-in clients."""
+    single, other = world.single, change(world.root, "create_token", name="ann")
+    _crowd(single, world.token)
+    peer = logged_in(single, other)
+
+    change(world.root, "create_token", name="ann")
+    change(world.root, "add_role", role="unused", grants=[["/other", "read"]])
+    change(world.root, "add_user", name="bob")
+    change(world.root, "revoke_token", id=passwords.token_id(other.encode()))
+
+    assert reviewed == [peer.conn]
+    assert peer.link.is_closed
+
+
+@pytest.mark.uncompiled
+def test_a_crowd_gains_a_grant_in_steps_and_no_read_sees_the_old_ones(world, reviewed):
+    """The last connection reads as soon as the change is acknowledged, before its own step."""
+    single, peers = world.single, _crowd(world.single, world.token)
+    assert peers[-1].call(get("/other")).code == DENIED
+    (xid,) = world.root.send(request("grant", role="app", access="read", path="/other"))
+    steps = _steps(single)
+    while world.root.reply(xid) is None:
+        next(steps)
+    assert peers[-1].conn not in reviewed
+    (read,) = peers[-1].send(get("/other"))
+
+    assert _largest_step(single, reviewed.__len__) == REAUTHORIZED_AT_ONCE
+    assert peers[-1].reply(read).code == 0
+    assert world.root.call(put("/t/app/k", b"later")).code == 0
+    assert all("later" in repr(peer.link.received) for peer in peers)
+
+
+@pytest.mark.parametrize(
+    ("action", "arguments"),
+    [("delete_user", {"name": "ann"}), ("revoke", {"role": "app", "path": "/config"})],
+)
+def test_a_revoked_crowd_is_closed_in_steps_and_hears_no_later_change(world, action, arguments):
+    """A change in the same batch as the revocation is not sent either."""
+    single, peers = world.single, _crowd(world.single, world.token)
+    world.root.send(request(action, **arguments))
+    while not single.node.account_admin.unapplied():
+        single.hands.soon.popleft()()
+    (xid,) = world.root.send(put("/t/app/k", b"later"))
+
+    assert _largest_step(single, lambda: sum(it.link.is_closed for it in peers)) < CROWD
+    assert world.root.reply(xid).code == 0
+    assert list(single.node.gateway.connections) == [world.root.conn]
+    for peer in peers:
+        assert peer.link.is_closed
+        assert peer.link.received[-1].reason == "revoked"
+        assert "later" not in repr(peer.link.received)
+
+
+def test_a_crowd_with_an_expired_token_is_closed_in_steps(world):
+    """Those that wait for their turn are not served."""
+    single = world.single
+    peers = _crowd(single, change(world.root, "create_token", name="ann", ttl_ms=5_000))
+    single.hands.now_ms += 5_000
+    single.node.logins.expire()
+    (xid,) = peers[-1].send(get("/t/app/k"))
+
+    assert sum(peer.link.is_closed for peer in peers) == CLOSED_AT_ONCE
+    single.run()
+    assert all(peer.link.is_closed for peer in peers)
+    assert peers[-1].reply(xid) is None
+
+
+def test_a_credential_from_a_snapshot_can_be_revoked_by_the_next_entry(world):
+    """The accounts before the snapshot and after the revocation are equal."""
+    single, machine = world.single, world.single.store.machine
+    token = passwords.new_token(bytes(passwords.TOKEN_RANDOM_BYTES))
+    key, (known,) = passwords.token_id(token.encode()), machine.accounts.tokens.values()
+    record = known._replace(hash=passwords.token_hash(token.encode()))
+    machine.accounts = machine.accounts.edited([edit("token", key, record)])
+    peer = Peer(single)
+    assert peer.call(auth(token)).code == 0
+
+    change(world.root, "revoke_token", id=key)
+
+    assert peer.link.is_closed
+
+
+def test_tokens_are_listed_in_pages_by_user(world):
+    """Pages follow each other without a gap, and show a token that was created in between."""
+    change(world.root, "add_user", name="bob")
+    for name in ("ann", "bob") * 60:
+        change(world.root, "create_token", name=name)
+
+    def listed():
+        found, more = [], True
+        while more:
+            arguments = {"kind": "tokens", "name": "bob", "after": found[-1] if found else ""}
+            page, more = world.root.call(rq.Admin(rq.ACCOUNTS, arguments)).body
+            found += [it["id"] for it in page]
+        return found
+
+    assert len(listed()) == 60
+    change(world.root, "create_token", name="bob")
+    tokens = world.single.store.machine.accounts.tokens
+    assert listed() == sorted(key for key in tokens if tokens[key].user == "bob")
