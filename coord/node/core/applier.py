@@ -34,6 +34,10 @@ APPLY_BUDGET_MS: Final = 5
 """An apply that takes longer is cut here and continued after ticks, heartbeats and peers."""
 CONTINUED_BUDGET_MS: Final = 1
 """For the rest of a long batch. Another client's write waits for one slice at each of its hops."""
+SLOW_STEP_MS: Final = 5
+"""A long command rests after a step this slow, for as long as the step took, ..."""
+REST_MS_MAX: Final = 15
+"""... up to this. Other writes then make several hops between two steps."""
 APPLY_ENTRIES_MAX: int = 4_096
 """Not Final: a compiled copy would hold the number, and simulated nodes are given smaller ones."""
 APPLY_BYTES_MAX: Final = 64 * KIB
@@ -198,7 +202,9 @@ class Applier:
             self.on_behind()
 
     def _apply_slice(self) -> None:
-        budget_ms = APPLY_BUDGET_MS if self._applying is None else CONTINUED_BUDGET_MS
+        budget_ms, index = APPLY_BUDGET_MS, -1
+        if self._applying is not None:
+            budget_ms, index = CONTINUED_BUDGET_MS, self._store.machine.current_index
         deadline_ms = self._clock.monotonic_ms() + budget_ms
         while self.has_work() and not self.is_held:
             try:
@@ -212,13 +218,20 @@ class Applier:
                 return
             over_ms = self._clock.monotonic_ms() - deadline_ms
             if has_waited or over_ms >= 0:
+                took_ms = over_ms + budget_ms
                 if over_ms > 0:
-                    self.report(over_ms + budget_ms, self._describe)
+                    self.report(took_ms, self._describe)
                 if has_waited and self._store.tree.is_waiting:
                     self._poll_flush()
+                elif took_ms >= SLOW_STEP_MS and self._is_still_at(index):
+                    self._pause_apply(min(took_ms, REST_MS_MAX))
                 elif self.has_work():
                     self._pause_apply(0)
                 return
+
+    def _is_still_at(self, index: int) -> bool:
+        """Whether one command has taken a whole slice. A backlog of short ones must not rest."""
+        return self._applying is not None and self._store.machine.current_index == index
 
     def _poll_flush(self) -> None:
         """Unlike a pause, this lets entries that are committed meanwhile be applied at once."""

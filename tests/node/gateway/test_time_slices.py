@@ -471,9 +471,14 @@ def test_a_quota_counts_its_subtree_in_steps(in_transaction, monkeypatch):
 
     monkeypatch.setattr(quotas, "_stored_children", slow)
     stats = create("/zookeeper/quota/d/zookeeper_stats")
-    peer.send(rq.Multi((put("/d", b"x"), stats)) if in_transaction else stats)
+    (xid,) = peer.send(rq.Multi((put("/d", b"x"), stats)) if in_transaction else stats)
 
-    assert max(growth(single, lambda: len(counted))) == 50
+    steps = growth(single, lambda: len(counted))
+    while peer.reply(xid) is None:  # Apply rests after each of these slow steps.
+        before = len(counted)
+        single.pass_ms(10)
+        steps.append(len(counted) - before)
+    assert max(steps) == 50
     assert peer.call(get(stats.path)).body[0] == b"count=201,bytes=%d" % (600 + in_transaction)
 
 

@@ -1,0 +1,41 @@
+"""A long command whose steps are slow leaves the event loop to others between them."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import requests as rq
+from coord.node.core.applier import REST_MS_MAX, SLOW_STEP_MS
+from tests.node.single import Single, create
+
+CREATES = [create(f"/{number}") for number in range(1_000)]
+LONG = [rq.Multi(tuple(CREATES))]
+
+
+@pytest.mark.uncompiled
+@pytest.mark.parametrize(
+    ("writes", "step_ms", "rest_ms"),
+    [
+        (LONG, SLOW_STEP_MS - 1, 0),
+        (LONG, SLOW_STEP_MS, SLOW_STEP_MS),
+        (LONG, 4 * REST_MS_MAX, REST_MS_MAX),
+        (CREATES, REST_MS_MAX, 0),
+    ],
+)
+def test_apply_rests_only_within_a_slow_command(writes, step_ms, rest_ms):
+    """A small write waited for one such step at each of its hops."""
+    single = Single()
+    peer, applier, rests = single.client(), single.node.driver.applier, set()
+    step, pause = applier._apply_step, applier._pause_apply
+
+    def slow_step():
+        single.hands.now_ms += step_ms
+        return step()
+
+    applier._apply_step = slow_step
+    applier._pause_apply = lambda delay_ms: (rests.add(delay_ms), pause(delay_ms))
+    xids = peer.send(*writes)
+    single.pass_ms(2_000)
+
+    assert peer.reply(xids[-1]).code == 0
+    assert max(rests) == rest_ms
