@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
@@ -99,6 +100,8 @@ class Connection:
     """
 
     __slots__ = (
+        "_authorize",
+        "_identities_here",
         "acked",
         "address",
         "client",
@@ -110,7 +113,6 @@ class Connection:
         "handshake",
         "heard_ms",
         "identities",
-        "identities_here",
         "in_flight",
         "is_confined",
         "is_zookeeper",
@@ -151,10 +153,11 @@ class Connection:
         """When something came from it last, or reading it was taken up again. As of a tick."""
         self.identities: tuple[Identity, ...] | None = None
         """What its client has proven; None: nothing. Goes with its writes."""
-        self.identities_here = identities_of_address(address)
-        """The same, its address and its user's grants: what its reads are judged by."""
+        self._identities_here = identities_of_address(address)
+        self._authorize: Callable[[Connection], None] | None = None
+        """Set while ``_identities_here`` is outdated."""
         self.is_confined = False
-        """Whether roles limit it, or ``needs_login`` does."""
+        """Whether roles may limit it, or ``needs_login`` does."""
         self.needs_login = False
         """It is anonymous, and this server requires a login."""
         self.sasl_nonce = b""
@@ -225,6 +228,23 @@ class Connection:
     def unpause(self, reason: Pause) -> None:
         """Clear one reason. The caller serves the queued requests if no other remains."""
         self.pause_reasons &= ~int(reason)
+
+    @property
+    def identities_here(self) -> tuple[Identity, ...]:
+        """``identities``, its address and its user's current grants, which decide its reads."""
+        if self._authorize is not None:
+            self._authorize(self)
+        return self._identities_here
+
+    def set_grants(self, who: tuple[Identity, ...], *, is_confined: bool) -> None:
+        """``who``: its proven identities with their grants."""
+        self._identities_here = (*identities_of_address(self.address), *who)
+        self._authorize, self.is_confined = None, is_confined
+
+    def outdate_grants(self, authorize: Callable[[Connection], None]) -> tuple[Identity, ...]:
+        """Have ``authorize`` call ``set_grants`` before their next use. Returns the old ones."""
+        self._authorize, self.is_confined = authorize, True
+        return self._identities_here
 
     @property
     def is_served(self) -> bool:

@@ -9,7 +9,6 @@ delays later writes until it is served. A revision's events precede any reply th
 
 from __future__ import annotations
 
-from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -39,7 +38,7 @@ from coord.node.gateway.confined import ancestor_reply, screened
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
 from coord.node.gateway.interfaces import Dispatcher, Service
-from coord.node.gateway.mass_close import close_in_slices, close_later
+from coord.node.gateway.mass_close import close_in_slices
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.part_sender import PartSender
 from coord.node.gateway.quota_counts import QuotaCounts
@@ -55,7 +54,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.audit import Audit
     from coord.node.gateway.early_replies import EarlyReplies
     from coord.node.gateway.liveness import Liveness
-    from coord.node.gateway.logins import Logins
+    from coord.node.gateway.logins import Affected, Logins
     from coord.node.gateway.reads import ReadRounds, ReadServer
     from coord.node.gateway.streams import Streams
     from coord.node.gateway.time_slices import Turns
@@ -78,10 +77,12 @@ ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
 LINE_UP_WORK: Final = 20
-REAUTHORIZED_AT_ONCE: Final = 128
+REVIEWED_AT_ONCE: Final = 64
+"""Connections that an account change affects."""
 _REVOKED: Final = "the credentials or roles of this connection have changed"
 _AHEAD: Final = int(Pause.AHEAD)
 _BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS) | _AHEAD
+_WITHOUT_SESSION: Final = frozenset({rq.Auth, rq.WhoAmI, rq.Admin})
 _DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp, QuotaWrite})
 """What comes after them depends on them."""
 
@@ -380,8 +381,7 @@ class Gateway(Dispatcher):
         elif (
             conn.session == NO_SESSION
             and not conn.is_zookeeper
-            and kind is not rq.Auth
-            and kind is not rq.Admin
+            and kind not in _WITHOUT_SESSION
             and getattr(request, "level", 0) != _STALE
         ):
             error = (
@@ -389,7 +389,10 @@ class Gateway(Dispatcher):
                 if isinstance(request, CoordError)
                 else NotReadyError("this request requires a session: send connect first")
             )
-            self.refuse(conn, xid, error)
+            if conn.waiting or conn.is_logging_in:
+                self._wait(conn, xid, error, 0, 0)
+            else:
+                self.refuse(conn, xid, error)
         else:
             self._wait(conn, xid, request, seq, acked)
 
@@ -401,9 +404,6 @@ class Gateway(Dispatcher):
         checked = screened(conn, request)
         if not isinstance(checked, CoordError):
             return self._reads.serve(conn, xid, request)
-        if self.slices.is_exclusive:  # The job may be about to give it a new grant.
-            self._turns.postpone(conn, xid, request)
-            return None
         reader = self._reads.reader
         frame = ancestor_reply(reader, conn, xid, request)
         return frame or conn.codec.error(xid, reader.revision, checked)
@@ -416,7 +416,7 @@ class Gateway(Dispatcher):
             or conn.is_logging_in
             or bool(conn.pause_reasons & _BUSY)
             or (conn.pause_reasons != 0 and request.op in _SHOW_THE_TREE)
-            or rq.Auth in [type(it.request) for it in conn.waiting]
+            or any(type(it.request) is rq.Auth for it in conn.waiting)
         )
 
     def _call_admin(self, conn: Connection, xid: int, request: rq.Admin) -> None:
@@ -693,32 +693,21 @@ class Gateway(Dispatcher):
         """Apply a change of the accounts, and then deliver the events. Returns the connections that
         the caller must close, after it has queued their replies."""
         affected = self.logins.take_affected()
-        if len(affected) > REAUTHORIZED_AT_ONCE:
-            self._delivery.publish(batch, self._reauthorize(affected))
+        if len(affected) > REVIEWED_AT_ONCE:
+            self._delivery.publish(batch, self._end_revoked(affected))
             return []
-        revoked = self.logins.reauthorize(affected) if affected else affected
+        revoked = self.logins.revoked(affected) if affected else []
         if batch.changes:
             self._delivery.publish(batch)
         return revoked
 
-    def _reauthorize(self, conns: list[Connection]) -> Iterator[bool]:
-        """The steps of an account change that affects many connections. Apply, reads and events
-        wait for them, so the slow part, closing the sockets, is left to an ordinary job."""
-        revoked: deque[Connection] = deque()
-        for at in range(0, len(conns), REAUTHORIZED_AT_ONCE):
+    def _end_revoked(self, affected: list[Affected]) -> Iterator[bool]:
+        """The steps of an account change that affects many connections. Events wait for them: a
+        connection without grants would miss some, and its client would resume after those."""
+        for at in range(0, len(affected), REVIEWED_AT_ONCE):
             yield False
-            self.flush()
-            for conn in self.logins.reauthorize(conns[at : at + REAUTHORIZED_AT_ONCE]):
-                if conn.phase is not Phase.CLOSED:
-                    conn.waiting.clear()
-                    self.lost(conn)
-                    revoked.append(conn)
-        close_later(self.slices, revoked, self._close_revoked)
-
-    def _close_revoked(self, conn: Connection) -> None:
-        if notice := conn.codec.notice(self._reads.reader.revision, "revoked", _REVOKED):
-            conn.link.write(notice)
-        conn.link.close()
+            for conn in self.logins.revoked(affected[at : at + REVIEWED_AT_ONCE]):
+                self.end(conn, "revoked", _REVOKED)
 
     def answer(self, conn: Connection, applied: Applied) -> bool:
         """Reply to the write that was applied; False if it is not one this connection awaits

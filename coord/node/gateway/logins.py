@@ -12,14 +12,13 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from coord.model import authorization, commands
 from coord.model import requests as rq
 from coord.model.accounts import Accounts, dependencies_of, is_anonymous, value_of
-from coord.model.acl import PROOF, USER, identities_of_address
+from coord.model.acl import PROOF, USER
 from coord.model.errors import AuthFailedError, CoordError, OverloadedError
-from coord.node.gateway.connection import Pause, Phase
+from coord.node.gateway.connection import Connection, Pause, Phase
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
     from coord.node.gateway.verifier import Proven, Verifier
     from coord.node.ports import Clock
@@ -29,6 +28,9 @@ IDENTITIES_MAX: Final = 256
 LOGIN_MS_MAX: Final = 30_000
 """How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
 credentials only after their session is open, and a person may have to type them."""
+
+Affected = tuple[Connection, authorization.Who]
+"""A connection, and its identities and grants before a change of the accounts."""
 
 
 class Logins:
@@ -140,35 +142,35 @@ class Logins:
         who = (
             (authorization.NO_GRANTS,) if conn.needs_login else self.verifier.accounts().who(proven)
         )
-        conn.identities_here = (*identities_of_address(conn.address), *who)
-        conn.is_confined = authorization.is_confined(who)
+        conn.set_grants(who, is_confined=authorization.is_confined(who))
 
     # --- revocation -----------------------------------------------------------------------------
 
-    def take_affected(self) -> list[Connection]:
-        """The connections whose accounts have changed since the last call. The caller must
-        ``reauthorize`` them before it serves a read or sends an event."""
+    def take_affected(self) -> list[Affected]:
+        """The connections whose accounts have changed since the last call. From now on they are
+        judged by the new ones. The caller must pass them to ``revoked`` before it sends events."""
         accounts = self.verifier.accounts()
         if accounts is self._accounts:
             return []
-        before, self._accounts = self._accounts, accounts
-        if before is None:
-            return list(self._identified)
-        changed = accounts.changes_since(before)
-        if not changed:
+        before, self._accounts, authorize = self._accounts, accounts, self._authorize
+        changed = None if before is None else accounts.changes_since(before)
+        if changed is not None and not changed:
             return []
-        return [conn for conn, names in self._identified.items() if not changed.isdisjoint(names)]
+        return [
+            (conn, conn.outdate_grants(authorize))
+            for conn, names in self._identified.items()
+            if changed is None or not changed.isdisjoint(names)
+        ]
 
-    def reauthorize(self, conns: list[Connection]) -> list[Connection]:
-        """Give connections their current grants. Returns those that must be closed."""
-        accounts, wall_ms, revoked = self.verifier.accounts(), self._clock.wall_ms(), []
-        for conn in conns:
-            before = conn.identities_here
-            self._authorize(conn)
-            is_kept = authorization.covers(conn.identities_here, before)
-            if not is_kept or not accounts.is_current(conn.identities or (), wall_ms):
-                revoked.append(conn)
-        return revoked
+    def revoked(self, affected: list[Affected]) -> list[Connection]:
+        """Those that have lost their credential or some of their grants."""
+        accounts, wall_ms = self.verifier.accounts(), self._clock.wall_ms()
+        return [
+            conn
+            for conn, before in affected
+            if not authorization.covers(conn.identities_here, before)
+            or not accounts.is_current(conn.identities or (), wall_ms)
+        ]
 
     def expire(self) -> None:
         """Called periodically: close connections with an expired token or an overdue login."""

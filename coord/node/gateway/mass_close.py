@@ -30,13 +30,6 @@ def close_in_slices(
         conn.pause(Pause.CLOSED)
     for _ in range(min(len(waiting), CLOSED_AT_ONCE)):
         close(waiting.popleft())
-    close_later(slices, waiting, close)
-
-
-def close_later(
-    slices: TimeSlices, waiting: deque[Connection], close: Callable[[Connection], None]
-) -> None:
-    """Call ``close`` for each connection from a long job."""
     if waiting:
         job = partial(_close_some, slices, waiting, close)
         slices.add(job, lambda: {"request": "close connections"})

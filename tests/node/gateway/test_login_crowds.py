@@ -7,16 +7,19 @@ import pytest
 from coord.model import passwords
 from coord.model import requests as rq
 from coord.model.accounts import edit
+from coord.model.acl import READ
+from coord.model.authorization import role_allows
 from coord.model.limits import TICK_MS
-from coord.node.gateway.gateway import REAUTHORIZED_AT_ONCE
+from coord.node.gateway.gateway import REVIEWED_AT_ONCE
 from coord.node.gateway.mass_close import CLOSED_AT_ONCE
 from coord.node.gateway.verifier import LOGIN_WORK
 from coord.node.time_slices import INLINE_WORK, TURN_WORK
 from tests.node.accounts import auth, change, logged_in, request
 from tests.node.gateway.test_logins import ANN, DENIED, FAILED
+from tests.node.gateway.test_time_slices import growth, iterate
 from tests.node.single import Peer, get, put
 
-CROWD = 3 * REAUTHORIZED_AT_ONCE
+CROWD = 3 * CLOSED_AT_ONCE
 WATCH = rq.Watch("/t/app", 2, True, None)
 
 
@@ -30,33 +33,12 @@ def _crowd(single, credential):
     return peers
 
 
-def _steps(single):
-    """Yields after each callback or log write, until nothing is left to do."""
-    hands = single.hands
-    while hands.soon or hands.writes:
-        if hands.soon:
-            hands.soon.popleft()()
-        else:
-            write, done = hands.writes.popleft()
-            single.store.log.write([write])
-            done(None)
-        yield
-
-
-def _largest_step(single, count):
-    """The largest growth of ``count()`` in one step."""
-    before, largest = count(), 0
-    for _ in _steps(single):
-        largest, before = max(largest, count() - before), count()
-    return largest
-
-
 @pytest.fixture
 def reviewed(world, monkeypatch):
-    """The connections that have been authorized again."""
+    """The connections that have been checked for a revocation."""
     logins, seen = world.single.node.logins, []
-    reauthorize = logins.reauthorize
-    monkeypatch.setattr(logins, "reauthorize", lambda it: seen.extend(it) or reauthorize(it))
+    revoked = logins.revoked
+    monkeypatch.setattr(logins, "revoked", lambda it: seen.extend(dict(it)) or revoked(it))
     return seen
 
 
@@ -68,7 +50,7 @@ def test_logins_that_wait_for_one_hash_end_in_slices(world, password, code):
     for peer in peers:
         peer.send(auth(password))
 
-    largest = _largest_step(single, single.node.logins.outcomes.total)
+    largest = max(growth(single, single.node.logins.outcomes.total))
 
     assert largest <= (INLINE_WORK + 2 * TURN_WORK) // LOGIN_WORK
     assert [peer.reply(1).code for peer in peers] == [code] * 1_000
@@ -76,7 +58,7 @@ def test_logins_that_wait_for_one_hash_end_in_slices(world, password, code):
 
 @pytest.mark.uncompiled
 def test_a_change_reviews_only_the_connections_that_depend_on_it(world, reviewed):
-    """Creating a token took 600 ms beside 10,000 logged-in clients."""
+    """Every change reviewed every logged-in connection."""
     single, other = world.single, change(world.root, "create_token", name="ann")
     _crowd(single, world.token)
     peer = logged_in(single, other)
@@ -96,13 +78,12 @@ def test_a_crowd_gains_a_grant_in_steps_and_no_read_sees_the_old_ones(world, rev
     single, peers = world.single, _crowd(world.single, world.token)
     assert peers[-1].call(get("/other")).code == DENIED
     (xid,) = world.root.send(request("grant", role="app", access="read", path="/other"))
-    steps = _steps(single)
     while world.root.reply(xid) is None:
-        next(steps)
+        assert iterate(single)
     assert peers[-1].conn not in reviewed
     (read,) = peers[-1].send(get("/other"))
 
-    assert _largest_step(single, reviewed.__len__) == REAUTHORIZED_AT_ONCE
+    assert max(growth(single, reviewed.__len__)) == REVIEWED_AT_ONCE
     assert peers[-1].reply(read).code == 0
     assert world.root.call(put("/t/app/k", b"later")).code == 0
     assert all("later" in repr(peer.link.received) for peer in peers)
@@ -110,7 +91,7 @@ def test_a_crowd_gains_a_grant_in_steps_and_no_read_sees_the_old_ones(world, rev
 
 @pytest.mark.parametrize(
     ("action", "arguments"),
-    [("delete_user", {"name": "ann"}), ("revoke", {"role": "app", "path": "/config"})],
+    [("delete_user", {"name": "ann"}), ("revoke", {"role": "app", "path": "/t/app"})],
 )
 def test_a_revoked_crowd_is_closed_in_steps_and_hears_no_later_change(world, action, arguments):
     """A change in the same batch as the revocation is not sent either."""
@@ -120,13 +101,42 @@ def test_a_revoked_crowd_is_closed_in_steps_and_hears_no_later_change(world, act
         single.hands.soon.popleft()()
     (xid,) = world.root.send(put("/t/app/k", b"later"))
 
-    assert _largest_step(single, lambda: sum(it.link.is_closed for it in peers)) < CROWD
+    assert max(growth(single, lambda: sum(it.link.is_closed for it in peers))) < CROWD
     assert world.root.reply(xid).code == 0
     assert list(single.node.gateway.connections) == [world.root.conn]
     for peer in peers:
         assert peer.link.is_closed
         assert peer.link.received[-1].reason == "revoked"
         assert "later" not in repr(peer.link.received)
+
+
+def test_a_revoked_administrator_in_a_crowd_has_no_rights_before_its_step(world):
+    """Its next change is checked in the step that applies the revocation. HTTP handlers, which
+    read ``identities_here`` without waiting for the budget, see no old grant either."""
+    single = world.single
+    change(world.root, "update_user", name="ann", add_roles=["admin"])
+    peers = _crowd(single, world.token)
+    world.root.send(request("update_user", name="ann", remove_roles=["admin"]))
+    peers[-1].send(request("add_user", name="eve", add_roles=["admin"]))
+    while "admin" in single.store.machine.accounts.users["ann"].roles:
+        assert iterate(single)
+
+    assert peers[-2].conn.is_served
+    assert not role_allows("/other", READ, peers[-2].conn.identities_here)
+    single.run()
+    assert "eve" not in single.store.machine.accounts.users
+    assert peers[-1].link.received[-2].code == DENIED
+
+
+def test_a_revoked_crowd_gets_the_replies_to_earlier_writes(world):
+    """The write is applied in the same batch as the revocation."""
+    single, peers = world.single, _crowd(world.single, world.token)
+    world.root.send(request("delete_user", name="ann"))
+    (xid,) = peers[-1].send(put("/t/app/k", b"earlier"))
+    single.run()
+
+    assert peers[-1].reply(xid).code == 0
+    assert peers[-1].link.is_closed
 
 
 def test_a_crowd_with_an_expired_token_is_closed_in_steps(world):

@@ -13,6 +13,7 @@ from coord.model.errors import (
     NoAuthError,
     NodeExistsError,
     NoNodeError,
+    NotReadyError,
     OverloadedError,
     UnimplementedError,
 )
@@ -363,3 +364,16 @@ def test_an_admin_call_waits_for_a_login_behind_a_write(world, login, code):
     world.single.run()
 
     assert [peer.reply(xid).code for xid in xids] == [0, 0, code]
+
+
+@pytest.mark.parametrize("left", [0, INLINE_WORK])
+def test_requests_without_a_session_are_answered_after_the_login(world, left):
+    """The protocol allows who_am_i without a session, but it was refused."""
+    peer = Peer(world.single)
+    world.single.node.gateway.slices.left = left
+    xids = peer.send(auth(ANN), get("/t/app"), rq.WhoAmI())
+    world.single.run()
+
+    replies = [(it.xid, it.code) for it in peer.link.received]
+    assert replies == list(zip(xids, [0, NotReadyError.code, 0], strict=True))
+    assert "ann" in repr(peer.reply(xids[-1]).body)
