@@ -6,10 +6,11 @@ import pytest
 
 from coord.model import requests as rq
 from coord.node.core.applier import REST_MS_MAX, SLOW_STEP_MS
-from tests.node.single import Single, create
+from tests.node.single import Peer, Single, create
 
 CREATES = [create(f"/{number}") for number in range(1_000)]
-LONG = [rq.Multi(tuple(CREATES))]
+LONG = [[rq.Multi(tuple(CREATES))]]
+SHORT = [CREATES[at : at + 8] for at in range(0, len(CREATES), 8)]
 
 
 @pytest.mark.uncompiled
@@ -19,13 +20,14 @@ LONG = [rq.Multi(tuple(CREATES))]
         (LONG, SLOW_STEP_MS - 1, 0),
         (LONG, SLOW_STEP_MS, SLOW_STEP_MS),
         (LONG, 4 * REST_MS_MAX, REST_MS_MAX),
-        (CREATES, REST_MS_MAX, 0),
+        (SHORT, REST_MS_MAX, 0),
     ],
 )
 def test_apply_rests_only_within_a_slow_command(writes, step_ms, rest_ms):
     """A small write waited for one such step at each of its hops."""
     single = Single()
-    peer, applier, rests = single.client(), single.node.driver.applier, set()
+    peers, applier, rests = [Peer(single) for _ in writes], single.node.driver.applier, set()
+    assert [peer.connect().code for peer in peers] == [0] * len(peers)
     step, pause = applier._apply_step, applier._pause_apply
 
     def slow_step():
@@ -34,8 +36,8 @@ def test_apply_rests_only_within_a_slow_command(writes, step_ms, rest_ms):
 
     applier._apply_step = slow_step
     applier._pause_apply = lambda delay_ms: (rests.add(delay_ms), pause(delay_ms))
-    xids = peer.send(*writes)
+    xids = [peer.send(*own) for peer, own in zip(peers, writes, strict=True)]
     single.pass_ms(2_000)
 
-    assert peer.reply(xids[-1]).code == 0
+    assert peers[-1].reply(xids[-1][-1]).code == 0
     assert max(rests) == rest_ms
