@@ -215,13 +215,22 @@ class Client:
             await self._stop()
 
     async def _close_session(self, wait_s: float) -> None:
-        session = self._session.session_id
+        """The close follows the pending writes, so it gets more time while those are answered."""
+        session, limit_s = self._session.session_id, max(wait_s, self._session.timeout_ms / 1_000)
         try:
-            await self._call(rq.Close(), Kind.WRITE, wait_s, bounded=False)
+            closed = self._call(rq.Close(), Kind.WRITE, limit_s, bounded=False)
+            while wait_s and not closed.done():
+                acked = self._session.acked
+                await asyncio.wait([closed], timeout=wait_s)
+                wait_s = self.cleanup_wait_s if self._session.acked > acked else 0
+            if not closed.cancel():
+                closed.result()
+                return
         except OperationTimeoutError:
-            log.warning("closing session %#x timed out; it may remain until it expires", session)
+            pass
         except CoordError:
-            pass  # It has ended already, or cannot be reached.
+            return  # It has ended already, or cannot be reached.
+        log.warning("closing session %#x timed out; it may remain until it expires", session)
 
     async def _stop(self) -> None:
         self._watches.close(ConnectionLostError("the client was closed", definite=True))

@@ -256,6 +256,30 @@ async def test_a_close_that_times_out_is_logged(is_reachable, caplog):
 
 
 @in_virtual_time
+@pytest.mark.parametrize(
+    ("write_s", "closing_s", "is_open"), [(0.25, 5.25, False), (1, 10, True), (3, CLOSE_S, True)]
+)
+async def test_close_waits_while_earlier_writes_are_answered(write_s, closing_s, is_open):
+    """It gave up after 2 s on a busy cluster, and left its ephemeral znodes behind."""
+    cluster, loop = FakeCluster(), asyncio.get_running_loop()
+    client = await client_of(cluster, timeout_ms=10_000).start()
+    (session,), (connection,) = cluster.sessions.values(), cluster.connections
+    take, began_s = connection._take, loop.time()
+
+    def take_slowly(item):
+        loop.call_later(item[2] * write_s, lambda: connection.is_closing() or take(item))
+
+    connection._take = take_slowly
+    writes = [asyncio.ensure_future(client.create(f"/{n}", timeout_s=60)) for n in range(20)]
+    await settle()
+    await client.close()
+
+    assert loop.time() - began_s == pytest.approx(closing_s, abs=0.1)
+    assert session.is_open is is_open
+    await asyncio.gather(*writes, return_exceptions=is_open)
+
+
+@in_virtual_time
 async def test_cancelled_start_leaves_no_connection(cluster: FakeCluster) -> None:
     """Nobody has the client then, so nobody can close it."""
     cluster.frozen = {"n1", "n2", "n3"}
