@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgpack
 
 from coord.model import commands
 from coord.model.accounts import VERSION_KEY, Edit
 from coord.model.errors import OK, BadVersionError
-from coord.store.apply.batch import Run
+from coord.store.apply.batch import Run, Steps
+
+EDITS_PER_STEP: Final = 1_000
+"""Deleting a user also deletes its tokens, of which there can be 10,000."""
 
 
-def edit_accounts(run: Run, nonce: bytes, version: int, edits: list[Edit]) -> None:
+def edit_accounts(run: Run, nonce: bytes, version: int, edits: list[Edit]) -> Steps:
     """Store the edits if the accounts are still at ``version``. Body: (nonce,).
 
     The condition also makes a resent command harmless. No journal row is kept, so that history
@@ -19,10 +24,17 @@ def edit_accounts(run: Run, nonce: bytes, version: int, edits: list[Edit]) -> No
     code = BadVersionError.code
     if version == run.tree.accounts.version:
         code, edits = OK, [*edits, (VERSION_KEY, msgpack.packb(version + 1))]
-        for key, body in edits:
-            if body is None:
-                run.drop("facts", key)
-            else:
-                run.put("facts", key, body)
-        run.tree.accounts = run.tree.accounts.edited(edits)
+        for at in range(0, len(edits), EDITS_PER_STEP):
+            if at:
+                yield
+            _store(run, edits[at : at + EDITS_PER_STEP])
     run.answer(commands.EDIT_ACCOUNTS, 0, 0, 0, code, (nonce,))
+
+
+def _store(run: Run, edits: list[Edit]) -> None:
+    for key, body in edits:
+        if body is None:
+            run.drop("facts", key)
+        else:
+            run.put("facts", key, body)
+    run.tree.accounts = run.tree.accounts.edited(edits)

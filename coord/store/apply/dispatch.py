@@ -60,7 +60,7 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
         case commands.RAISE_FEATURE_LEVEL:
             _raise_feature_level(run, *arguments)
         case commands.EDIT_ACCOUNTS:
-            edit_accounts(run, *arguments)
+            yield from edit_accounts(run, *arguments)
         case commands.WRITE_PART:
             keep_part(run, session, generation, seq, *arguments)
         case commands.COUNT_SUBTREE:

@@ -11,6 +11,7 @@ import msgpack
 import pytest
 
 from coord.model import commands, requests
+from coord.model.accounts import edit
 from coord.model.acl import OPEN
 from coord.model.commands import STAMP
 from coord.model.errors import (
@@ -26,6 +27,7 @@ from coord.model.limits import (
 )
 from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind
+from coord.store.apply.account_edits import EDITS_PER_STEP
 from coord.store.apply.applied import ApplyLimits
 from coord.store.apply.batch import STEP_OPERATIONS
 from coord.store.apply.state_machine import StateMachine
@@ -92,6 +94,19 @@ def test_a_long_batch_pauses_every_five_hundred_operations(log: Log) -> None:
     assert paused >= 4 * STEP_OPERATIONS // STEP_RECORDS
     assert not log.machine.must_fold
     assert contents(log.engine) != engine
+
+
+def test_a_long_account_change_pauses(log: Log) -> None:
+    """No record is in force before the last step."""
+    roles = [edit("role", f"r{number}", {}) for number in range(3 * EDITS_PER_STEP)]
+    before = log.machine.accounts
+    command = entries(commands.edit_accounts(b"", 0, roles))
+
+    seen = [log.machine.accounts for _ in log.machine.apply_steps(slices_of(1, command))]
+
+    assert len(seen) >= 3
+    assert all(accounts is before for accounts in seen)
+    assert (len(log.machine.accounts.roles), log.machine.accounts.version) == (len(roles) + 1, 1)
 
 
 def test_entries_are_applied_between_the_steps_of_a_fold(log: Log) -> None:
