@@ -47,9 +47,9 @@ if TYPE_CHECKING:
     from coord.node.gateway.audit import Audit
     from coord.node.node import Node
     from coord.node.peers.transport import PeerTransport
+    from coord.server.http.app import HttpDoor
     from coord.store.datadir.corruption_marker import Suspicion
     from coord.store.datadir.open import MemberStore
-    from coord.store.log.log_writer import MeasuredLogWriter
 
 STOP_WITHIN_S: Final = 4.7
 """The promise is 5 s; a disk slower than that leaves an unclean but sound directory."""
@@ -217,7 +217,7 @@ class Application:
             transport.close()
             store.close(clean=True)
             return OK
-        node, writer = wiring.make_node(
+        node, writer, scheduler = wiring.make_node(
             config, store, transport, self._parts, self._fatal, self._tls
         )
         remember_leaders(node, config.node.dir)
@@ -240,9 +240,14 @@ class Application:
         scrubber.start()
         await self._stop_asked.wait()
         scrubber.stop()
-        code = await self._stop(node, listener, transport, writer, store)
-        await http_listener.close(http_server)
-        return code
+        await self._leave(node, listener, http_server, transport)
+        scheduler.stop()
+        node.stop()
+        transport.close()
+        writer.close()
+        store.close(clean=True)
+        log.info("stopped")
+        return OK
 
     # --- starting ---------------------------------------------------------------------------------
 
@@ -450,15 +455,15 @@ class Application:
 
     # --- stopping ---------------------------------------------------------------------------------
 
-    async def _stop(
+    async def _leave(
         self,
         node: Node,
         listener: ClientListener,
+        http_server: HttpDoor | None,
         transport: PeerTransport,
-        writer: MeasuredLogWriter,
-        store: MemberStore,
-    ) -> int:
-        """Leadership first, so that writes go on elsewhere while this node says goodbye."""
+    ) -> None:
+        """Transfer leadership, so that writes continue elsewhere, and then end all client
+        connections. Afterwards no request can reach the store."""
         self._deadline.start()
         self._notifier.tell("STOPPING=1")
         listener.stop_accepting()
@@ -467,14 +472,7 @@ class Application:
         if not self._parent_ended:
             await _hand_over(node, transport)
         node.drain()
-        if not await listener.wait_empty(DRAIN_WITHIN_S):
-            listener.abort_all()
-        node.stop()
-        transport.close()
-        writer.close()
-        store.close(clean=True)
-        log.info("stopped")
-        return OK
+        await asyncio.gather(_disconnect(listener), http_listener.close(http_server))
 
     def has_ended(self) -> None:
         """Nothing is left to wait for."""
@@ -498,6 +496,12 @@ async def _hand_over(node: Node, transport: PeerTransport) -> None:
                     return
                 await asyncio.sleep(POLL_S)
                 node.hand_over()  # Again: the order may be lost, and the core has given up then.
+
+
+async def _disconnect(listener: ClientListener) -> None:
+    if not await listener.wait_empty(DRAIN_WITHIN_S):
+        listener.abort_all()
+        await listener.wait_empty(DRAIN_WITHIN_S)  # Releasing a connection can read the tree.
 
 
 async def _listening(start: Awaitable[None], address: str, purpose: str) -> None:

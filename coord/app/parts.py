@@ -8,9 +8,11 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from coord.node.ports import Clock
+from coord.server.threads import in_thread
 
 NANOSECONDS_PER_MS: Final = 1_000_000
 _BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -29,19 +31,32 @@ class SystemClock:
 
 
 class LoopScheduler:
-    """Calls on the node's loop."""
+    """Calls on the node's loop, until ``stop``."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._call_soon = loop.call_soon
         self._call_later = loop.call_later
+        self._is_stopped = False
 
     def call_soon(self, call: Callable[[], None]) -> None:
         """Run after the input that is ready now has been read."""
-        self._call_soon(call)
+        self._call_soon(self._run, call)
 
     def call_later(self, delay_ms: int, call: Callable[[], None]) -> asyncio.TimerHandle:
         """Run once, ``delay_ms`` from now."""
-        return self._call_later(delay_ms / 1_000, call)
+        return self._call_later(delay_ms / 1_000, self._run, call)
+
+    def offload(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
+        """Run ``work`` in a thread, and then pass its result to ``done`` on the loop."""
+        in_thread(work, lambda result: self._run(partial(done, result)))
+
+    def stop(self) -> None:
+        """Drop all pending calls. The loop runs on after the store that they use is closed."""
+        self._is_stopped = True
+
+    def _run(self, call: Callable[[], None]) -> None:
+        if not self._is_stopped:
+            call()
 
 
 def _jitter() -> Callable[[int], int]:

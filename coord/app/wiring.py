@@ -28,7 +28,6 @@ from coord.node.settings import NodeSettings
 from coord.raft.config import RaftConfig
 from coord.raft.types import NodeId
 from coord.server.audit_file import AuditFile
-from coord.server.threads import in_thread
 from coord.store.datadir import origin
 from coord.store.datadir.open import StoreOptions, open_member_store
 from coord.store.log.direct_log_writer import writer_of
@@ -278,9 +277,10 @@ def make_node(
     parts: Parts,
     on_fatal: Callable[[BaseException], None],
     tls: ServerTls | None = None,
-) -> tuple[Node, MeasuredLogWriter]:
-    """The member, and what makes its log durable. Call on the node's loop."""
+) -> tuple[Node, MeasuredLogWriter, LoopScheduler]:
+    """The member, what makes its log durable, and its scheduler. Call on the node's loop."""
     loop = asyncio.get_running_loop()
+    scheduler = LoopScheduler(loop)
     writer = writer_of(
         store.log, loop.call_soon_threadsafe, loop.add_reader, direct=config.storage.direct_io
     )
@@ -293,17 +293,17 @@ def make_node(
         replace(settings_of(config, store), network_status=network_status),
         store,
         parts.clock,
-        LoopScheduler(loop),
+        scheduler,
         transport,
         writer,
         parts.random_bytes,
         parts.jitter,
         on_fatal,
-        offload=in_thread,
+        offload=scheduler.offload,
     )
     node.keeper.shown(node.id, transport.own.as_dict())
     transport.position = lambda: store.machine.applied_index
     transport.set_feature_level(store.machine.feature_level)
     node.features.on_level = transport.set_feature_level
     transport.before_input = once_per_turn(loop.time, node.ticker.check)
-    return node, writer
+    return node, writer, scheduler

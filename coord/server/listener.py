@@ -62,6 +62,7 @@ class ClientListener:
         self._crowded = min(connections_max, per_address_max) // 2
         self._on_closed = on_closed
         self._server: Accepting | None = None
+        self._is_stopping = False
         self._open: set[ListenedConnection] = set()
         self._by_address: Counter[str] = Counter()
         """Invariant: the counts are positive and add up to ``len(_open)``."""
@@ -89,6 +90,7 @@ class ClientListener:
 
     def stop_accepting(self) -> None:
         """Refuse new clients; those connected stay."""
+        self._is_stopping = True
         if self._server is not None:
             self._server.close()
 
@@ -116,6 +118,8 @@ class ClientListener:
 
     def admit(self, connection: ListenedConnection, host: str) -> bool:
         """Count a new connection; False if it is one too many."""
+        if self._is_stopping:  # It was accepted just before ``stop_accepting``.
+            return False
         if (
             len(self._open) >= self._connections_max
             or self._by_address[host] >= self._per_address_max

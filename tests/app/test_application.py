@@ -199,6 +199,21 @@ def test_a_stall_is_looked_for_once_per_turn_of_the_loop() -> None:
     assert checks == [5.0, 5.001]
 
 
+async def test_a_stopped_scheduler_drops_pending_calls() -> None:
+    """They would use the closed store."""
+    loop, ran = asyncio.get_running_loop(), []
+    scheduler = LoopScheduler(loop)
+    scheduler.call_soon(lambda: ran.append("soon"))
+    scheduler.call_later(0, lambda: ran.append("later"))
+    scheduler.offload(lambda: "thread", ran.append)
+
+    scheduler.stop()
+    await loop.shutdown_default_executor()
+    await asyncio.sleep(0.01)
+
+    assert ran == []
+
+
 async def test_the_scheduler_runs_calls_on_the_loop() -> None:
     """Soon, later, and not at all if cancelled."""
     scheduler = LoopScheduler(asyncio.get_running_loop())

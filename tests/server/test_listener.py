@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from collections.abc import AsyncIterator
 from typing import Any
@@ -176,3 +177,17 @@ async def test_a_listener_that_stops_accepting_refuses_new_clients(front: Front)
 
     assert front.listener.connections == 1
     await gone(writer)
+
+
+async def test_a_connection_accepted_just_before_the_stop_is_dropped(front: Front) -> None:
+    """Its first request was served after the store had been closed."""
+    with socket.create_connection(front.address) as client:
+        client.sendall(OPENING)
+        client.setblocking(False)
+        front.listener._server._accept_some()
+        front.listener.stop_accepting()
+
+        with contextlib.suppress(ConnectionResetError):
+            await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), 10)
+
+    assert front.heard == []
