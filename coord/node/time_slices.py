@@ -33,6 +33,9 @@ TURN_WORK: Final = 4_000
 """Budget for each queue, in one iteration. The crowd and the long jobs share one."""
 FIRST_SLICE_WORK: Final = 200
 """Budget for the first slice of deferred work: enough for a few small requests."""
+ARRIVAL_WORK: Final = 40
+"""What a crowd's request costs before it is served. The loop reads every ready socket, so this is
+taken from the next turn: the longer an iteration, the more requests the next one has to read."""
 HEARTBEATS_AT_ONCE: Final = 256
 """Reads as short as a heartbeat that pass a spent budget in one iteration. More are a crowd."""
 JOB_WORK: Final = 20
@@ -80,6 +83,8 @@ class TimeSlices:
         self._is_in_turn = False
         self._is_resting = False
         self._heartbeats = 0
+        self._arrivals = 0
+        """The jobs that have joined the crowd since the last turn."""
         self._ticked_ms = -1
         self._quiet_until_ms = 0
 
@@ -97,6 +102,7 @@ class TimeSlices:
     def defer(self, job: Job, describe: Describe, is_crowd: bool = False) -> None:
         """Queue work that found the budget spent. What a job leaves over counts as long."""
         first = self._crowd if is_crowd else self._new
+        self._arrivals += is_crowd and not self._is_in_turn
         (self._long if self._is_in_turn else first).append((job, describe))
         self._request_turn()
 
@@ -107,6 +113,11 @@ class TimeSlices:
         self._exclusive = (job, describe)
         self.left = 0
         self._request_turn()
+
+    @property
+    def crowd(self) -> int:
+        """How many jobs wait in the crowd's queue."""
+        return len(self._crowd)
 
     @property
     def is_exclusive(self) -> bool:
@@ -162,9 +173,10 @@ class TimeSlices:
             self._exclusive = None
         self._is_in_turn = True
         self._serve(self._new, FIRST_SLICE_WORK, TURN_WORK)
-        room = TURN_WORK // 2 if self._crowd and self._long else TURN_WORK
+        work = max(FIRST_SLICE_WORK, TURN_WORK - ARRIVAL_WORK * self._arrivals)
+        room, self._arrivals = work // 2 if self._crowd and self._long else work, 0
         self._serve(self._crowd, FIRST_SLICE_WORK, room)
-        took_ms = 0 if self._is_resting else self._serve(self._long, TURN_WORK, room)
+        took_ms = 0 if self._is_resting else self._serve(self._long, work, room)
         if took_ms >= REST_MS and self._long:
             self._is_resting = True
             self.scheduler.call_later(REST_MS, self._end_rest)

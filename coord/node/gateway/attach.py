@@ -53,6 +53,8 @@ CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
 HANDSHAKES_PER_TICK: Final = 32
 """1,600 a second, and fewer while the event loop runs late."""
+CROWDED: Final = 256
+"""With so many of a crowd's requests unserved, handshakes get a quarter of that rate."""
 HANDSHAKE_BURST: Final = 128
 HANDSHAKES_IN_FLIGHT_MAX: Final = 256
 """What is sent during an election or a long command is applied in one burst afterwards."""
@@ -252,7 +254,9 @@ class Attachments:
 
     def tick(self) -> None:
         """Propose the next waiting handshakes."""
-        self._allowance = min(HANDSHAKE_BURST, self._allowance + HANDSHAKES_PER_TICK)
+        is_crowded = self._gateway.slices.crowd > CROWDED
+        added = HANDSHAKES_PER_TICK // 4 if is_crowded else HANDSHAKES_PER_TICK
+        self._allowance = min(HANDSHAKE_BURST, self._allowance + added)
         if self._unsent or self._behind:
             if self._is_stalled:
                 self._time_out_unsent()

@@ -6,10 +6,12 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.limits import TICK_MS
+from coord.node.gateway.attach import CROWDED, HANDSHAKE_BURST, HANDSHAKES_PER_TICK
 from coord.node.gateway.mass_close import CLOSED_AT_ONCE, FORGET_WORK
-from coord.node.time_slices import TURN_WORK
+from coord.node.time_slices import FIRST_SLICE_WORK, JOB_WORK, TURN_WORK
 from coord.session.expiry import EXPIRIES_AT_ONCE
 from tests.node import zookeeper as zk
+from tests.node.gateway.test_time_slices import growth
 from tests.node.single import Peer, Single, create, get, put
 
 
@@ -133,3 +135,33 @@ def test_no_zookeeper_ping_is_answered_after_the_quorum_is_lost():
     single.run()
 
     assert all(peer.is_closed() and not peer.replies() for peer in peers)
+
+
+def test_reading_a_crowds_requests_shortens_the_next_turn():
+    """Each iteration read hundreds of sockets and then took a whole turn, 25 ms in all."""
+    single, served = Single(), []
+    slices = single.node.gateway.slices
+    for _ in range(1_000):
+        slices.defer(lambda: served.append(1) or True, dict, is_crowd=True)
+
+    steps = growth(single, served.__len__)
+
+    assert steps[:2] == [FIRST_SLICE_WORK // JOB_WORK, TURN_WORK // JOB_WORK]
+    assert sum(steps) == 1_000
+
+
+@pytest.mark.parametrize(
+    ("waiting", "rate"), [(CROWDED, HANDSHAKES_PER_TICK), (CROWDED + 1, HANDSHAKES_PER_TICK // 4)]
+)
+def test_handshakes_slow_down_while_a_crowd_waits(waiting, rate):
+    """More clients were let in while the requests of thousands were still unserved."""
+    single = Single()
+    gateway, peers = single.node.gateway, [Peer(single) for _ in range(2 * HANDSHAKE_BURST)]
+    for peer in peers:
+        peer.send(rq.Connect(0, b"", 60_000, 0, "test"))
+    for _ in range(waiting):
+        gateway.slices.defer(lambda: True, dict, is_crowd=True)
+
+    gateway.attachments.tick()
+
+    assert len(gateway.attachments.unapplied()) == HANDSHAKE_BURST + rate

@@ -409,6 +409,9 @@ def test_a_crowd_and_long_jobs_share_one_turn_and_raft_goes_first():
         slices.defer(lambda: job("crowd"), dict, is_crowd=True)
         slices.add(lambda: job("long"), dict)
     hands.soon.popleft()()
+    assert ran == ["raft", "crowd", "long"]  # Reading the crowd has used up this turn.
+    ran.clear()
+    hands.soon.popleft()()
 
     share = TURN_WORK // 2 // 100
     assert ran == ["raft", *["crowd"] * share, *["long"] * share]
