@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from coord.model.networks import contains, ip_of, network_of, networks_around
+from coord.model.networks import contains, ip_of, networks_around, parse_network
 
 READ: Final = 1
 WRITE: Final = 2
@@ -117,7 +117,7 @@ def _index(acl: tuple[Acl, ...]) -> _Index:
         by_id = index.get(scheme)
         if by_id is None:
             by_id = index[scheme] = {}
-        key = None if scheme == "world" else network_of(name) if scheme == "ip" else name
+        key = None if scheme == "world" else parse_network(name) if scheme == "ip" else name
         by_id[key] = by_id.get(key, 0) | perms
     if len(_indexes) >= _LARGE_KEPT:
         _indexes.clear()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 Network = tuple[int, int, int]
@@ -15,8 +15,10 @@ Network = tuple[int, int, int]
 
 _KEPT: Final = 4_096
 _OCTET: Final = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
-_PLAIN_IPV4: Final = re.compile(r"\.".join([_OCTET] * 4) + "(?:/(3[0-2]|[12]?[0-9]))?")
-"""Several times faster than ``ip_network``, which matters in an ACL of 40,000 addresses."""
+_IPV4: Final = re.compile(r"\.".join([_OCTET] * 4))
+_GROUPS: Final = "((?:[0-9A-Fa-f]{1,4}+(?::[0-9A-Fa-f]{1,4}+)*+)?+)"
+_IPV6: Final = re.compile(f"{_GROUPS}(?:::{_GROUPS})?")
+_IPV6_GROUPS: Final = 8
 
 
 def ip_of(host: str) -> str | None:
@@ -72,19 +74,51 @@ def _address(text: str) -> IPv4Address | IPv6Address | None:
     return found
 
 
-@lru_cache(_KEPT)
-def network_of(text: str) -> Network | None:
-    """The network that address or address/bits names. None if it is invalid."""
-    if plain := _PLAIN_IPV4.fullmatch(text):
-        a, b, c, d, length = plain.groups("32")
-        host_bits = 32 - int(length)
-        return 4, host_bits, (int(a) << 24 | int(b) << 16 | int(c) << 8 | int(d)) >> host_bits
-    address, slash, bits = text.partition("/")
-    if "%" in address or (slash and not (bits.isascii() and bits.isdecimal())):
+def parse_network(text: str) -> Network | None:
+    """The network that address or address/bits names. None if it is invalid.
+
+    ``ip_network`` would take most of a second for an ACL of 65,000 networks.
+    """
+    address, slash, prefix = text.partition("/")
+    version, bits, number = (6, 128, _ipv6(address)) if ":" in address else (4, 32, _ipv4(address))
+    if number is None or (slash and not (prefix.isascii() and prefix.isdecimal())):
         return None
     try:
-        found = ip_network(text, strict=False)
-    except ValueError:
+        host_bits = bits - int(prefix) if slash else 0
+    except ValueError:  # Thousands of digits.
         return None
-    host_bits = found.max_prefixlen - found.prefixlen
-    return found.version, host_bits, int(found.network_address) >> host_bits
+    return (version, host_bits, number >> host_bits) if host_bits >= 0 else None
+
+
+network_of: Final = lru_cache(_KEPT)(parse_network)
+
+
+def _ipv4(text: str) -> int | None:
+    found = _IPV4.fullmatch(text)
+    if found is None:
+        return None
+    a, b, c, d = found.groups()
+    return int(a) << 24 | int(b) << 16 | int(c) << 8 | int(d)
+
+
+def _ipv6(text: str) -> int | None:
+    if "." in text:
+        head, _, dotted = text.rpartition(":")
+        low = _ipv4(dotted)
+        return None if low is None else _ipv6(f"{head}:{low >> 16:x}:{low & 0xFFFF:x}")
+    found = _IPV6.fullmatch(text)
+    if found is None:
+        return None
+    before, after = found.groups()
+    high = before.split(":") if before else []
+    rest = after.split(":") if after else []
+    zeros = _IPV6_GROUPS - len(high) - len(rest)
+    if zeros != 0 if after is None else zeros < 1:
+        return None
+    number = 0
+    for group in high:
+        number = number << 16 | int(group, 16)
+    number <<= 16 * zeros
+    for group in rest:
+        number = number << 16 | int(group, 16)
+    return number

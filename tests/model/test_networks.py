@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_network
+
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from coord.model.acl import identities_of_address
-from coord.model.networks import contains, ip_of, is_network
+from coord.model.networks import contains, ip_of, is_network, parse_network
 
 
 @pytest.mark.parametrize(
@@ -58,3 +62,32 @@ def test_what_lies_in_a_network(network: str, inside: str, outside: str) -> None
     assert is_network(network)
     assert contains(network, inside)
     assert not contains(network, outside)
+
+
+def _by_ipaddress(text):
+    address, slash, bits = text.partition("/")
+    if "%" in address or (slash and not (bits.isascii() and bits.isdecimal())):
+        return None
+    try:
+        found = ip_network(text, strict=False)
+    except ValueError:
+        return None
+    host_bits = found.max_prefixlen - found.prefixlen
+    return found.version, host_bits, int(found.network_address) >> host_bits
+
+
+_OCTETS = st.sampled_from(["0", "1", "10", "255", "1", "7", "256", "01", ""])
+_DOTTED = st.lists(_OCTETS, min_size=3, max_size=5).map(".".join)
+_GROUPS = st.sampled_from(["", "", "0", "1", "fFfF", "00a", "00001", "g", "1%a"]) | _DOTTED
+_ADDRESSES = _DOTTED | st.lists(_GROUPS, max_size=10).map(":".join) | st.ip_addresses().map(str)
+
+
+@given(_ADDRESSES, st.sampled_from(["", "/", "/0", "/008", "/32", "/33", "/128", "/129", "/+1"]))
+@example("1:2:3:4:5:6:7::", "")
+@example("::2:3:4:5:6:7:8", "/64")
+@example("1::2:3:4:5:6:7:8", "")
+@example("::ffff:1.2.3.4", "/120")
+@example("1:2:3:4:5:6:1.2.3.4", "")
+def test_networks_are_parsed_as_by_ipaddress(address, prefix):
+    """Apply uses the result, so it must not depend on the C library or on the release."""
+    assert parse_network(address + prefix) == _by_ipaddress(address + prefix)

@@ -12,7 +12,7 @@ from coord.model.features import ACCOUNTS_LEVEL, bounds_at
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, Steps, obstacle
-from coord.store.apply.long_acls import may_have_long_acl, split_off_acl
+from coord.store.apply.long_acls import load_acl, may_have_long_acl, split_off_acl
 from coord.store.apply.long_commands import decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
 from coord.store.apply.quotas import STATS_SUFFIX
@@ -77,6 +77,8 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
 def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes) -> Steps:
     if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
         yield from run.counts.measure(run.tree, fields[6])
+    if fields[0] == requests.SET_ACL and packed_acl:
+        yield from load_acl(run.tree, fields[6])
     run.tree.packed_acl = packed_acl
     apply_writes(run, LogSlice(Index(run.index), Term(0), EntryKind.NORMAL, [payload]), 0, 1)
     run.tree.measured, run.tree.packed_acl = None, b""

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgpack
 
 from coord.model import requests
+from coord.model.acl import ADMIN, permits
 from coord.model.commands import STAMP
 from coord.model.copying import unpacker_of
-from coord.model.errors import InvalidAclError
+from coord.model.errors import InvalidAclError, NoNodeError
 from coord.model.features import Bounds
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES
-from coord.store.tables.znode_record import pack_acl
+from coord.store.tables.znode_record import acl_of, pack_acl
+
+if TYPE_CHECKING:
+    from coord.store.apply.tree import Tree
 
 ENTRIES_AT_ONCE: Final = 2_000
 _ACL_AT: Final = {
@@ -28,6 +32,18 @@ _NIL: Final = b"\xc0"
 def may_have_long_acl(payload: bytes) -> bool:
     """Whether an entry is a long create or setACL, found without decoding it."""
     return len(payload) > LONG_COMMAND_BYTES and payload[STAMP.size : STAMP.size + 2] in _ACL_AT
+
+
+def load_acl(tree: Tree, path: str) -> Generator[None, None, None]:
+    """Decode and index the ACL that a long one replaces, in a step each. Both are cached."""
+    try:
+        acl = acl_of(tree.find(path)[1])
+    except NoNodeError:
+        return
+    if len(acl) > ENTRIES_AT_ONCE:
+        yield
+        permits(acl, ADMIN, ())
+        yield
 
 
 def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple[bytes, bytes]]:
