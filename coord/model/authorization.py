@@ -31,6 +31,7 @@ from coord.model.acl import (
 )
 from coord.model.errors import CoordError, NoAuthError
 from coord.model.events import ChangeKind, WatchEvent
+from coord.model.features import LEVEL_2
 from coord.model.limits import PATH_BYTES_MAX
 from coord.model.networks import is_loopback
 from coord.model.paths import QUOTA, ROOT, check_path, join, parent_of
@@ -46,7 +47,7 @@ DELETED_LOOKUPS_MAX: Final = 20
 QUOTA_SLICE: Final = 500
 """Znodes examined between two pauses of a quota check."""
 QUOTA_PREFIX: Final = QUOTA + "/"
-_QUOTA_RECORD: Final = re.compile(r"(.+?)/zookeeper_(?:limits|stats)(?:/|\Z)")
+_QUOTA_RECORD: Final = re.compile(r"/zookeeper_(?:limits|stats)(?:/|\Z)")
 _CHILDREN: Final = int(ChangeKind.CHILDREN)
 
 
@@ -349,7 +350,7 @@ class HistoryAccess:
 # --- error messages -----------------------------------------------------------------------------
 
 _REVEALING: Final = tuple(
-    (re.compile(rf"([^/]*)(/.*) {ending}"), replacement)
+    (re.compile(rf" {ending}\Z"), replacement)
     for ending, replacement in (
         (r"has version -?\d+, not -?\d+", "has another version"),
         (r"has \d+ children", "has children"),
@@ -357,6 +358,8 @@ _REVEALING: Final = tuple(
         (r"would hold \w+=-?\d+, its hard limit is \d+", "would exceed its hard quota"),
     )
 )
+_ENDING_CHARS_MAX: Final = 256
+"""The path before the ending can have a megabyte."""
 
 
 def visible_error(tree: TreeView, message: str, who: Who) -> str:
@@ -367,9 +370,12 @@ def visible_error(tree: TreeView, message: str, who: Who) -> str:
     if len(message) > 2 * PATH_BYTES_MAX:  # Only a failed compare, which quotes its operand.
         return message
     for pattern, replacement in _REVEALING:
-        found = pattern.fullmatch(message)
-        if found and not allows(found[2], tree.last_acl(found[2]) or (), READ, who):
-            return f"{found[1]}{found[2]} {replacement}"
+        found = pattern.search(message, max(0, len(message) - _ENDING_CHARS_MAX))
+        if found is not None and "/" in message:
+            path = message[message.index("/") : found.start()]
+            is_whole = len(message) < LEVEL_2.message_chars  # Or it may name another znode.
+            if not (is_whole and allows(path, tree.last_acl(path) or (), READ, who)):
+                return f"{message[: found.start()]} {replacement}"
     return message
 
 
@@ -383,9 +389,9 @@ def quota_target(operation: object) -> str | None:
     if not operation.path.startswith(QUOTA_PREFIX):
         return None
     mirrored = operation.path[len(QUOTA) :]
-    record = _QUOTA_RECORD.match(mirrored)
+    record = _QUOTA_RECORD.search(mirrored, 1)
     if record:
-        return record[1]
+        return mirrored[: record.start()]
     # The directories above a quota are shared with other owners, so anyone may create them, but
     # not with an ACL or a mode that would keep an owner out.
     if isinstance(operation, rq.Create) and (operation.acl != OPEN or operation.mode):

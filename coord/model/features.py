@@ -31,6 +31,15 @@ class Bounds(NamedTuple):
     txn_bytes: int
     txn_history_bytes: int
     """From level 2, a transaction's log entry can carry another value."""
+    message_chars: int
+    """Of a failed write's message, or 0 for no limit. A record of the journal holds up to 64."""
+
+    def message_of(self, error: Exception) -> str:
+        """The error's message as it is stored. One that is too long loses its middle."""
+        message, half = str(error), self.message_chars // 2
+        if not half or len(message) <= self.message_chars:
+            return message
+        return f"{message[:half]}…{message[1 - half :]}"
 
 
 LEVEL_1: Final = Bounds(
@@ -44,6 +53,7 @@ LEVEL_1: Final = Bounds(
     txn_operations=1_000,
     txn_bytes=1 * limits.MIB,
     txn_history_bytes=4 * limits.MIB,
+    message_chars=0,
 )
 LEVEL_2: Final = Bounds(
     name_bytes=limits.NAME_BYTES_MAX,
@@ -56,6 +66,7 @@ LEVEL_2: Final = Bounds(
     txn_operations=limits.MULTI_BYTES_CEILING // limits.MULTI_OPERATION_BYTES,
     txn_bytes=limits.WRITE_BYTES_MAX,
     txn_history_bytes=limits.TXN_HISTORY_BYTES_MAX,
+    message_chars=20 * limits.KIB,
 )
 LEVEL_1_EPHEMERALS_MAX: Final = 10_000
 LEVEL_1_SESSION_TIMEOUT_MS_MAX: Final = 240_000

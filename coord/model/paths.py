@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from coord.model.errors import BadArgumentsError
-from coord.model.limits import NAME_BYTES_MAX, PATH_BYTES_MAX
+from coord.model.limits import PATH_BYTES_MAX
 
 ROOT: Final = "/"
 CONFIG: Final = "/zookeeper/config"
@@ -21,7 +21,6 @@ RESERVED: Final = ("/zookeeper", CONFIG, QUOTA)
 SEQUENCE_WIDTH: Final = 10
 
 _FORBIDDEN: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]")
-_DOTS: Final = re.compile(r"/\.{1,2}(?=/|$)")
 _valid_cache: set[str] = set()
 _CACHE_MAX: Final = 65_536
 REMEMBERED_MAX: Final = 512
@@ -53,15 +52,12 @@ def _broken_rule(path: str) -> str | None:
         return "it must not end with /"
     if "//" in path:
         return "it has an empty segment"
-    if _FORBIDDEN.search(path):
+    if not (path.isascii() and path.isprintable()) and _FORBIDDEN.search(path):
         return "it has a character that is not allowed"
-    if _DOTS.search(path):
+    if "." in path and ("/./" in path or "/../" in path or path.endswith(("/.", "/.."))):
         return "relative segments (. and ..) are not allowed"
-    encoded = path.encode()
-    if len(encoded) > PATH_BYTES_MAX:
+    if len(path.encode()) > PATH_BYTES_MAX:
         return f"it is longer than {PATH_BYTES_MAX} bytes"
-    if len(encoded) > NAME_BYTES_MAX and max(map(len, encoded.split(b"/"))) > NAME_BYTES_MAX:
-        return f"a segment is longer than {NAME_BYTES_MAX} bytes"
     return None
 
 

@@ -121,7 +121,8 @@ def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
 
 def _is_inside(change: ChangeRow, root: str) -> bool:
     """Ephemeral znodes are left out: they are not restored, and come and go during a delete."""
-    is_below = root in (ROOT, change.path) or change.path.startswith(f"{root}/")
+    path = change.path
+    is_below = root in (ROOT, path) or (path.startswith(root) and path[len(root)] == "/")
     return is_below and not Node.of(change.new or change.old or b"").owner
 
 

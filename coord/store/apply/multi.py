@@ -121,7 +121,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     del tree.changes[changes:]
     tree.limited, tree.buried = limited, buried
     tree.row = []
-    return _failed(failure, len(results), len(operations))
+    return _failed(failure, len(results), len(operations), tree.bounds)
 
 
 def _too_much_history(kept: int, kept_max: int) -> TooLargeError:
@@ -131,9 +131,9 @@ def _too_much_history(kept: int, kept_max: int) -> TooLargeError:
     )
 
 
-def _failed(failure: RequestError, done: int, count: int) -> Outcome:
+def _failed(failure: RequestError, done: int, count: int, bounds: Bounds) -> Outcome:
     codes = (*([OK] * done), failure.code, *([NOT_TRIED] * (count - done - 1)))
-    message = f"operation {done + 1} of {count} failed: {failure}"
+    message = f"operation {done + 1} of {count} failed: {bounds.message_of(failure)}"
     return TransactionError.code, [message, codes], (message, codes)
 
 

@@ -37,6 +37,7 @@ from coord.store.tables.znode_record import Node, is_at, raw_path_of
 COUNTED_AT_ONCE: Final = 500
 _COUNTED_BYTES: Final = 1_024
 """Each this many bytes of a record count as one more znode in a step."""
+_SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _HOME: Final = QUOTA.encode()
 _SYSTEM: Final = b"/zookeeper"
@@ -172,6 +173,10 @@ def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
     if raw.startswith(_SYSTEM) and raw[len(_SYSTEM) :][:1] in (b"", b"/"):
         return None
     end = len(raw)
+    if end > _SHORT_PATH_BYTES and end * raw.count(b"/") > _SHORT_PATH_BYTES * len(limited):
+        # Looking up every ancestor would take time quadratic in the depth.
+        around = [it for it in limited if raw.startswith(it) and raw[len(it) : len(it) + 1] in b"/"]
+        return max(around, key=len) if around else None
     while end > 0:
         if raw[:end] in limited:
             return raw[:end]

@@ -89,7 +89,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
             if len(change) > CHANGE_INLINE_BYTES_MAX:
                 apart, change = run.journal.spill(index, [change])
         except RequestError as error:
-            code, detail, change = error.code, str(error), b""
+            code, detail, change = error.code, tree.bounds.message_of(error), b""
             body = (detail,)
         if acked > known:
             acked = acked if acked < last else last  # Faster than min().
@@ -133,7 +133,8 @@ def apply_write(run: Run, fields: list[Any], operation: Callable[..., tuple[Any,
             run.tree.require_role(kind, arguments)
             outcome = (OK, None, operation(*arguments))
         except RequestError as error:
-            outcome = (error.code, str(error), (str(error),))
+            message = run.tree.bounds.message_of(error)
+            outcome = (error.code, message, (message,))
         run.finish(kind, session, generation, seq, acked, outcome)
 
 

@@ -455,7 +455,7 @@ class TreeReader:
             at = path
             steps = after[len(path) :].strip("/").split("/") if after != path else []
             for name in [*steps, ""]:
-                if enter is not None and not enter(at):
+                if self._find(at) is None or (enter is not None and not enter(at)):
                     break
                 levels.append((at, self._children(at, name)))
                 at = join(at, name)

@@ -47,6 +47,7 @@ FEATURE_LEVEL: Final = b"feature_level"
 STATE: Final = b"state"
 SAMPLES: Final = b"samples"
 
+_LONG_PATH_BYTES: Final = 16_384
 _PARENTS_CACHED_MAX: Final = 65_536
 _FIRST_NAME: Final = b"\x01"
 
@@ -129,10 +130,13 @@ class PathKeys:
     emptied when full.
     """
 
-    __slots__ = ("cache",)
+    __slots__ = ("_long", "cache")
 
     def __init__(self) -> None:
         self.cache: dict[bytes, bytes] = {}
+        self._long = (b"", b"")
+        """The last very long path and its key. A request needs the key several times, and hashing
+        a megabyte takes 3 ms."""
 
     def prefix(self, parent: bytes) -> bytes:
         """What the keys of all children of ``parent`` (no trailing slash) start with."""
@@ -147,10 +151,19 @@ class PathKeys:
 
     def key(self, path: bytes) -> bytes:
         """Key of the node at an absolute path."""
+        if len(path) > _LONG_PATH_BYTES:
+            return self._long_key(path)
         cut = path.rfind(b"/")
         parent, name = path[:cut], path[cut + 1 :]
         prefix = self.cache.get(parent) or self.prefix(parent)
         return prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
+
+    def _long_key(self, path: bytes) -> bytes:
+        last = self._long
+        if last[0] != path:
+            parent, _, name = path.rpartition(b"/")
+            last = self._long = path, self.prefix(parent) + name_key(name)
+        return last[1]
 
 
 def name_key(name: bytes) -> bytes:

@@ -1,0 +1,94 @@
+"""A very long or deep path costs time and space linear in its length."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from coord.model import commands
+from coord.model.acl import OPEN
+from coord.model.authorization import visible_error
+from coord.model.features import LEVEL_1, LEVEL_2
+from coord.model.requests import Create, Delete, Multi
+from coord.store.apply.quotas import quota_of
+from coord.store.query.reader import TreeReader
+from coord.store.tables.schema import PathKeys, name_key, parent_hash
+from tests.store.tree_fixtures import Log, make_memory
+
+DEEP = "/a" * 50_000
+PATHS = st.lists(st.sampled_from([b"/a", b"/ab", b"/" + b"a" * 200]), min_size=1).map(b"".join)
+
+
+@given(st.frozensets(PATHS), PATHS, st.integers(0))
+def test_the_innermost_quota_applies(roots, path, cut):
+    """To short and to long paths."""
+    roots |= {path[: 2 + cut % len(path)].rstrip(b"/")}
+    around = [root for root in roots if (path + b"/").startswith(root + b"/")]
+
+    assert quota_of(roots, path) == max(around, key=len, default=None)
+
+
+@pytest.mark.uncompiled
+def test_the_quota_of_a_deep_path_is_found_without_its_ancestors():
+    """Slicing them out would copy 2.5 GB."""
+
+    class Roots(frozenset):
+        def __contains__(self, _path):
+            raise AssertionError("an ancestor was looked up")
+
+    assert quota_of(Roots([b"/a", b"/a/a", b"/b"]), DEEP.encode()) == b"/a/a"
+
+
+def test_the_keys_of_long_paths():
+    """The last one is remembered."""
+    keys = PathKeys()
+    for parent, name in [(DEEP, "x"), (DEEP, "x"), (DEEP, "y"), ("", "n" * 20_000), (DEEP, "x")]:
+        expected = parent_hash(parent.encode()) + name_key(name.encode())
+        assert keys.key(f"{parent}/{name}".encode()) == expected
+
+
+@pytest.mark.parametrize("in_multi", [False, True])
+def test_the_stored_message_of_a_failed_write_is_bounded(tmp_path, in_multi):
+    """Sixty-four of them share a record, which every reader of history loads at once."""
+    log, write = Log(make_memory(tmp_path)), Delete(DEEP + "/end", -1)
+
+    log.apply_all(commands.raise_feature_level(2))
+
+    (result,) = log.apply_all(log.command(0, Multi((write,)) if in_multi else write)).results
+
+    message = result.body[0].removeprefix("operation 1 of 1 failed: ")
+    assert len(message) == LEVEL_2.message_chars
+    assert message.startswith("the parent of /a/a/")
+    assert "…" in message
+
+
+def test_a_shortened_message_has_no_figures(tmp_path):
+    """Anybody could create a readable znode at the shortened path of a protected one."""
+    log = Log(make_memory(tmp_path))
+    log.apply_all(commands.raise_feature_level(2))
+    message = LEVEL_2.message_of(ValueError(f"/{'x' * 30_000} has version 7, not 3"))
+    path = message.removesuffix(" has version 7, not 3")
+    (created,) = log.apply_all(log.command(0, Create(path, b"", OPEN, 0, 0))).results
+
+    assert not created.code
+    assert visible_error(log.reader, message, ()) == f"{path} has another version"
+
+
+def test_feature_level_1_stores_messages_whole():
+    """As release 0.1.0 does, or the replicas of a mixed cluster would differ."""
+    assert LEVEL_1.message_of(ValueError(DEEP)) == DEEP
+
+
+@pytest.mark.uncompiled
+def test_a_walk_continues_after_a_deep_path_that_does_not_exist(tmp_path, monkeypatch):
+    """It kept every ancestor of the cursor: 14 GB for one URL of 256 KiB."""
+    log, opened, children = Log(make_memory(tmp_path)), [], TreeReader._children
+    for path in ("/a", "/a/a", "/a/b"):
+        log.create(path)
+    monkeypatch.setattr(TreeReader, "_children", lambda *it: opened.append(it) or children(*it))
+
+    page, more = log.reader.look("/a", "/a" * 1_000, 10)
+
+    assert ([path for path, _ in page], more) == (["/a/b"], False)
+    assert len(opened) == 2
