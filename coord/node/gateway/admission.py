@@ -25,7 +25,7 @@ from coord.model.limits import (
     RESULT_BYTES_KEPT_MAX,
     WRITES_IN_FLIGHT_MAX,
 )
-from coord.node.gateway.bulk_pacer import BULK_BYTES, BulkPacer
+from coord.node.gateway.bulk_pacer import BULK_BYTES, BulkPacer, long_path_bytes
 from coord.node.gateway.connection import Pause
 from coord.raft.types import Index
 
@@ -341,7 +341,8 @@ def _is_large(request: Any) -> bool:
 
 def _data_bytes(request: Any) -> int:
     operations = request.operations if type(request) is rq.Multi else (request,)
-    return sum([len(it.data) for it in operations if type(it) is rq.Set or type(it) is rq.Create])
+    size = sum([len(it.data) for it in operations if type(it) is rq.Set or type(it) is rq.Create])
+    return size + sum([long_path_bytes(getattr(it, "path", "")) for it in operations])
 
 
 def _size_of(operation: Any) -> int:

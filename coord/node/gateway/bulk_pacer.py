@@ -28,6 +28,11 @@ RETRY_MS: Final = 10
 RECENT_MS: Final = 1_000
 
 
+def long_path_bytes(path: str) -> int:
+    """What a path adds to a write's data. It costs as much, but only a very long one counts."""
+    return len(path) if len(path) >= BULK_BYTES else 0
+
+
 class BulkPacer:
     """Decides when this server may accept its next bulk write."""
 
@@ -77,7 +82,11 @@ class BulkPacer:
                 self._writer, self._writer_until_ms = last.session, now_ms + RECENT_MS
             return
         sessions = {it.session for it in batch.results if it.kind < OPEN_SESSION}
-        if sum([len(it.data or b"") for it in batch.changes]) < BULK_BYTES:
+        has_failed = self._bytes > 0 and any(
+            it.code and it.session == self._session for it in batch.results
+        )
+        size = sum([len(it.data or b"") + long_path_bytes(it.path) for it in batch.changes])
+        if size < BULK_BYTES and not has_failed:
             if sessions - {self._session}:
                 self._small_until_ms = now_ms + RECENT_MS
         elif self._session not in sessions:

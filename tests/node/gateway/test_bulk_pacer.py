@@ -114,3 +114,25 @@ def test_the_first_one_is_followed_by_a_pause_too():
     assert (bulk.reply(first).code, bulk.reply(second)) == (0, None)
     single.pass_ms(30)
     assert bulk.reply(second).code == 0
+
+
+@pytest.mark.parametrize(
+    "request_", [put("/missing", VALUE), put("/" + "x" * len(VALUE), b"")], ids=["failed", "path"]
+)
+def test_failed_writes_and_long_paths_are_paced_too(request_):
+    """They fill the log like any other bulk write."""
+    single, bulk, other = slow_bulk_write(0)
+    bulk.call(create("/" + "x" * len(VALUE)))
+    other.call(put("/b", b""))
+    single.hands.disk_works = False
+    (first,) = bulk.send(request_)
+    single.pass_ms(40)
+    single.hands.disk_works = True
+    single.run()
+
+    (second,) = bulk.send(request_)
+    single.pass_ms(20)
+    assert bulk.reply(first) is not None
+    assert bulk.reply(second) is None
+    single.pass_ms(30)
+    assert bulk.reply(second) is not None
