@@ -20,6 +20,8 @@ def printable(text: str, *, keep: str = "") -> str:
 
     Backslashes stay as they are, so escaping twice changes nothing.
     """
+    if text.isprintable():
+        return text
     return _UNSAFE.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
 
 

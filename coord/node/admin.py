@@ -452,6 +452,7 @@ class Admin:
         row = self._store.machine.sessions.get(session)
         assert row is not None
         here = self.gateway.attached.get(session)
+        owned = self.reader.owners(session) if row.ephemerals else []
         return {
             "session": session,
             "generation": row.generation,
@@ -460,7 +461,7 @@ class Admin:
             "client": row.client,
             "last_seq": row.last_seq,
             "here": here is not None,
-            **self._owned(self.reader.owners(session), row.ephemerals, who),
+            **self._owned(owned, row.ephemerals, who),
         }
 
     def _do_result_of(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:

@@ -45,6 +45,9 @@ TURN_MS: Final = 5
 REST_MS: Final = 15
 """After a slice this long, long jobs rest for as long. A write needs several iterations of the
 loop, and would otherwise wait for such a slice in each."""
+REPORT_WORK: Final = TURN_WORK
+REPORT_INTERVAL: Final = 3
+"""A report also waits if it comes within this many times the duration of the one before."""
 SLOW_SLICE_MS: Final = 100
 SLOW_LOG_INTERVAL_MS: Final = 1_000
 LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
@@ -85,6 +88,9 @@ class TimeSlices:
         self._heartbeats = 0
         self._arrivals = 0
         """The jobs that have joined the crowd since the last turn."""
+        self._reports: deque[tuple[Job, Describe]] = deque()
+        self._describe_report: Describe = dict
+        self._next_report_ms = 0
         self._ticked_ms = -1
         self._quiet_until_ms = 0
 
@@ -105,6 +111,33 @@ class TimeSlices:
         self._arrivals += is_crowd and not self._is_in_turn
         (self._long if self._is_in_turn else first).append((job, describe))
         self._request_turn()
+
+    def run_report(self, job: Job, describe: Describe) -> None:
+        """Run a monitoring request, whose slices pass over all connections or sessions.
+
+        A single one begins at once, so that a busy server can be observed. Others wait in line,
+        and together they count as one long job.
+        """
+        is_first = not self._reports
+        self._reports.append((job, describe))
+        if not is_first:
+            return
+        began_ms, is_done = self._clock.monotonic_ms(), False
+        if began_ms >= self._next_report_ms:
+            is_done = self._continue_reports()
+            self.report(self._clock.monotonic_ms() - began_ms, describe)
+        if not is_done:
+            self.add(self._continue_reports, lambda: self._describe_report())  # noqa: PLW0108
+
+    def _continue_reports(self) -> bool:
+        job, self._describe_report = entry = self._reports.popleft()
+        began_ms = self._clock.monotonic_ms()
+        if not job():
+            self._reports.appendleft(entry)
+        took_ms = self._clock.monotonic_ms() - began_ms
+        self._next_report_ms = began_ms + REPORT_INTERVAL * took_ms
+        self.charge(REPORT_WORK)
+        return not self._reports
 
     def run_alone(self, job: Job, describe: Describe) -> None:
         """Queue a job that has the whole budget until it ends: no other job or read runs."""

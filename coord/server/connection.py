@@ -28,8 +28,9 @@ LINGER_MS: Final = 5_000
 _SLACK_BYTES: Final = 2 * REPLY_BURST_BYTES
 """An event with two of the largest values is written in pieces, behind earlier output."""
 
-Words = Callable[[bytes, str], bytes | None]
-"""Answers a four-letter word; None: closed without an answer."""
+Words = Callable[[bytes, str], bytes | Callable[[], bytes] | None]
+"""Answers a four-letter word; None: closed without an answer. For a long listing, it returns a
+function that formats it, which can be called in a later time slice."""
 
 
 class ClientConnection(asyncio.Protocol):
@@ -231,8 +232,10 @@ class ClientConnection(asyncio.Protocol):
             self.close()
 
     def _answer_word(self, word: bytes) -> None:
-        """The answer ends with the connection."""
         answer = self._words(word, self._address)
+        self._end_with(answer() if callable(answer) else answer)
+
+    def _end_with(self, answer: bytes | None) -> None:
         if answer:
             self.write(answer)
         self.close()

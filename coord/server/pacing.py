@@ -32,6 +32,8 @@ from coord.server.connection import ClientConnection, Words
 from coord.tls.stream import TlsStream
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from coord.model.errors import CoordError
     from coord.node.gateway.gateway import Gateway
     from coord.server.newcomers import Newcomers
@@ -43,6 +45,7 @@ INLINE_BYTES_MAX: Final = 16 * KIB
 """More input than this is a long job: one transaction can take 20 ms to decode."""
 HELD_WRITES_MAX: Final = 64
 HELD_WRITE_BYTES_MAX: Final = 16 * KIB
+PROBE_WORDS: Final = (b"ruok", b"isro")
 READ_WORK: Final = 16
 WRITE_WORK: Final = 20
 CLOSE_WORK: Final = 100
@@ -56,6 +59,7 @@ class PacedConnection(ClientConnection):
 
     __slots__ = (
         "_input",
+        "_is_answering",
         "_is_ending",
         "_is_paused",
         "_output",
@@ -89,6 +93,8 @@ class PacedConnection(ClientConnection):
         """Bytes of the incomplete frame, which are charged when it is decoded."""
         self._is_paused = False
         """The gateway has asked not to read."""
+        self._is_answering = False
+        """A four-letter word was received. Later input is ignored."""
         self._is_ending = False
         """The server has closed the connection, and the socket waits for its turn."""
         self._output: list[bytes] | None = None
@@ -97,7 +103,7 @@ class PacedConnection(ClientConnection):
 
     def data_received(self, data: bytes) -> None:
         """Handle as many requests as the budget allows, and keep the rest."""
-        if self._is_ending:
+        if self._is_ending or self._is_answering:
             return
         slices, size, conn = self._slices, len(data), self._conn
         reserve = 0
@@ -134,6 +140,26 @@ class PacedConnection(ClientConnection):
         elif (rest := self._feed(data)) or self._is_decoding():
             self._hold(rest)
             slices.defer(self._feed_rest, self._describe)
+
+    def _answer_word(self, word: bytes) -> None:
+        if word in PROBE_WORDS:
+            super()._answer_word(word)
+            return
+        self._is_answering = True
+        self._newcomers.discard(self)
+        super().pause_reading()  # A client may close its side after the word, as netcat does.
+        steps, name = self._word_steps(word), word.decode("ascii", "replace")
+        self._slices.run_report(
+            lambda: not self._is_open() or next(steps, True),
+            lambda: {"address": self._address, "request": name},
+        )
+
+    def _word_steps(self, word: bytes) -> Iterator[bool]:
+        answer = self._words(word, self._address)
+        if callable(answer):
+            yield False
+            answer = answer()
+        self._end_with(answer)
 
     def _native_codec(self) -> NativeCodec:
         return NativeCodec(in_slices=True)
@@ -209,7 +235,7 @@ class PacedConnection(ClientConnection):
         return not self._has_input()
 
     def _read_again(self) -> None:
-        if not self._has_input() and not self._is_paused and self._is_open():
+        if not (self._has_input() or self._is_paused or self._is_answering) and self._is_open():
             super().resume_reading()
 
     def pause_reading(self) -> None:

@@ -190,9 +190,13 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         """Read again, or close if the stream ended while reading was paused."""
         self._is_paused = False
         if self._has_ended:
-            asyncio.get_running_loop().call_soon(self.close)
+            asyncio.get_running_loop().call_soon(self._close_unless_paused)
         else:
             self.raw.resume_reading()
+
+    def _close_unless_paused(self) -> None:
+        if not self._is_paused:
+            self.close()
 
     def get_write_buffer_size(self) -> int:
         """Unsent bytes of ciphertext."""

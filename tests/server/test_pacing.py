@@ -276,3 +276,55 @@ async def test_a_crowd_of_very_short_requests_is_decoded_in_slices(single):
     assert sum(socket.paced._conn.traffic.received for socket in sockets) == HEARTBEATS_AT_ONCE
     single.run()
     assert all(len(socket.replies) == 1 for socket in sockets)
+
+
+class WordSocket(Socket):
+    """A connection that has sent a four-letter word."""
+
+    def __init__(self, single, word, words):
+        self.text, self.unsent_bytes = b"", 0
+        self.is_reading, self.closing = True, False
+        self.paced = PacedConnection(
+            single.node.gateway, Newcomers(5_000), Shared(single.node.slices), words=words
+        )
+        self.paced.connection_made(self)
+        self.paced.data_received(word)
+
+    def write(self, data):
+        self.text += data
+
+
+async def test_four_letter_words_take_turns_and_probes_do_not(single):
+    """A hundred `dump` requests took one iteration of three seconds."""
+    steps = []
+
+    def step(word):
+        steps.append(word)
+        single.hands.now_ms += 2
+        return word.upper()
+
+    def words(word, _address):
+        step(word)
+        return (lambda: step(word)) if word == b"dump" else word.upper()
+
+    sockets = [WordSocket(single, it, words) for it in [b"mntr", *[b"dump"] * 5, b"ruok"]]
+    sockets[2].paced.data_received(b"\n")
+    sockets[3].close()
+    assert steps == [b"mntr", b"ruok"]
+
+    while single.hands.soon:
+        before = len(steps)
+        single.hands.soon.popleft()()
+        assert len(steps) <= before + 1
+
+    assert [it.text for it in sockets] == [
+        b"MNTR",
+        b"DUMP",
+        b"DUMP",
+        b"",
+        b"DUMP",
+        b"DUMP",
+        b"RUOK",
+    ]
+    assert steps.count(b"dump") == 8
+    assert all(it.closing for it in sockets)

@@ -35,7 +35,7 @@ class Office:
         """The answer; there must be one."""
         answer = self.desk.answer(word.encode())
         assert answer is not None
-        return answer.decode()
+        return (answer() if callable(answer) else answer).decode()
 
     def row(self, name: str) -> str:
         """A value of ``mntr``."""

@@ -136,7 +136,7 @@ def test_cons_says_all_of_each_connection() -> None:
         "\n"
     )
 
-    assert ",to=10000,lzxid=" in render.connection(replace(CLIENT, last_xid=-1), brief=False)
+    assert ",to=10000,lzxid=" in render.connection(CLIENT._replace(last_xid=-1), brief=False)
 
 
 def test_mntr_is_rows_of_name_and_value() -> None:

@@ -72,7 +72,7 @@ _GAP: Final = SequenceGapError.code
 LARGE_FRAME_BYTES: Final = 16 * KIB
 _SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF})
 """Admin requests whose answers a stream that is catching up must not be behind."""
-_LONG_ADMIN: Final = frozenset({rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS})
+_LONG_ADMIN: Final = frozenset({rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS, rq.DIAGNOSTICS, rq.ACTIVITY})
 ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10

@@ -131,10 +131,11 @@ def _level(value: Any) -> int:
     return _int(value, "level", 0, LEVEL_MAX)
 
 
-def _acl(value: Any) -> tuple[Acl, ...]:
+def decode_acl(value: Any) -> tuple[Acl, ...]:
+    """An ACL as the wire has it. A tuple is one that was decoded ahead, in steps."""
     if value is None or value == _OPEN_ON_WIRE:
         return OPEN
-    if type(value) is tuple:  # From ``decode_long_acls``: msgpack returns lists.
+    if type(value) is tuple:  # msgpack returns lists.
         return value
     if type(value) is not list or not value:
         raise InvalidAclError("an ACL must be a non-empty list of [perms, scheme, id]")
@@ -177,7 +178,7 @@ def _create(arguments: Arguments) -> requests.Create:
     _int(ttl_ms, "ttl_ms", 0, TTL_MS_MAX)
     if (ttl_ms > 0) is not (mode in _WITH_TTL):
         raise BadArgumentsError("ttl_ms must be positive for TTL modes and 0 for other modes")
-    return requests.Create(path, _data(data), _acl(acl), mode, ttl_ms)
+    return requests.Create(path, _data(data), decode_acl(acl), mode, ttl_ms)
 
 
 def _delete(arguments: Arguments) -> requests.Delete:
@@ -192,7 +193,7 @@ def _set(arguments: Arguments) -> requests.Set:
 
 def _set_acl(arguments: Arguments) -> requests.SetAcl:
     path, acl, version = _fill(arguments, ("path", "acl", "version"), ANY_VERSION)
-    return requests.SetAcl(_path(path), _acl(acl), _version(version))
+    return requests.SetAcl(_path(path), decode_acl(acl), _version(version))
 
 
 def _check(arguments: Arguments) -> requests.Check:

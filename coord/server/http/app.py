@@ -6,6 +6,7 @@ import asyncio
 import json
 import logging
 import socket
+import warnings
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -24,6 +25,7 @@ from coord.server.http.audit import add_audit
 from coord.server.http.common import waiting
 from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.guards import HEADERS, Handler, make_guard, put_headers
+from coord.server.http.common.router import Router
 from coord.server.http.context.calls import BODY_BYTES_MAX
 from coord.server.http.context.services import SERVICES, Services
 from coord.server.http.monitoring import metrics
@@ -67,7 +69,12 @@ def make_application(
     middlewares = [*first, make_guard(names), _keep_spare]
     if node.settings.auth_required:
         middlewares.append(_require_login)
-    app = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        app = web.Application(  # aiohttp 3 has no other way to replace the router.
+            router=Router(node.gateway.slices),
+            middlewares=middlewares,
+            client_max_size=BODY_BYTES_MAX,
+        )
     app.on_response_prepare.append(put_headers)
     add_audit(app, node.gateway.audit)
 
@@ -88,8 +95,9 @@ def make_application(
         listed = [{"check": it.name, "ok": it.is_ok, "says": it.says} for it in checks]
         return _json({"ready": is_ready, "checks": listed}, status=200 if is_ready else 503)
 
-    async def scrape(_: web.Request) -> web.Response:
-        return web.Response(body=exposition(), headers={"Content-Type": metrics.CONTENT_TYPE})
+    async def scrape(request: web.Request) -> web.Response:
+        body = await waiting.reported(node.gateway.slices, request, exposition)
+        return web.Response(body=body, headers={"Content-Type": metrics.CONTENT_TYPE})
 
     app.router.add_get("/livez", livez)
     app.router.add_get("/readyz", readyz)
@@ -253,7 +261,7 @@ class HttpDoor:
         self.services = Services(NodeAccess(node), trusted)
         app = make_application(self.services, names, first)
         if collector is not None:
-            add_commands(app, collector)
+            add_commands(app, collector, node.slices)
         self._runner = web.AppRunner(app, handle_signals=False, shutdown_timeout=STOP_WITHIN_S)
         self._logger = _parser_log()
         self._server: asyncio.Server | None = None

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.server.words import render
@@ -12,6 +13,8 @@ from coord.server.words.desk import NOT_SERVING
 if TYPE_CHECKING:
     from coord.server.words.collect import Collector
 
+TOKENS_AT_ONCE: Final = 500
+_ENCODER: Final = json.JSONEncoder(indent=2, separators=(",", " : "))
 _NOT_MEASURED: Final = {"last_buffer_size": -1, "min_buffer_size": -1, "max_buffer_size": -1}
 
 
@@ -22,21 +25,34 @@ class Command(NamedTuple):
     run: Callable[[Collector], Mapping[str, Any]]
 
 
-def answer(command: Command, collector: Collector) -> str:
-    """The body of the reply."""
+def answer(command: Command, collector: Collector) -> dict[str, Any]:
+    """The fields of the reply."""
     if not collector.is_serving():
-        return not_serving(command)
-    return formatted({**command.run(collector), "command": command.name, "error": None})
+        return _not_serving(command)
+    return {**command.run(collector), "command": command.name, "error": None}
 
 
 def not_serving(command: Command) -> str:
     """The body of the reply of a server without a quorum."""
-    return formatted({"command": command.name, "error": NOT_SERVING.strip()})
+    return formatted(_not_serving(command))
+
+
+def _not_serving(command: Command) -> dict[str, Any]:
+    return {"command": command.name, "error": NOT_SERVING.strip()}
 
 
 def formatted(fields: Mapping[str, Any]) -> str:
     """JSON with ZooKeeper's spacing, because scripts search it for text like `"error" : null`."""
-    return json.dumps(fields, indent=2, separators=(",", " : ")) + "\n"
+    return _ENCODER.encode(fields) + "\n"
+
+
+def formatted_in_steps(fields: Mapping[str, Any]) -> Generator[int, None, str]:
+    """Yields the work of each step. Indented JSON is encoded by Python code, a token at a time."""
+    tokens, pieces = _ENCODER.iterencode(fields), []
+    while piece := "".join(islice(tokens, TOKENS_AT_ONCE)):
+        pieces.append(piece)
+        yield TOKENS_AT_ONCE
+    return "".join(pieces) + "\n"
 
 
 def _server_stats(collector: Collector) -> dict[str, Any]:

@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from coord.server.words.facts import SettingsFacts
 
 LISTED_MAX: Final = 2_000
-"""Connections, sessions, ephemeral nodes or watches in one answer: some 20 ms of work, in which no
-client is served."""
+"""Connections, sessions, ephemeral nodes or watches in one answer: about 10 ms of work to collect,
+and as much to format."""
 
 
 class Collector:

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from coord.server.words import listings, machine, render
 
 if TYPE_CHECKING:
     from coord.server.words.collect import Collector
+    from coord.server.words.facts import ClientsFacts, ServerFacts
 
 NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
 PROBES: Final = frozenset({"ruok", "isro"})
 """Words carry no credentials, so only these work if a login is required."""
 
-Answer = Callable[["Collector"], str]
+Format = Callable[[], str]
+Answer = Callable[["Collector"], str | Format]
+"""A listing collects its facts and leaves formatting them for a second step."""
 
 
 class WordDesk:
@@ -24,8 +28,8 @@ class WordDesk:
         self._collector = collector
         self._allowed = frozenset(allowed)
 
-    def answer(self, word: bytes, address: str = "") -> bytes | None:
-        """The text to send before closing; None for what is no word of ours.
+    def answer(self, word: bytes, address: str = "") -> bytes | Callable[[], bytes] | None:
+        """The text to send before closing, or a function that formats it. None for an unknown word.
 
         ``address``: the client's "host:port", which decides the paths that it is shown.
         """
@@ -34,12 +38,11 @@ class WordDesk:
         if answer is None:
             return None
         if refusal := _refusal(name, self._allowed, self._collector.requires_login()):
-            text = refusal
-        elif name in ALWAYS or self._collector.is_serving():
-            text = answer(self._collector.for_client(address))
-        else:
-            text = NOT_SERVING
-        return text.encode()
+            return refusal.encode()
+        if name not in ALWAYS and not self._collector.is_serving():
+            return NOT_SERVING.encode()
+        text = answer(self._collector.for_client(address))
+        return text.encode() if isinstance(text, str) else lambda: text().encode()
 
 
 def answer_while_waiting(
@@ -78,8 +81,15 @@ def _srst(collector: Collector) -> str:
     return "Server stats reset.\n"
 
 
-def _lines(collector: Collector, *, brief: bool) -> list[str]:
-    clients = collector.clients()
+def _cons(clients: ClientsFacts) -> str:
+    return listings.cons(_lines(clients, brief=False))
+
+
+def _stat(server: ServerFacts, clients: ClientsFacts) -> str:
+    return render.stat(server, _lines(clients, brief=True))
+
+
+def _lines(clients: ClientsFacts, *, brief: bool) -> list[str]:
     lines = [render.connection(facts, brief=brief) for facts in clients.connections]
     return [*lines, *listings.missing(clients.left_out)]
 
@@ -91,15 +101,15 @@ ALWAYS: Final[Mapping[str, Answer]] = {
 }
 WHILE_SERVING: Final[Mapping[str, Answer]] = {
     "conf": lambda it: render.conf(it.settings(), it.directories()),
-    "cons": lambda it: listings.cons(_lines(it, brief=False)),
+    "cons": lambda it: partial(_cons, it.clients()),
     "crst": _crst,
     "dirs": lambda it: render.dirs(it.directories()),
-    "dump": lambda it: listings.dump(it.sessions()),
+    "dump": lambda it: partial(listings.dump, it.sessions()),
     "mntr": lambda it: render.mntr(it.monitor()),
     "srst": _srst,
     "srvr": lambda it: render.srvr(it.server()),
-    "stat": lambda it: render.stat(it.server(), _lines(it, brief=True)),
-    "wchc": lambda it: listings.wchc(it.watching()),
-    "wchp": lambda it: listings.wchp(it.watching()),
+    "stat": lambda it: partial(_stat, it.server(), it.clients()),
+    "wchc": lambda it: partial(listings.wchc, it.watching()),
+    "wchp": lambda it: partial(listings.wchp, it.watching()),
     "wchs": lambda it: listings.wchs(it.watch_counts()),
 }

@@ -70,8 +70,7 @@ class MonitorFacts:
     """None on whoever does not lead."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConnectionFacts:
+class ConnectionFacts(NamedTuple):
     """One client. ``session`` 0: it has none, and what follows means nothing."""
 
     address: str

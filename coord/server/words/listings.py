@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
-from operator import attrgetter
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import MIB
@@ -104,15 +104,13 @@ def _dump_lines(facts: SessionsFacts) -> Iterator[str]:
 
 def _sets(title: str, deadlines: Iterable[Deadline]) -> Iterator[str]:
     """What ends together, earliest first."""
-    ordered = sorted(
-        deadline._replace(at_ms=-(-deadline.at_ms // DEADLINE_STEP_MS) * DEADLINE_STEP_MS)
-        for deadline in deadlines
-    )
-    sets = [(at_ms, list(members)) for at_ms, members in groupby(ordered, attrgetter("at_ms"))]
+    step_ms = DEADLINE_STEP_MS
+    ordered = sorted((-(-at_ms // step_ms) * step_ms, line) for at_ms, line in deadlines)
+    sets = [(at_ms, list(members)) for at_ms, members in groupby(ordered, itemgetter(0))]
     yield f"{title} Sets ({len(sets)})/({len(ordered)}):"
     for at_ms, members in sets:
         yield f"{len(members)} expire at {_java_date(at_ms)}:"
-        yield from (f"\t{member.line}" for member in members)
+        yield from (f"\t{line}" for _, line in members)
 
 
 def _java_date(at_ms: int) -> str:

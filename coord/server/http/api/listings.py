@@ -160,7 +160,7 @@ async def search(call: Call) -> web.StreamResponse:
         raise BadArgumentsError(f"q must have 1 to {WORD_MAX} characters")
     async with call.services.long_work, call.caller() as caller:
 
-        def pick(path: str, _: bytes) -> dict[str, Any] | None:
+        async def pick(path: str, _: bytes) -> dict[str, Any] | None:
             if word not in path.casefold() or not _is_listed(call, caller.conn, path):
                 return None
             return {"path": path, "stat": stat_or_none(_readable_stat(call, caller.conn, path))}

@@ -7,7 +7,6 @@ from typing import Final
 from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NodeExistsError, NoNodeError
 from coord.model.znode import Stat
 from coord.server.http.api.deletes import delete_all
@@ -103,7 +102,7 @@ async def put(call: Call) -> web.StreamResponse:
 
 async def _value(call: Call) -> bytes:
     if call.request.content_type == JSON:
-        return value_of(await call.json())
+        return await call.run(value_of(await call.json()))
     return await call.body()
 
 
@@ -132,7 +131,7 @@ async def post(call: Call) -> web.StreamResponse:
     """Create a node."""
     guard, body = guard_of(call.query), await call.json()
     path = "/" + call.request.match_info["path"]
-    create: rq.Create = checked(rq.CREATE, *create_arguments(body, path))
+    create: rq.Create = checked(rq.CREATE, *await call.run(create_arguments(body, path)))
     if member(body, "make_parents", bool, False):
         if guard is not None or SEQUENCE in call.request.headers or create.mode in EPHEMERAL:
             raise BadArgumentsError(
@@ -168,7 +167,7 @@ async def get_acl(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         reply = await caller.ask(rq.GetAcl(path, int(level)))
     entries, stat = reply.body
-    told = acl_fields(tuple(Acl(*entry) for entry in entries))
+    told = await call.run(acl_fields(entries))
     return answer({
         "path": path, "revision": reply.revision, "acl": told, "stat": stat_fields(stat)
     })  # fmt: skip
@@ -177,7 +176,7 @@ async def get_acl(call: Call) -> web.StreamResponse:
 async def put_acl(call: Call) -> web.StreamResponse:
     """Replace a znode's ACL."""
     version = call.query.number("version", ANY, ANY, 2**31 - 1)
-    acl = acl_of(member(await call.json(), "acl", list))
+    acl = await call.run(acl_of(member(await call.json(), "acl", list)))
     write = checked(rq.SET_ACL, call.path, acl, version)
     reply, body = await perform(call, write)
     return answer({

@@ -28,7 +28,6 @@ from coord.model.recipes import (
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.server.http.api.walk import FOUND_MAX, Walk
-from coord.server.http.api.writes import checked
 from coord.server.http.backend.lock_queue import CallerChannel, Grant, Line
 from coord.server.http.backend.parents import PARENTS_MAX
 from coord.server.http.common.forms import acl_of, value_fields, value_of
@@ -49,12 +48,15 @@ from coord.server.http.common.schemas import (
     one_of,
     or_null,
 )
+from coord.server.http.common.waiting import Steps
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
 
 WAITERS_TOLD_MAX: Final = 100
 NAMES_MAX: Final = 10_000
 """Of one line that are looked at; who stands further back is not counted."""
+NAMES_AT_ONCE: Final = 2_000
+NAME_WORK: Final = 2
 STEP_BYTES: Final = 4 * MIB
 """Of znodes read in one step. A page also ends with the recipe that reaches this."""
 ENTRY_BYTES: Final = 400
@@ -74,8 +76,10 @@ async def _listed(call: Call, kind: str) -> web.StreamResponse:
     async with call.services.long_work, call.caller() as caller:
         look = _Look(call, caller.conn.identities_here)
 
-        def pick(path: str, stat: bytes) -> dict[str, Any] | None:
-            told = look.told(path, kind) if look.is_home(path, stat, kind) else None
+        async def pick(path: str, stat: bytes) -> dict[str, Any] | None:
+            if not look.is_home(path, stat, kind):
+                return None
+            told = await call.run(look.told(path, kind))
             if look.size >= STEP_BYTES:
                 walk.end_page()
             return told
@@ -101,6 +105,8 @@ class _Look:
     def __init__(self, call: Call, who: tuple[tuple[str, str], ...]) -> None:
         self._node = call.node
         self._who = who
+        self.revision = 0
+        """That at which the last recipe's holder or first members were read."""
         self.size = 0
         """About the bytes that the znodes read so far take in a response."""
         self._services: list[tuple[dict[str, Any], Iterator[_Child]]] = []
@@ -136,12 +142,21 @@ class _Look:
         self.size += ENTRY_BYTES + len(found[0])
         return found[0], Stat.unpack(found[1])
 
-    def told(self, path: str, kind: str) -> dict[str, Any]:
-        """One recipe. Raises NoNodeError."""
-        listed = self._node.reader.children(path, "", NAMES_MAX)
-        if listed is None:
-            raise NoNodeError(f"znode {path} does not exist")
-        names, stat, _ = listed
+    def told(self, path: str, kind: str) -> Steps[dict[str, Any] | None]:
+        """One recipe; None if it is gone or no longer readable. Only one with more than
+        NAMES_AT_ONCE children is read in steps, and so at several revisions."""
+        names: list[str] = []
+        stat, more = b"", True
+        while more and len(names) < NAMES_MAX:
+            if names:
+                yield NAME_WORK * NAMES_AT_ONCE
+            after, limit = names[-1] if names else "", min(NAMES_AT_ONCE, NAMES_MAX - len(names))
+            listed = self._node.reader.children(path, after, limit)
+            if listed is None or (names and not self.is_marked(path, kind)):
+                return None
+            page, stat, more = listed
+            names += page
+        self.revision = self._node.reader.revision
         if kind == "group":
             return self._group(path, names, Stat.unpack(stat).num_children)
         line = queue_of(names)
@@ -227,11 +242,11 @@ async def _one(call: Call, kind: str) -> web.StreamResponse:
         await caller.ask(rq.Get(path, False, int(ReadLevel.LINEARIZABLE)))
         await call.take_turn()
         look = _Look(call, caller.conn.identities_here)
-        if not look.is_marked(path, kind):
+        told = await call.run(look.told(path, kind)) if look.is_marked(path, kind) else None
+        if told is None:
             raise NoNodeError(f"no {kind} exists at {path}")
-        told = {"revision": call.node.reader.revision, **look.told(path, kind)}
     await look.add_members(call)
-    return answer(told)
+    return answer({"revision": look.revision, **told})
 
 
 # --- taking part --------------------------------------------------------------------------------
@@ -243,7 +258,7 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
     wait_ms = member(body, "wait_ms", int, 0)
     if not 0 <= wait_ms <= WAIT_MS_MAX:
         raise BadArgumentsError(f"wait_ms must be from 0 to {WAIT_MS_MAX}")
-    data, acl = value_of(body), _acl(body, path)
+    data, acl = await _value_and_acl(call, body)
     async with call.caller() as caller:
         line = Line(caller, path, kind, data, acl)
         found = await line.acquire(wait_ms / 1_000, lambda: call.request.transport is None)
@@ -264,7 +279,8 @@ async def join_service(call: Call) -> web.StreamResponse:
     """Register a service member until the session ends."""
     path, body = call.path, await call.json()
     name = checked_member_name(member(body, "name", str))
-    created, data, acl = join(path, name), value_of(body), _acl(body, path)
+    created = join(path, name)
+    data, acl = await _value_and_acl(call, body)
     check_path(created)
     async with call.caller() as caller:
         steps = RecipeSteps(CallerChannel(caller), path, "group", acl)
@@ -274,10 +290,12 @@ async def join_service(call: Call) -> web.StreamResponse:
     return answer({"path": created, "name": name, "revision": stat.czxid}, 201)
 
 
-def _acl(body: Mapping[str, Any], path: str) -> tuple[Acl, ...] | None:
-    """The request's ``acl``, validated like that of a create; None to inherit."""
-    entries = acl_of(member(body, "acl", list, None))
-    return None if entries is None else checked(rq.CREATE, path, b"", entries, 0, 0).acl
+async def _value_and_acl(
+    call: Call, body: Mapping[str, Any]
+) -> tuple[bytes, tuple[Acl, ...] | None]:
+    """Without an ``acl`` in the request, the ACL is None and is inherited."""
+    data = await call.run(value_of(body))
+    return data, await call.run(acl_of(member(body, "acl", list, None)))
 
 
 async def leave_service(call: Call) -> web.StreamResponse:

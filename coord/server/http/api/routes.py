@@ -23,6 +23,7 @@ from coord.server.http.api import (
 from coord.server.http.api.openapi import document
 from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.params import SESSION, Asked, address_of, session_of
+from coord.server.http.common.waiting import take_turn
 from coord.server.http.context.answers import JSON, LongAnswer
 from coord.server.http.context.calls import Call, Endpoint
 
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from coord.server.http.common.guards import Handler
     from coord.server.http.context.services import Services
 
+REQUEST_WORK: Final = 250
+"""Of any request, besides the steps for which its handler takes a turn."""
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *login.ENDPOINTS,
     *nodes.ENDPOINTS,
@@ -67,6 +70,8 @@ def _handler(services: Services, endpoint: Endpoint) -> Handler:
             return problem(
                 415, "Content-Encoding is not supported", code="bad-arguments", definite=True
             )
+        slices = services.node.gateway.slices
+        await take_turn(slices, REQUEST_WORK)
         try:
             identities = (
                 () if endpoint.changes_login else await services.authentication.proven(request)
@@ -82,7 +87,7 @@ def _handler(services: Services, endpoint: Endpoint) -> Handler:
                 BadArgumentsError("invalid Unicode: the request contains a lone surrogate")
             )
         if isinstance(response, LongAnswer):
-            await response.deliver(request, services.node.gateway.slices)
+            await response.deliver(request, slices)
         return response
 
     return handle

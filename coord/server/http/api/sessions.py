@@ -52,6 +52,7 @@ async def listed(call: Call) -> web.StreamResponse:
     """A page of the open sessions, by id."""
     after = call.query.number("after", 0, 0, SESSION_ID_MAX)
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
+    await call.take_turn()
     table = call.node.sessions
     ids = nsmallest(limit + 1, (session for session in table if session > after))
     page = [_open_fields(call, table[session]) for session in ids[:limit]]

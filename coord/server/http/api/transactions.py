@@ -56,7 +56,7 @@ _OPERATION: Final = obj(
 
 async def commit(call: Call) -> web.StreamResponse:
     """Do all of it or nothing."""
-    multi = transaction_of(member(await call.json(), "operations", list))
+    multi = await call.run(transaction_of(member(await call.json(), "operations", list)))
     reply, body = await perform(call, multi)
     await call.take_turn(RESULT_WORK * len(body))
     results: list[dict[str, Any]] = [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,7 +23,7 @@ LOOKED_AT_ONCE: Final = 500
 LOOKED_MAX: Final = 20_000
 """Nodes that one request looks at; the next goes on from there."""
 
-Pick = Callable[[str, bytes], dict[str, Any] | None]
+Pick = Callable[[str, bytes], Awaitable[dict[str, Any] | None]]
 """What to tell of a node, given its path and packed Stat; None: nothing."""
 
 
@@ -73,7 +73,7 @@ class Walk:
                 self.more = bool(roots)
             for path, stat in page:
                 self.looked, self._after = self.looked + 1, path
-                told = pick(path, stat)
+                told = await pick(path, stat)
                 if told is not None:
                     found.append(told)
                     if len(found) >= self._limit:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 from coord.model import requests as rq
@@ -15,11 +15,13 @@ from coord.model.errors import (
     TransactionError,
     from_code,
 )
+from coord.model.limits import TXN_OPERATIONS_MAX
 from coord.model.znode import CreateMode
 from coord.protocol.native.client import Reply
 from coord.protocol.native.requests import decode_request
 from coord.server.http.common.forms import acl_of, mode_of, stat_fields, value_of
 from coord.server.http.common.params import Parameters, member, sequence_of
+from coord.server.http.common.waiting import Steps
 from coord.server.http.context.calls import Call
 
 ANY: Final = -1
@@ -32,6 +34,18 @@ _FIELDS: Final = {
     "modified_revision": "mzxid",
     "created_revision": "czxid",
 }
+_OPERATIONS: Final = {
+    "create": rq.CREATE,
+    "set": rq.SET,
+    "delete": rq.DELETE,
+    "set-acl": rq.SET_ACL,
+    "check": rq.CHECK,
+    "compare": rq.COMPARE,
+    "guard": rq.GUARD,
+}
+OPERATIONS: Final = tuple(_OPERATIONS)
+FIELDS: Final = tuple(_FIELDS)
+OPERATION_WORK: Final = 5
 _Fields = Mapping[str, Any]
 
 
@@ -40,73 +54,51 @@ def checked(op: int, *arguments: Any) -> Any:
     return decode_request([1, op, 1, 0, *arguments])[0]
 
 
-def create_arguments(body: _Fields, path: str) -> tuple[Any, ...]:
+def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
     """What follows the operation's number on the wire."""
     mode = mode_of(body)
-    acl = acl_of(member(body, "acl", list, None))
-    return path, value_of(body), acl, int(mode), member(body, "ttl_ms", int, 0)
+    acl = yield from acl_of(member(body, "acl", list, None))
+    data = yield from value_of(body)
+    return path, data, acl, int(mode), member(body, "ttl_ms", int, 0)
 
 
-def _create(body: _Fields, path: str) -> list[Any]:
-    return [rq.CREATE, *create_arguments(body, path)]
-
-
-def _set(body: _Fields, path: str) -> list[Any]:
-    return [rq.SET, path, value_of(body), member(body, "version", int, ANY)]
-
-
-def _delete(body: _Fields, path: str) -> list[Any]:
-    return [rq.DELETE, path, member(body, "version", int, ANY)]
-
-
-def _check(body: _Fields, path: str) -> list[Any]:
-    return [rq.CHECK, path, member(body, "version", int, ANY)]
-
-
-def _set_acl(body: _Fields, path: str) -> list[Any]:
-    acl = acl_of(member(body, "acl", list))
-    return [rq.SET_ACL, path, acl, member(body, "version", int, ANY)]
-
-
-def _guard(body: _Fields, path: str) -> list[Any]:
-    return [rq.GUARD, path, member(body, "token", int)]
-
-
-def _compare(body: _Fields, path: str) -> list[Any]:
-    field = member(body, "field", str)
-    if field not in _FIELDS:
-        raise BadArgumentsError(f"field must be one of {', '.join(_FIELDS)}")
-    operand = value_of(body, "operand") if field == "value" else body.get("operand")
-    return [rq.COMPARE, path, _FIELDS[field], member(body, "relation", str, "="), operand]
-
-
-_OPERATIONS: Final[dict[str, Callable[[_Fields, str], list[Any]]]] = {
-    "create": _create,
-    "set": _set,
-    "delete": _delete,
-    "set-acl": _set_acl,
-    "check": _check,
-    "compare": _compare,
-    "guard": _guard,
-}
-OPERATIONS: Final = tuple(_OPERATIONS)
-FIELDS: Final = tuple(_FIELDS)
-
-
-def transaction_of(entries: list[Any]) -> rq.Multi:
+def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:
     """All operations or none. Raises RequestError."""
-    made = [_operation(entry) for entry in entries]
+    made = []
+    for entry in entries[: TXN_OPERATIONS_MAX + 1]:  # One too many is enough to be refused.
+        made.append((yield from _operation(entry)))
+        yield OPERATION_WORK
     multi: rq.Multi = checked(rq.MULTI, made)
     return multi
 
 
-def _operation(entry: Any) -> list[Any]:
+def _operation(entry: Any) -> Steps[list[Any]]:
     if not isinstance(entry, dict):
         raise BadArgumentsError("each operation must be a JSON object")
-    make = _OPERATIONS.get(member(entry, "op", str))
-    if make is None:
+    op = _OPERATIONS.get(member(entry, "op", str))
+    if op is None:
         raise BadArgumentsError(f"op must be one of {', '.join(_OPERATIONS)}")
-    return make(entry, member(entry, "path", str))
+    path = member(entry, "path", str)
+    if op == rq.CREATE:
+        return [op, *(yield from create_arguments(entry, path))]
+    if op == rq.COMPARE:
+        return [op, path, *(yield from _comparison(entry))]
+    if op == rq.GUARD:
+        return [op, path, member(entry, "token", int)]
+    made = [op, path]
+    if op == rq.SET:
+        made.append((yield from value_of(entry)))
+    elif op == rq.SET_ACL:
+        made.append((yield from acl_of(member(entry, "acl", list))))
+    return [*made, member(entry, "version", int, ANY)]
+
+
+def _comparison(body: _Fields) -> Steps[tuple[str, str, Any]]:
+    field = member(body, "field", str)
+    if field not in _FIELDS:
+        raise BadArgumentsError(f"field must be one of {', '.join(_FIELDS)}")
+    operand = (yield from value_of(body, "operand")) if field == "value" else body.get("operand")
+    return _FIELDS[field], member(body, "relation", str, "="), operand
 
 
 def result_fields(operation: rq.Operation | rq.Refuse, body: tuple[Any, ...]) -> dict[str, Any]:

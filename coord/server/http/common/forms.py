@@ -1,19 +1,25 @@
-"""Converts znode values, stats and ACLs to and from JSON."""
+"""Converts znode values, stats and ACLs to and from JSON.
+
+A conversion whose cost depends on user data is a generator of ``Steps``.
+"""
 
 from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from coord.model import acl as acls
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, InvalidAclError
 from coord.model.events import ChangeKind
+from coord.model.limits import KIB
 from coord.model.znode import CreateMode, Stat
+from coord.protocol.native.requests import decode_acl
 from coord.server.http.common.json_chunks import Base64
 from coord.server.http.common.params import member
+from coord.server.http.common.waiting import Steps
 
 _PERMISSIONS: Final = {
     "read": acls.READ,
@@ -24,6 +30,10 @@ _PERMISSIONS: Final = {
 }
 MODES: Final = {mode.name.lower().replace("_", "-"): mode for mode in CreateMode}
 KINDS: Final = {int(kind): kind.name.lower() for kind in ChangeKind}
+BASE64_AT_ONCE: Final = 64 * KIB
+"""A multiple of four characters, so that each piece decodes by itself."""
+ENTRIES_AT_ONCE: Final = 200
+ENTRY_WORK: Final = 4
 
 
 def value_fields(data: bytes, *, as_base64: bool = False) -> dict[str, str | Base64]:
@@ -36,7 +46,7 @@ def value_fields(data: bytes, *, as_base64: bool = False) -> dict[str, str | Bas
     return {"value": Base64(data), "encoding": "base64"}
 
 
-def value_of(body: Mapping[str, Any], name: str = "value") -> bytes:
+def value_of(body: Mapping[str, Any], name: str = "value") -> Steps[bytes]:
     """The inverse; no value is an empty one. Raises BadArgumentsError."""
     text = member(body, name, str, "")
     match member(body, "encoding", str, "utf-8"):
@@ -44,10 +54,23 @@ def value_of(body: Mapping[str, Any], name: str = "value") -> bytes:
             return _utf8(text)
         case "base64":
             try:
-                return base64.b64decode(text, validate=True)
+                return (yield from _from_base64(text))
             except (ValueError, binascii.Error):
                 raise BadArgumentsError(f"{name} is not base64") from None
     raise BadArgumentsError("encoding must be utf-8 or base64")
+
+
+def _from_base64(text: str) -> Steps[bytes]:
+    padding_at = text.find("=")
+    unpadded = len(text) if padding_at < 0 else padding_at
+    pieces, at = [], 0
+    while at + BASE64_AT_ONCE < unpadded:
+        pieces.append(base64.b64decode(text[at : at + BASE64_AT_ONCE], validate=True))
+        at += BASE64_AT_ONCE
+        yield BASE64_AT_ONCE >> 7
+    pieces.append(base64.b64decode(text[at:], validate=True))
+    yield (len(text) - at) >> 7
+    return b"".join(pieces)
 
 
 def _utf8(text: str) -> bytes:
@@ -80,21 +103,27 @@ def stat_or_none(packed: bytes | None) -> dict[str, int] | None:
     return None if packed is None else stat_fields(packed)
 
 
-def acl_fields(acl: tuple[Acl, ...]) -> list[dict[str, Any]]:
-    """Who may do what."""
-    return [
-        {
-            "permissions": [name for name, bit in _PERMISSIONS.items() if entry.perms & bit],
-            "scheme": entry.scheme,
-            "id": entry.id,
-        }
-        for entry in acl
-    ]
+def acl_fields(acl: Sequence[Sequence[Any]]) -> Steps[list[dict[str, Any]]]:
+    """The JSON form of an ACL, whose entries are (perms, scheme, id)."""
+    fields = []
+    for perms, scheme, who in acl:
+        names = [name for name, bit in _PERMISSIONS.items() if perms & bit]
+        fields.append({"permissions": names, "scheme": scheme, "id": who})
+        yield ENTRY_WORK
+    return fields
 
 
-def acl_of(entries: list[Any] | None) -> list[Any] | None:
-    """The native wire's form of a JSON ACL. Raises InvalidAclError."""
-    return None if entries is None else [_acl_entry(entry) for entry in entries]
+def acl_of(entries: list[Any] | None) -> Steps[tuple[Acl, ...] | None]:
+    """The validated form of a JSON ACL. Raises InvalidAclError."""
+    if entries is None:
+        return None
+    if len(entries) <= ENTRIES_AT_ONCE:
+        yield ENTRY_WORK * len(entries)
+        return decode_acl([_acl_entry(entry) for entry in entries])
+    acl: list[Acl] = []
+    for at in range(0, len(entries), ENTRIES_AT_ONCE):
+        acl += (yield from acl_of(entries[at : at + ENTRIES_AT_ONCE])) or ()
+    return tuple(acl)
 
 
 def _acl_entry(entry: Any) -> list[Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Generator
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -13,7 +14,7 @@ from coord.model.limits import KIB
 from coord.node.time_slices import TURN_WORK, TimeSlices
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Generator, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from coord.node.access import NodeAccess
 
@@ -23,11 +24,14 @@ STALLED_S: Final = 30.0
 """A client that takes nothing for so long is dropped."""
 CHUNK_BYTES: Final = 256 * KIB
 SHORT_WORK: Final = TURN_WORK // 4
+STEPS_WORK: Final = TURN_WORK // 2
 PAUSE_S_MIN: Final = 0.005
 REST: Final = 6.0
 """Long work rests this many times as long as it worked: it takes a seventh of the loop's time."""
 
 _Result = TypeVar("_Result")
+Steps = Generator[int, None, _Result]
+"""A computation that yields the work of each step, in the units of ``time_slices``."""
 
 
 async def wait_applied(node: NodeAccess, revision: int) -> None:
@@ -81,6 +85,42 @@ async def in_turns(slices: TimeSlices, chunks: Iterator[bytes]) -> AsyncIterator
     for chunk in chunks:
         yield chunk
         await take_turn(slices, TURN_WORK)
+
+
+async def run_steps(slices: TimeSlices, steps: Steps[_Result]) -> _Result:
+    """Take all steps, in turns if they are much work. The caller then has a turn of its own."""
+    work, has_waited = 0, False
+    while True:
+        try:
+            work += next(steps)
+        except StopIteration as end:
+            result: _Result = end.value
+            if has_waited:
+                await take_turn(slices, TURN_WORK)
+            else:
+                slices.charge(work)
+            return result
+        if work >= STEPS_WORK:
+            await take_turn(slices, TURN_WORK)
+            work, has_waited = 0, True
+
+
+async def reported(
+    slices: TimeSlices, request: web.Request, report: Callable[[], _Result]
+) -> _Result:
+    """The result of ``report``, which passes over all connections or sessions."""
+    done: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+
+    def run() -> bool:
+        if not done.cancelled():
+            try:
+                done.set_result(report())
+            except Exception as error:  # noqa: BLE001 - the handler raises it
+                done.set_exception(error)
+        return True
+
+    slices.run_report(run, lambda: {"address": request.remote, "request": request.path})
+    return await done
 
 
 class Pace:

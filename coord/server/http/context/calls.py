@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from aiohttp import web
 
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import KIB, MIB
 from coord.node.time_slices import TURN_WORK
+from coord.server.http.common.json_steps import TooComplexError, loads_in_steps
 from coord.server.http.common.params import Asked, Parameters, path_of
-from coord.server.http.common.waiting import take_turn
+from coord.server.http.common.waiting import Steps, run_steps, take_turn
 from coord.server.http.context.answers import JSON
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ LARGE_BODY_BYTES: Final = 64 * KIB
 BODY_S: Final = 30.0
 """How long a body may take to arrive."""
 
+_Result = TypeVar("_Result")
 Schema = dict[str, Any]
 Handler = Callable[["Call"], Awaitable[web.StreamResponse]]
 
@@ -89,15 +91,21 @@ class Call:
     async def body(self) -> bytes:
         """All of it. Raises BadArgumentsError if it does not come, web.HTTPException if it is too
         large."""
+        async with self._room():
+            return await self._read()
+
+    def _room(self) -> AbstractAsyncContextManager[None]:
         length = self.request.content_length
-        if length is not None and length <= LARGE_BODY_BYTES:
-            return await self._read()
-        async with self.services.large_bodies:
-            return await self._read()
+        is_small = length is not None and length <= LARGE_BODY_BYTES
+        return nullcontext() if is_small else self.services.large_bodies
 
     async def take_turn(self, work: int = TURN_WORK) -> None:
         """Wait for the event loop's budget before a step whose cost depends on user data."""
         await take_turn(self.node.gateway.slices, work)
+
+    async def run(self, steps: Steps[_Result]) -> _Result:
+        """Take all steps, in turns with the server's other work."""
+        return await run_steps(self.node.gateway.slices, steps)
 
     async def _read(self) -> bytes:
         chunks, size = [], 0
@@ -120,11 +128,19 @@ class Call:
 
     async def json(self) -> dict[str, Any]:
         """The body as a JSON object. Raises BadArgumentsError."""
-        raw = await self.body()
-        try:
-            found = json.loads(raw)
-        except (ValueError, RecursionError) as error:
-            raise BadArgumentsError(f"the body is not JSON: {error}") from None
+        async with self._room():
+            raw = await self._read()
+            try:
+                found = json.loads(raw) if len(raw) <= LARGE_BODY_BYTES else await self._decode(raw)
+            except TooComplexError as error:
+                raise BadArgumentsError(f"the body is not a valid request: {error}") from None
+            except (ValueError, RecursionError) as error:
+                raise BadArgumentsError(f"the body is not JSON: {error}") from None
         if not isinstance(found, dict):
             raise BadArgumentsError("the body must be a JSON object")
         return found
+
+    async def _decode(self, raw: bytes) -> Any:
+        async with self.services.decoding:
+            await self.take_turn()
+            return await self.run(loads_in_steps(raw))

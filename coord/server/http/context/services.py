@@ -44,6 +44,8 @@ class Services:
         self.feeds: set[Feed] = set()
         """Watches that are open."""
         self.large_bodies = asyncio.Semaphore(LARGE_BODIES_MAX)
+        self.decoding = asyncio.Lock()
+        """Held while a large body is decoded: its objects can take 30 times its size."""
         self.long_work = asyncio.Semaphore(LONG_WORK_MAX)
         self.backing_up = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []

@@ -7,22 +7,30 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
-from coord.server.words.admin_server import COMMANDS, Command, answer, formatted
+from coord.server.http.common.waiting import reported, run_steps
+from coord.server.http.monitoring.health import PROBES
+from coord.server.words.admin_server import COMMANDS, Command, answer, formatted, formatted_in_steps
 
 if TYPE_CHECKING:
+    from coord.node.time_slices import TimeSlices
     from coord.server.words.collect import Collector
 
 
-def add_commands(app: web.Application, collector: Collector) -> None:
+def add_commands(app: web.Application, collector: Collector, slices: TimeSlices) -> None:
     """Each name gets its own route, so that the health probes among them can be public."""
     for name, command in COMMANDS.items():
-        app.router.add_get(f"/commands/{name}", partial(_run, command, collector))
+        app.router.add_get(f"/commands/{name}", partial(_run, command, collector, slices))
     app.router.add_get("/commands/{name}", _unknown)
 
 
-async def _run(command: Command, collector: Collector, _: web.Request) -> web.Response:
+async def _run(
+    command: Command, collector: Collector, slices: TimeSlices, request: web.Request
+) -> web.Response:
     """200 without a quorum too, as in ZooKeeper: a liveness probe must survive an election."""
-    return web.Response(text=answer(command, collector), content_type="application/json")
+    report = partial(answer, command, collector)
+    fields = report() if request.path in PROBES else await reported(slices, request, report)
+    text = await run_steps(slices, formatted_in_steps(fields))
+    return web.Response(text=text, content_type="application/json")
 
 
 async def _unknown(request: web.Request) -> web.Response:

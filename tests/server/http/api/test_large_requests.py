@@ -6,20 +6,24 @@ import asyncio
 import base64
 import json
 import os
+from collections import Counter
 from types import SimpleNamespace
 
 import pytest
+from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.acl import ALL, Acl
-from coord.model.recipes import MARKS
+from coord.model.acl import ALL, OPEN, Acl
+from coord.model.recipes import CONTENDER, MARKS
 from coord.node.access import NodeAccess
 from coord.server.http.api import listings, recipes
 from coord.server.http.backend import as_of
-from coord.server.http.common.waiting import CHUNK_BYTES
+from coord.server.http.common import forms, waiting
+from coord.server.http.common.waiting import CHUNK_BYTES, STEPS_WORK
+from coord.server.http.context import calls
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
 from coord.store.query import history
-from tests.node.single import create, put
+from tests.node.single import create, get, put
 from tests.server.http.api.conftest import ROOT
 
 
@@ -52,7 +56,7 @@ async def test_a_long_response_has_its_length_and_the_usual_headers(api):
 async def test_large_bodies_are_decoded_in_separate_turns(api, monkeypatch):
     """Sixteen of them took one iteration of the event loop."""
     api.single.client().call(create("/a"))
-    turns, decoded, loads = [], [], json.loads
+    turns, decoded, loads = [], [], calls.loads_in_steps
     api.single.node.slices.before_turn = lambda: turns.append(None)
 
     def counted(raw):
@@ -61,12 +65,143 @@ async def test_large_bodies_are_decoded_in_separate_turns(api, monkeypatch):
         return loads(raw)
 
     monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
-    monkeypatch.setattr(json, "loads", counted)
+    monkeypatch.setattr(calls, "loads_in_steps", counted)
     body = {"value": "x" * 200_000}
     answers = await asyncio.gather(*(api.ask("PUT", "/v1/nodes/a", body) for _ in range(8)))
 
     assert [it.status for it in answers] == [200] * 8
     assert len(set(decoded)) == 8
+
+
+def _calls_per_turn(api, monkeypatch, owner, name):
+    turns, counts, function = [], Counter(), getattr(owner, name)
+    api.single.node.slices.before_turn = lambda: turns.append(None)
+
+    def counted(*arguments, **options):
+        counts[len(turns)] += 1
+        return function(*arguments, **options)
+
+    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
+    monkeypatch.setattr(owner, name, counted)
+    return counts
+
+
+@pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
+async def test_a_long_acl_is_converted_in_turns(api, monkeypatch):
+    """One of 20,000 entries took more than 100 ms."""
+    api.single.client().call(create("/a"))
+    acl = [{"permissions": ["read"], "scheme": "ip", "id": f"::{n}"} for n in range(3_000)]
+    acl.append({"permissions": ["read", "admin"], "scheme": "world", "id": "anyone"})
+    counts = _calls_per_turn(api, monkeypatch, forms, "_acl_entry")
+
+    assert (await api.ask("PUT", "/v1/acl/a", {"acl": acl})).status == 200
+
+    assert max(counts.values()) <= STEPS_WORK // forms.ENTRY_WORK + forms.ENTRIES_AT_ONCE
+    assert (await api.get("/v1/acl/a"))["acl"] == acl
+    refused = await api.refused("PUT", "/v1/acl/a", {"acl": [*acl, {**acl[0], "scheme": "x"}]})
+    assert refused.json["code"] == "invalid-acl"
+
+
+@pytest.mark.parametrize("size", [9 * forms.BASE64_AT_ONCE + it for it in (-1, 0, 1)])
+async def test_a_long_base64_value_is_decoded_in_turns(api, monkeypatch, size):
+    """With or without padding at the end of a piece."""
+    data = os.urandom(size)
+    body = {"value": base64.b64encode(data).decode(), "encoding": "base64"}
+    counts = _calls_per_turn(api, monkeypatch, base64, "b64decode")
+
+    await api.post("/v1/nodes/a", body)
+
+    assert max(counts.values()) <= 4
+    assert api.single.client().call(get("/a")).body[0] == data
+
+
+@pytest.mark.parametrize("bad", ["AA==", "AA!A", "AAéA"])
+async def test_a_long_value_that_is_not_base64_is_refused(api, bad):
+    """Padding at the end of a piece is not at the end of the value."""
+    value = "A" * (forms.BASE64_AT_ONCE - 4) + bad + "A" * forms.BASE64_AT_ONCE
+
+    refused = await api.refused("POST", "/v1/nodes/a", {"value": value, "encoding": "base64"})
+
+    assert refused.json["detail"] == "value is not base64"
+
+
+@pytest.mark.parametrize(
+    ("item", "count", "status", "detail"),
+    [
+        ({"op": "check", "path": "/"}, 5_000, 413, "at most 1000 operations"),
+        ([], 150_000, 400, "not a valid request: it has more than 100000 items"),
+    ],
+)
+async def test_too_many_operations_are_refused(api, item, count, status, detail):
+    """They are not all converted, or even decoded, first."""
+    refused = await api.refused("POST", "/v1/transactions", {"operations": [item] * count})
+
+    assert refused.status == status
+    assert detail in refused.json["detail"]
+
+
+@pytest.mark.parametrize(
+    ("method", "prefix", "status", "allow"),
+    [
+        ("GET", "/v1/nodes", 200, None),
+        ("GET", "/v1/unknown", 404, None),
+        ("GET", "/page", 404, None),
+        ("PATCH", "/v1/acl", 405, "GET, PUT"),
+    ],
+)
+async def test_a_deep_path_is_routed_without_a_lookup_of_each_prefix(
+    api, monkeypatch, method, prefix, status, allow
+):
+    """One such request blocked the event loop for six seconds."""
+    peer = api.single.client()
+    _multi(peer, (create("/a" * depth) for depth in range(1, 601)))
+    monkeypatch.delattr(web.UrlDispatcher, "resolve")
+
+    found = await api.ask(method, prefix + "/a" * 600)
+
+    assert (found.status, found.headers.get("Allow")) == (status, allow)
+
+
+async def test_a_long_queue_is_read_in_turns(api, monkeypatch):
+    """It is still counted and ordered as a whole."""
+    monkeypatch.setattr(recipes, "NAMES_AT_ONCE", 500)
+    monkeypatch.setattr(recipes, "NAME_WORK", 4)
+    peer = api.single.client()
+    peer.call(create("/l", MARKS["lock"]))
+    for _ in range(2):
+        _multi(peer, [rq.Create(f"/l/{CONTENDER}", b"", OPEN, 3, 0)] * 700)
+    turns, take_turn = [], waiting.take_turn
+    monkeypatch.setattr(waiting, "take_turn", lambda *it: turns.append(None) or take_turn(*it))
+
+    found = await api.get("/v1/locks/l")
+
+    assert len(turns) >= 3
+    assert found["waiting"] == 1_400
+    assert [it["name"] for it in found["waiters"]] == [f"{CONTENDER}{n:010}" for n in range(100)]
+
+
+@pytest.mark.uncompiled
+async def test_scrapes_take_turns(api, monkeypatch):
+    """A hundred of them, beside 10,000 connections, took one iteration of 280 ms."""
+    slices, totals = api.single.node.slices, api.single.node.gateway.traffic.totals
+    slices._next_report_ms = 2**62  # As after a slow report: the test's clock does not advance.
+    turns, scraped_in = [], []
+    slices.before_turn = lambda: turns.append(None)
+    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
+
+    def counted(_traffic, connections):
+        scraped_in.append(len(turns))
+        api.single.hands.now_ms += 1
+        return totals(connections)
+
+    async def scrape():
+        async with api.client.get(api.url("/metrics")) as response:
+            return response.status
+
+    monkeypatch.setattr(type(totals.__self__), "totals", counted)
+
+    assert await asyncio.gather(*(scrape() for _ in range(8))) == [200] * 8
+    assert len(set(scraped_in)) == 8
 
 
 def _one_iteration(api):

@@ -277,7 +277,9 @@ def call_words(scene, directory):
     listener = SimpleNamespace(connections=1, refused=0)
     collector = Collector(scene.single.node, listener, "version", directory, SETTINGS)
     desk = WordDesk(collector, [word.decode() for word in FOUR_LETTER_WORDS])
-    scene.replies += [(word, desk.answer(word, zk.ADDRESS)) for word in FOUR_LETTER_WORDS]
+    for word in FOUR_LETTER_WORDS:
+        answer = desk.answer(word, zk.ADDRESS)
+        scene.replies.append((word, answer() if callable(answer) else answer))
 
 
 # --- HTTP ---------------------------------------------------------------------------------------

@@ -1,0 +1,108 @@
+"""Decodes JSON in steps of bounded cost, because one long ``json.loads`` blocks the event loop.
+
+An array or object that fits into a window is left to the standard decoder. A longer one is taken
+apart here, item by item.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Generator
+from typing import Any, Final
+
+from coord.model.limits import KIB
+
+WINDOW_CHARS: Final = 16 * KIB
+ITEMS_MAX: Final = 100_000
+"""Items of long arrays and objects. No valid request has room for that many."""
+DEPTH_MAX: Final = 8
+"""Long arrays and objects within one another. Each level decodes a window in vain."""
+ITEM_WORK: Final = 4
+CHARS_PER_WORK: Final = 16
+STRING_CHARS_PER_WORK: Final = 512
+
+_decode: Final = json.JSONDecoder().raw_decode
+_SPACE: Final = re.compile(r"[ \t\n\r]*")
+
+_Steps = Generator[int, None, tuple[Any, int]]
+"""Returns a value and the position after it."""
+
+
+class TooComplexError(ValueError):
+    """The text exceeds ITEMS_MAX or DEPTH_MAX."""
+
+
+def loads_in_steps(raw: bytes) -> Generator[int, None, Any]:
+    """``json.loads`` that yields the work of each step. Raises ValueError, RecursionError."""
+    decoder = _Decoder(raw.decode(json.detect_encoding(raw), "surrogatepass"))
+    value, end = yield from decoder.value(decoder.skip(0), 0)
+    if end < len(decoder.text):
+        raise json.JSONDecodeError("Extra data", decoder.text, end)
+    return value
+
+
+class _Decoder:
+    """Positions that its methods take and return are never at white space."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self._items = 0
+
+    def skip(self, at: int) -> int:
+        space = _SPACE.match(self.text, at)
+        assert space is not None
+        return space.end()
+
+    def value(self, at: int, depth: int) -> _Steps:
+        text = self.text
+        if not text.startswith(("[", "{"), at):
+            value, end = _decode(text, at)
+            yield ITEM_WORK + (end - at) // STRING_CHARS_PER_WORK
+        elif len(text) - at <= WINDOW_CHARS:
+            value, end = _decode(text, at)
+            yield ITEM_WORK + (end - at) // CHARS_PER_WORK
+        elif (short := _decoded_or_none(text[at : at + WINDOW_CHARS])) is not None:
+            value, end = short[0], at + short[1]
+            yield ITEM_WORK + short[1] // CHARS_PER_WORK
+        else:
+            yield WINDOW_CHARS // CHARS_PER_WORK
+            value, end = yield from self._long(at, depth + 1)
+        return value, self.skip(end)
+
+    def _long(self, at: int, depth: int) -> _Steps:
+        if depth > DEPTH_MAX:
+            raise TooComplexError(f"it is nested more than {DEPTH_MAX} levels deep")
+        text, is_array = self.text, self.text[at] == "["
+        found: Any = [] if is_array else {}
+        closing, at = "]" if is_array else "}", self.skip(at + 1)
+        while not text.startswith(closing, at):
+            self._items += 1
+            if self._items > ITEMS_MAX:
+                raise TooComplexError(f"it has more than {ITEMS_MAX} items")
+            if found:
+                at = self._after(",", at)
+            if is_array:
+                item, at = yield from self.value(at, depth)
+                found.append(item)
+            elif text.startswith('"', at):
+                name, at = yield from self.value(at, depth)
+                item, at = yield from self.value(self._after(":", at), depth)
+                found[name] = item
+            else:
+                raise json.JSONDecodeError(
+                    "Expecting property name enclosed in double quotes", text, at
+                )
+        return found, at + 1
+
+    def _after(self, delimiter: str, at: int) -> int:
+        if not self.text.startswith(delimiter, at):
+            raise json.JSONDecodeError(f"Expecting '{delimiter}' delimiter", self.text, at)
+        return self.skip(at + 1)
+
+
+def _decoded_or_none(window: str) -> tuple[Any, int] | None:
+    try:
+        return _decode(window)
+    except ValueError:
+        return None

@@ -1,0 +1,42 @@
+"""Routes requests in a time that is linear in the length of the URL.
+
+aiohttp looks up every prefix of the path, which takes seconds for a path with 100,000 segments.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from aiohttp import web
+from aiohttp.web_urldispatcher import MatchInfoError
+
+from coord.model.limits import KIB
+from coord.server.http.common.waiting import take_turn
+
+if TYPE_CHECKING:
+    from coord.node.time_slices import TimeSlices
+
+SHORT_URL_CHARS: Final = KIB
+
+
+class Router(web.UrlDispatcher):
+    """Tries the routes in order for a long path, which no two of them match."""
+
+    def __init__(self, slices: TimeSlices) -> None:
+        super().__init__()
+        self._slices = slices
+
+    async def resolve(self, request: web.Request) -> web.UrlMappingMatchInfo:
+        """The route, or one that answers 404 or 405."""
+        if len(request.raw_path) > SHORT_URL_CHARS:  # It includes the query.
+            await take_turn(self._slices, len(request.raw_path) >> 4)
+        if len(request.path) <= SHORT_URL_CHARS:
+            return await super().resolve(request)
+        methods: set[str] = set()
+        for resource in self.resources():
+            found, allowed = await resource.resolve(request)
+            if found is not None:
+                return found
+            methods |= allowed
+        refusal = web.HTTPMethodNotAllowed(request.method, methods) if methods else None
+        return MatchInfoError(web.HTTPNotFound() if refusal is None else refusal)
