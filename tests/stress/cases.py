@@ -10,7 +10,7 @@ from asyncio import gather
 
 from coord.model import limits
 from coord.model.acl import ALL, OPEN, Acl
-from coord.model.errors import LimitError
+from coord.model.errors import LimitError, NoNodeError
 from coord_client import CreateMode
 from tests.integration.processes import four_letter_word
 from tests.node import zookeeper as zk
@@ -174,6 +174,28 @@ async def acl(world, root, size):
         await gather(*(client.set_acl(path, entries, timeout_s=120) for path in paths))
         await gather(*(client.get_acl(path, timeout_s=120) for path in paths))
         await client.list_and_watch(root, timeout_s=120)
+
+
+@case(100, VALUE_BYTES_MAX)
+async def long_paths(world, root, size):
+    """Under a quota, four clients use a name of SIZE bytes and a missing path SIZE / 2 deep."""
+    sessions, quota = await world.sessions(4), f"/zookeeper/quota{root}"
+    named, deep = f"{root}/{'x' * size}", root + "/a" * (size // 2)
+    await sessions[0].call(
+        *map(zk.create, (root, named, quota, f"{quota}/zookeeper_stats")),
+        zk.create(f"{quota}/zookeeper_limits", b"count=100,bytes=-1"),
+        zk.add_watch(root, 1),
+    )
+
+    async def use(session):
+        for _ in range(5):
+            await session.call(zk.get(named), zk.put(named, b"x"), zk.children(named))
+            writes = zk.create(deep), zk.put(deep, b""), zk.delete(deep)
+            await session.call(zk.exists(deep, watch=True), *writes, code=NoNodeError.code)
+
+    async with world.measured():
+        await gather(*map(use, sessions))
+        await (await world.client()).history(named)
 
 
 @case(1_000, 300_000)

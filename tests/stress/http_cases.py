@@ -13,8 +13,12 @@ import aiohttp
 
 from coord.model import limits
 from coord.model.recipes import CONTENDER, MARKS
+from coord.server.http.app import LINE_BYTES_MAX
+from coord.server.http.context.calls import BODY_BYTES_MAX
 from tests.node import zookeeper as zk
-from tests.stress.cases import VALUE_BYTES_MAX, _fill, _paths, case
+from tests.stress.cases import CLOSE, VALUE_BYTES_MAX, _fill, _paths, case
+
+JSON = {"Content-Type": "application/json"}
 
 
 @contextlib.asynccontextmanager
@@ -26,8 +30,7 @@ async def _http(world):
 
 
 async def _ask(http, url, method="GET", body=None):
-    headers = {"Content-Type": "application/json"} if body else {}
-    async with http.request(method, url, data=body, headers=headers) as response:
+    async with http.request(method, url, data=body, headers=JSON if body else {}) as response:
         return await response.read()
 
 
@@ -98,6 +101,55 @@ async def http_txn(world, root, size):
         await gather(*(use(f"{root}-{number}") for number in range(8)))
 
 
+@case(2, limits.ACL_BYTES_MAX // 52)
+async def http_acl(world, root, size):
+    """Four clients each set and read five ACLs of SIZE entries."""
+    paths = await _fill(*await world.sessions(1), root, 4)
+    entries = [("digest", f"user-{n}:{'x' * 28}") for n in range(size - 1)] + [("world", "anyone")]
+    acl = [{"permissions": ["read", "admin"], "scheme": it, "id": who} for it, who in entries]
+    body = json.dumps({"acl": acl}, separators=(",", ":")).encode()
+
+    async def use(path):
+        for _ in range(5):
+            await _ask(http, f"/v1/acl{path}", "PUT", body)
+            await _ask(http, f"/v1/acl{path}")
+
+    async with _http(world) as http, world.measured():
+        await gather(*map(use, paths))
+
+
+@case(1_000, BODY_BYTES_MAX - 100)
+async def http_refused(world, root, size):
+    """Four clients send transactions of SIZE bytes that consist of short, unusable items."""
+    items = (b"[]", b"0.1", b'{"op":"check","path":"/"}')
+    bodies = [b'{"operations":[%b0]}' % ((it + b",") * (size // (len(it) + 1))) for it in items]
+
+    async def send():
+        for body in bodies:
+            post = http.post("/v1/transactions", data=body, headers=JSON, raise_for_status=False)
+            async with post as response:
+                assert 400 <= response.status < 500
+
+    async with _http(world) as http, world.measured():
+        await gather(*(send() for _ in range(4)))
+
+
+@case(100, LINE_BYTES_MAX - 100)
+async def http_long_url(world, root, size):
+    """Twenty clients ask for a missing path of SIZE / 2 levels, and search from it."""
+    await (await world.client()).create(root)
+    deep = root + "/a" * (size // 2)
+
+    async def ask():
+        for route in ("v1/nodes", "v1/children", "v1/history", "page", "unknown"):
+            async with http.get(f"/{route}{deep}", raise_for_status=False) as response:
+                assert response.status == 404
+        await _ask(http, f"/v1/search?q=a&under={root}&after={deep}")
+
+    async with _http(world) as http, world.measured():
+        await gather(*(ask() for _ in range(20)))
+
+
 @case(1_000, VALUE_BYTES_MAX)
 async def http_watch(world, root, size):
     """100 event streams receive a value of SIZE bytes and a multi of 500 changes."""
@@ -133,6 +185,30 @@ async def http_recipes(world, root, size):
 
     async with _http(world) as http, world.measured():
         await gather(look(), look())
+
+
+@case(100, limits.EPHEMERALS_PER_SESSION_MAX)
+async def http_sessions(world, root, size):
+    """Four clients inspect SIZE / 5 watchers, and an open and an ended session of SIZE znodes."""
+    ended, owner, *watchers = await world.sessions(2 + size // 5)
+    await owner.call(zk.create(root))
+    for session in (ended, owner):
+        await _fill(session, f"{root}/{session.id}", size, flags=1)
+    await ended.call(CLOSE)
+    for at in range(0, len(watchers), 200):
+        await gather(*(it.call(zk.get(root, watch=True)) for it in watchers[at : at + 200]))
+    urls = (
+        *(f"/v1/sessions/{it}" for it in (owner.id, ended.id, "ended")),
+        "/v1/sessions?limit=1000",
+        f"/v1/watchers{root}",
+    )
+
+    async def inspect():
+        for url in urls:
+            await _ask(http, url)
+
+    async with _http(world) as http, world.measured():
+        await gather(*(inspect() for _ in range(4)))
 
 
 @case(10_000, 300_000)

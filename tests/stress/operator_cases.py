@@ -10,6 +10,7 @@ from coord.model import limits
 from tests.integration.processes import four_letter_word
 from tests.node import zookeeper as zk
 from tests.stress.cases import _fill, _paths, case
+from tests.stress.http_cases import _ask, _http
 
 WORDS = (b"cons", b"dump", b"mntr", b"stat", b"wchc", b"wchp", b"wchs")
 
@@ -31,6 +32,34 @@ async def inspection(world, root, size):
         for session in sessions:
             assert (await client.why_session(session.id))["ephemeral_count"] == size
             assert listed[session.id] == size
+
+
+@case(100, 10_000)
+async def monitoring(world, root, size):
+    """Twenty clients each send every monitoring request to a server with SIZE connections."""
+    sessions, clients = await world.sessions(size), await world.clients(20)
+    await clients[0].create(root)
+    for at in range(0, size, 200):
+        await asyncio.gather(*(it.call(zk.get(root, watch=True)) for it in sessions[at : at + 200]))
+
+    async def word(text):
+        reader, writer = await asyncio.open_connection(*world.leader.address)
+        writer.write(text)
+        answer = await reader.read()
+        writer.close()
+        assert answer
+        assert b"whitelist" not in answer, f"{text} is not enabled"
+
+    async def monitor(client):
+        for text in WORDS:
+            await word(text)
+        for url in ("/metrics", "/commands/mntr", "/commands/stat", "/v1/status"):
+            await _ask(http, url)
+        await client.admin.status()
+
+    async with _http(world) as http, world.measured():
+        await asyncio.gather(*map(monitor, clients))
+        assert len(await clients[0].admin.sessions()) > size
 
 
 @case(100, 20_000)

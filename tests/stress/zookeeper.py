@@ -36,12 +36,12 @@ class Session:
         if self._writer is not None:
             self._writer.transport.abort()
 
-    async def call(self, *requests):
-        """Pipeline requests, check that all succeed, and return the last reply's body."""
+    async def call(self, *requests, code=0):
+        """Pipeline requests, check that all end with ``code``, and return the last reply's body."""
         numbered = enumerate(requests, 1)
         self._writer.writelines(jute.request(it[2] or n, it[0], it[1]) for n, it in numbered)
         for _ in requests:
-            while (body := await self._message()) is None:
+            while (body := await self._message(code)) is None:
                 pass
         return body
 
@@ -54,10 +54,10 @@ class Session:
         """Wait until the server closes the connection, and check that it sent nothing more."""
         assert not await self._reader.read(), "a connection got a message before it was closed"
 
-    async def _message(self):
+    async def _message(self, code=0):
         frame = await self._frame()
         xid, zxid, error = struct.unpack_from(">iqi", frame)
-        assert not error, f"a request failed with error {error}"
+        assert error == (0 if xid == EVENT_XID else code), f"a request ended with code {error}"
         if xid == EVENT_XID:
             self.events += 1
             return None
