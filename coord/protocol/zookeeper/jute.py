@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import ProtocolError
@@ -30,6 +30,8 @@ _SET_NOT_DONE: Final = INT.pack(SET) + b"\0"
 _SET_HEAD_BYTES: Final = _MULTI_HEADER_BYTES + 4
 _set_head_at: Final = struct.Struct(">5s4xI").unpack_from
 _LENGTHS: Final = tuple(INT.pack(length) for length in range(1_024))
+
+ITEMS_AT_ONCE: Final = 2_000
 
 _Item = TypeVar("_Item")
 
@@ -167,6 +169,40 @@ class Body:
         if name is None and scheme in ("world", "digest", "ip"):  # As in ZooKeeper.
             raise ProtocolError("expected an ACL id, got null")
         return Acl(perms, scheme, name or "")
+
+
+class UnfinishedError(Exception):
+    """A ``SlicedBody`` has read its share of items. Rewind it and read the record again."""
+
+
+class SlicedBody(Body):
+    """A record with long vectors. Each pass over it continues them by ITEMS_AT_ONCE in all."""
+
+    __slots__ = ("_room", "_start", "_vectors")
+
+    def __init__(self, data: bytes, at: int, end: int) -> None:
+        super().__init__(data, at, end)
+        self._start = at
+        self._room = ITEMS_AT_ONCE
+        self._vectors: dict[int, tuple[list[Any], int]] = {}
+        """By the offset of a vector's first item: the items so far, and where they end."""
+
+    def rewind(self) -> None:
+        """Begin the next pass."""
+        self._at, self._room = self._start, ITEMS_AT_ONCE
+
+    def vector(self, read: Callable[[], _Item]) -> list[_Item] | None:
+        """Raises UnfinishedError."""
+        count, first = self.integer(), self._at
+        if count <= 0:
+            return None if count == NULL else []
+        items, self._at = self._vectors.get(first) or ([], first)
+        more = min(count - len(items), self._room)
+        items += [read() for _ in range(more)]
+        self._vectors[first], self._room = (items, self._at), self._room - more
+        if len(items) < count:
+            raise UnfinishedError
+        return items
 
 
 # --- writing --------------------------------------------------------------------------------------

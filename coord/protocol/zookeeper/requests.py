@@ -19,7 +19,7 @@ from coord.model.errors import (
 )
 from coord.model.paths import ROOT
 from coord.model.znode import CreateMode
-from coord.protocol.zookeeper.jute import Body
+from coord.protocol.zookeeper.jute import Body, SlicedBody, UnfinishedError
 from coord.protocol.zookeeper.multi import decode_multi, decode_multi_read
 from coord.protocol.zookeeper.operations import (
     CREATE2,
@@ -41,6 +41,9 @@ from coord.protocol.zookeeper.replies import Shape, token_of
 
 SET_WATCHES_OLD: Final = 101
 MULTIS: Final = frozenset({rq.MULTI, rq.MULTI_READ})
+WITH_VECTORS: Final = frozenset(
+    {rq.CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL, rq.SET_ACL, rq.SET_WATCHES, SET_WATCHES_OLD}
+)
 
 _ADD_WATCH_MODES: Final = 2
 _WATCHER_KINDS: Final = range(1, 6)
@@ -214,6 +217,24 @@ def decode(xid: int, operation: int, data: bytes, at: int, end: int) -> Item:
             return _ERROR_TOKEN | xid, rq.HangUp(error)
         token, read = entry
         return token | xid, read(body)
+    except (RequestError, ProtocolError) as error:
+        return _ERROR_TOKEN | xid, error
+
+
+def decode_vectors_in_slices(xid: int, operation: int, body: SlicedBody) -> Iterator[Item | None]:
+    """As ``decode_in_slices``, for an operation of WITH_VECTORS."""
+    while (item := _next_pass(xid, operation, body)) is None:
+        yield None
+    yield item
+
+
+def _next_pass(xid: int, operation: int, body: SlicedBody) -> Item | None:
+    token, read = OPERATIONS[operation]
+    body.rewind()
+    try:
+        return token | xid, read(body)
+    except UnfinishedError:
+        return None
     except (RequestError, ProtocolError) as error:
         return _ERROR_TOKEN | xid, error
 

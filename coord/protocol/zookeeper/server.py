@@ -45,7 +45,7 @@ from coord.model.requests import (
 )
 from coord.model.types import ReadLevel
 from coord.protocol.zookeeper.jute import HEADER_BYTES as REQUEST_HEADER_BYTES
-from coord.protocol.zookeeper.jute import INT, NULL, OPEN_ON_WIRE, Body, packed_string
+from coord.protocol.zookeeper.jute import INT, NULL, OPEN_ON_WIRE, Body, SlicedBody, packed_string
 from coord.protocol.zookeeper.operations import CREATE2, CREATE_CONTAINER, CREATE_TTL, GET_CHILDREN
 from coord.protocol.zookeeper.replies import (
     DATA_TOKENS_END,
@@ -63,13 +63,21 @@ from coord.protocol.zookeeper.replies import (
     success,
     token_of,
 )
-from coord.protocol.zookeeper.requests import MULTIS, Item, decode, decode_in_slices
+from coord.protocol.zookeeper.requests import (
+    MULTIS,
+    WITH_VECTORS,
+    Item,
+    decode,
+    decode_in_slices,
+    decode_vectors_in_slices,
+)
 
 Decoded = tuple[int, Request | CoordError, int, int]
 """(token, request or the error to answer with, 0, 0): this wire has no seq and no acked."""
 
 _HANDSHAKE_BYTES_MAX: Final = 1 * KIB
 _SLICED_BYTES: Final = 64 * KIB
+_SLICED: Final = MULTIS | WITH_VECTORS
 _TIMEOUT_MS_MAX: Final = 2**31 - 1
 _CLIENT: Final = "zookeeper"
 
@@ -124,8 +132,8 @@ class ZooKeeperCodec:
     and for clients that know nothing of it. ``is_read_only``: set by the node before it answers
     the handshake.
 
-    With ``in_slices``, a long multi or a large value is decoded over several calls of ``feed``,
-    which the caller must repeat while ``is_busy``.
+    With ``in_slices``, a long multi, a long vector or a large value is decoded over several calls
+    of ``feed``, which the caller must repeat while ``is_busy``.
 
     Invariant: unless busy, ``len(_rest) < _needed`` between calls, so that bytes trickling in are
     copied once a frame.
@@ -262,8 +270,8 @@ class ZooKeeperCodec:
                     continue
             if length < REQUEST_HEADER_BYTES:
                 raise ProtocolError(f"a request of {length} bytes has no header")
-            if length > _SLICED_BYTES and self._in_slices and operation in MULTIS:
-                self._long = decode_in_slices(xid, operation, Body(data, start - _INT_BYTES, stop))
+            if length > _SLICED_BYTES and self._in_slices and operation in _SLICED:
+                self._long = _in_slices(xid, operation, data, start - _INT_BYTES, stop)
                 self.is_busy = True
                 self._rest += data[stop:]
                 return
@@ -395,6 +403,12 @@ class ZooKeeperCodec:
         return b""
 
 
+def _in_slices(xid: int, operation: int, data: bytes, at: int, end: int) -> Iterator[Item | None]:
+    if operation in MULTIS:
+        return decode_in_slices(xid, operation, Body(data, at, end))
+    return decode_vectors_in_slices(xid, operation, SlicedBody(data, at, end))
+
+
 def _decode_large(received: list[bytes]) -> Iterator[Item | None]:
     """As ``decode_in_slices``, for any frame that is too large to copy in one step."""
     data = yield from joined_in_steps(received)
@@ -412,10 +426,13 @@ def _decode_large(received: list[bytes]) -> Iterator[Item | None]:
         pieces = [frame[: value_at - _INT_BYTES], _STAND_IN, frame[value_at + size :]]
         data = yield from joined_in_steps(pieces)
     start = _HEAD_BYTES - _INT_BYTES
-    if operation in MULTIS:
-        yield from decode_in_slices(xid, operation, Body(data, start, len(data)))
-        return
-    token, request = decode(xid, operation, data, start, len(data))
+    if operation in _SLICED:
+        slices = _in_slices(xid, operation, data, start, len(data))
+        while (item := next(slices)) is None:
+            yield None
+    else:
+        item = decode(xid, operation, data, start, len(data))
+    token, request = item
     if isinstance(request, (Set, Create)) and value and request.data:
         yield token, request._replace(data=value)
     else:

@@ -320,6 +320,34 @@ def test_a_long_multi_is_decoded_in_slices() -> None:
     assert [item for items in slices for item in items] == expected
 
 
+MANY_ENTRIES = [(31, "ip", f"::{number}") for number in range(9_000)]
+MANY_PATHS = i32(5_000) + b"".join(text(f"/{number}") for number in range(5_000))
+
+
+@pytest.mark.parametrize("missing", [0, 6])
+@pytest.mark.parametrize(
+    ("operation", "record"),
+    [
+        (1, jute.create_record("/a", b"x", 0, MANY_ENTRIES)),
+        (7, text("/a") + jute.acl(MANY_ENTRIES) + i32(-1)),
+        (105, bytes(8) + MANY_PATHS + i32(0) + MANY_PATHS + i32(-2) + MANY_PATHS),
+    ],
+    ids=["create", "setACL", "setWatches"],
+)
+def test_long_vectors_are_decoded_in_slices(operation, record, missing):
+    """With the same result, also if the record is truncated."""
+    request = jute.request(2, operation, record[: len(record) - missing])
+    data = jute.handshake() + request + jute.request(3, 4, text("/a"), flag(0))
+    sliced = ZooKeeperCodec(in_slices=True)
+    slices = [sliced.feed(data)]
+    while sliced.is_busy:
+        slices.append(sliced.feed(b""))
+
+    assert len(slices) > 5
+    assert repr([item for items in slices for item in items]) == repr(ZooKeeperCodec().feed(data))
+    assert isinstance(slices[-1][0][1], Exception) == bool(missing)
+
+
 @pytest.mark.parametrize("flags", [-1, 7, 2**31 - 1])
 @pytest.mark.parametrize("operation", [1, 15, 19, 21])
 def test_unknown_flags(operation: int, flags: int) -> None:
