@@ -41,6 +41,8 @@ _DELETES: Final = frozenset({rq.Delete, rq.Close})
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
 """What a transaction may consist of where space is short: a hold is released by such a one."""
 _NOBODY: Final[set[Connection]] = set()
+_PATHS_MEASURED: Final = 100
+"""Of a transaction. One with more operations is a large write anyway."""
 _STAT_BYTES: Final = 100
 _ACL_ENTRY_BYTES: Final = 32
 
@@ -342,7 +344,8 @@ def _is_large(request: Any) -> bool:
 def _data_bytes(request: Any) -> int:
     operations = request.operations if type(request) is rq.Multi else (request,)
     size = sum([len(it.data) for it in operations if type(it) is rq.Set or type(it) is rq.Create])
-    return size + sum([long_path_bytes(getattr(it, "path", "")) for it in operations])
+    some = operations[:_PATHS_MEASURED]
+    return size + sum([long_path_bytes(getattr(it, "path", "")) for it in some])
 
 
 def _size_of(operation: Any) -> int:

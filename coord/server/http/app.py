@@ -25,6 +25,7 @@ from coord.server.http.audit import add_audit
 from coord.server.http.common import waiting
 from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.guards import HEADERS, Handler, make_guard, put_headers
+from coord.server.http.common.paced_input import PacedHandler
 from coord.server.http.common.router import Router
 from coord.server.http.context.calls import BODY_BYTES_MAX
 from coord.server.http.context.services import SERVICES, Services
@@ -158,7 +159,7 @@ async def _keep_spare(request: web.Request, handler: Handler) -> web.StreamRespo
     return answer
 
 
-class _Connection(web.RequestHandler):
+class _Connection(PacedHandler):
     """One client. What cannot be read as HTTP is refused like everything else."""
 
     __slots__ = ("_stalled", "is_silent", "is_spare", "others")
@@ -283,9 +284,10 @@ class HttpDoor:
             if count >= CONNECTIONS_MAX + SPARE_CONNECTIONS and not _make_room(connections):
                 return _Refused()
             connection = _Connection(
+                self.services.node.gateway.slices,
                 serve,
                 loop=loop,
-                access_log=None,  # type: ignore[arg-type]  # There is none.
+                access_log=None,
                 logger=self._logger,
                 max_line_size=LINE_BYTES_MAX,
                 keepalive_timeout=SPARE_S if is_spare else KEEP_ALIVE_S,

@@ -20,7 +20,7 @@ from coord.server.http.api.writes import (
 )
 from coord.server.http.backend.parents import create_with_parents
 from coord.server.http.common.forms import acl_fields, acl_of, stat_fields, value_fields, value_of
-from coord.server.http.common.params import SEQUENCE, member
+from coord.server.http.common.params import SEQUENCE, media_type_of, member
 from coord.server.http.common.schemas import (
     ACL,
     COUNT,
@@ -101,7 +101,7 @@ async def put(call: Call) -> web.StreamResponse:
 
 
 async def _value(call: Call) -> bytes:
-    if call.request.content_type == JSON:
+    if media_type_of(call.request) == JSON:
         return await call.run(value_of(await call.json()))
     return await call.body()
 

@@ -22,7 +22,7 @@ from coord.server.http.api import (
 )
 from coord.server.http.api.openapi import document
 from coord.server.http.common.errors import problem, refusal
-from coord.server.http.common.params import SESSION, Asked, address_of, session_of
+from coord.server.http.common.params import SESSION, Asked, address_of, media_type_of, session_of
 from coord.server.http.common.waiting import take_turn
 from coord.server.http.context.answers import JSON, LongAnswer
 from coord.server.http.context.calls import Call, Endpoint
@@ -64,7 +64,7 @@ def add_routes(app: web.Application, services: Services) -> None:
 
 def _handler(services: Services, endpoint: Endpoint) -> Handler:
     async def handle(request: web.Request) -> web.StreamResponse:
-        if request.method == "POST" and request.content_type != JSON:
+        if request.method == "POST" and media_type_of(request) != JSON:
             return problem(415, f"Content-Type must be {JSON}", code="bad-arguments", definite=True)
         if request.headers.get("Content-Encoding", "identity").lower() != "identity":
             return problem(

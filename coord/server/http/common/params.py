@@ -94,6 +94,11 @@ def credential_of(request: web.Request) -> Auth | None:
         ) from None
 
 
+def media_type_of(request: web.Request) -> str:
+    """Content-Type without its parameters. aiohttp's parser can take 700 ms for one header."""
+    return request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
+
+
 def path_of(request: web.Request) -> str:
     """The node that the URL names. Raises BadArgumentsError."""
     path = "/" + request.match_info["path"]

@@ -16,7 +16,8 @@ from coord.server.http.common.waiting import take_turn
 if TYPE_CHECKING:
     from coord.node.time_slices import TimeSlices
 
-SHORT_URL_CHARS: Final = KIB
+SHORT_PATH_CHARS: Final = KIB
+FREE_WORK: Final = 250
 
 
 class Router(web.UrlDispatcher):
@@ -28,9 +29,11 @@ class Router(web.UrlDispatcher):
 
     async def resolve(self, request: web.Request) -> web.UrlMappingMatchInfo:
         """The route, or one that answers 404 or 405."""
-        if len(request.raw_path) > SHORT_URL_CHARS:  # It includes the query.
-            await take_turn(self._slices, len(request.raw_path) >> 4)
-        if len(request.path) <= SHORT_URL_CHARS:
+        # Cookies and entity tags are parsed by Python code, at about a microsecond per byte.
+        work = (len(request.raw_path) >> 4) + sum(len(it) for _, it in request.raw_headers)
+        if work > FREE_WORK:
+            await take_turn(self._slices, work)
+        if len(request.path) <= SHORT_PATH_CHARS:
             return await super().resolve(request)
         methods: set[str] = set()
         for resource in self.resources():

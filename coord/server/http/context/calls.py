@@ -119,6 +119,8 @@ class Call:
                         raise web.HTTPRequestEntityTooLarge(BODY_BYTES_MAX, size)
                     if size > LARGE_BODY_BYTES:
                         await self.take_turn()
+                    elif self.request.content_length is None:  # It may have thousands of chunks.
+                        await self.take_turn(len(chunk))
         except TimeoutError:
             raise BadArgumentsError(f"the body did not arrive within {BODY_S:.0f} s") from None
         except web.RequestPayloadError:

@@ -10,7 +10,7 @@ from coord.server.http import app
 from coord.server.http.api import deletes, history, listings, recipes, sessions, walk, watch
 from coord.server.http.api.routes import ENDPOINTS
 from coord.server.http.backend import as_of, local_client, parents, pool, watch_feed
-from coord.server.http.common import logins, waiting
+from coord.server.http.common import json_steps, logins, waiting
 from coord.server.http.context import calls, services
 from coord.server.http.ui import feed_stream
 
@@ -29,6 +29,8 @@ BOUNDS = {
         f"{calls.LARGE_BODY_BYTES // KIB} KiB",
         f"{calls.BODY_S:.0f} s",
     ),
+    f"JSON arrays and objects longer than {json_steps.WINDOW_CHARS // KIB} KiB, in a body above"
+    f" {calls.LARGE_BODY_BYTES // KIB} KiB": (json_steps.ITEMS_MAX, json_steps.DEPTH_MAX),
     "Wait for the cluster": (f"{local_client.ANSWER_S:.0f} s",),
     "`wait_ms`": (f"{recipes.WAIT_MS_MAX // 1000} s",),
     "Clients, by address and user": (pool.CALLERS_MAX,),
@@ -42,6 +44,7 @@ BOUNDS = {
     ),
     "Waiters listed per queue": (recipes.WAITERS_TOLD_MAX,),
     "Members listed per service": (walk.FOUND_MAX,),
+    "Children of a recipe that are read at one revision": (recipes.NAMES_AT_ONCE,),
     "Page of recipes": (f"{recipes.STEP_BYTES // MIB} MiB",),
     "Ephemeral znodes listed per session": (sessions.EPHEMERALS_LISTED_MAX,),
     "Searches, past listings, recipe lists": (services.LONG_WORK_MAX, walk.LOOKED_MAX),

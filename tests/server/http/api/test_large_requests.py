@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import itertools
 import json
 import os
 from collections import Counter
@@ -18,9 +19,10 @@ from coord.model.recipes import CONTENDER, MARKS
 from coord.node.access import NodeAccess
 from coord.server.http.api import listings, recipes
 from coord.server.http.backend import as_of
-from coord.server.http.common import forms, waiting
+from coord.server.http.common import forms, paced_input, waiting
 from coord.server.http.common.waiting import CHUNK_BYTES, STEPS_WORK
 from coord.server.http.context import calls
+from coord.server.http.context.answers import JSON
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
 from coord.store.query import history
 from tests.node.single import create, get, put
@@ -160,6 +162,36 @@ async def test_a_deep_path_is_routed_without_a_lookup_of_each_prefix(
     found = await api.ask(method, prefix + "/a" * 600)
 
     assert (found.status, found.headers.get("Allow")) == (status, allow)
+
+
+async def test_input_is_parsed_in_turns(api, monkeypatch):
+    """Here a body in chunks of one byte, with a second request behind it."""
+    api.single.client().call(create("/a"))
+    data, clock = os.urandom(30_000), itertools.count(step=5_000_000)
+    head = b"%b /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n"
+    body = b"".join(b"1\r\n%c\r\n" % byte for byte in data) + b"0\r\n\r\n"
+    monkeypatch.setattr(paced_input, "perf_counter_ns", lambda: next(clock))  # 5 ms per piece.
+    counts = _calls_per_turn(api, monkeypatch, web.RequestHandler, "data_received")
+
+    reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
+    writer.write(head % (b"PUT", b"Transfer-Encoding: chunked") + body)
+    writer.write(head % (b"GET", b"Connection: close"))
+    answers = await reader.read()
+    writer.close()
+
+    assert answers.count(b"HTTP/1.1 200") == 2
+    assert base64.b64encode(data) in answers
+    assert len(counts) >= len(body) // (4 * paced_input.PIECE_BYTES)
+
+
+@pytest.mark.parametrize("header", ["Application/JSON ; charset=utf-8", JSON + ";" * 8_000])
+async def test_parameters_of_the_content_type_are_not_parsed(api, monkeypatch, header):
+    """The second header took 700 ms."""
+    monkeypatch.setattr(web.Request, "content_type", None)
+
+    await api.post("/v1/nodes/a", None, data=b"{}", headers={"Content-Type": header})
+
+    assert api.single.client().call(get("/a")).code == 0
 
 
 async def test_a_long_queue_is_read_in_turns(api, monkeypatch):
