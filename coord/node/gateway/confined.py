@@ -1,7 +1,7 @@
 """Checks the reads and watches of a connection that its roles confine to parts of the tree.
 
 The check precedes the lookup, so a reply does not reveal whether a path outside the grants exists.
-Writes are checked by apply.
+Writes are checked by apply, and the paths of setWatches as they are restored.
 """
 
 from __future__ import annotations
@@ -31,13 +31,6 @@ def screened(conn: Connection, request: Any) -> Any:
     kind, who = type(request), conn.identities_here
     if conn.needs_login and kind not in _BEFORE_LOGIN:
         return NoAuthError(authorization.LOGIN_REQUIRED)
-    if kind is rq.SetWatches:
-        # Restoring a one-shot watch reports whether its znode exists.
-        data, exist, child = (
-            tuple(path for path in paths if authorization.role_allows(path, READ, who))
-            for paths in (request.data, request.exist, request.child)
-        )
-        return request._replace(data=data, exist=exist, child=child)
     try:
         if kind is rq.MultiRead:
             for read in request.reads:

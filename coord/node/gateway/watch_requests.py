@@ -6,6 +6,8 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
+from coord.model.acl import READ
+from coord.model.authorization import role_allows
 from coord.model.errors import CoordError, StorageError
 from coord.model.events import Change, ChangeKind, WatchEvent
 from coord.model.znode import Stat
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
 
 REARMED_AT_ONCE: Final = 1_000
 """Watches set again before others have a turn: about 3 ms."""
+_ONE_SHOTS: Final = ("data", "exist", "child")
 NO_REVISION: Final = -1
 """Of events that say what has changed meanwhile, not by what."""
 
@@ -81,6 +84,9 @@ class WatchRequests:
         try:
             for kind, path in islice(watches, REARMED_AT_ONCE):
                 count += 1
+                # Restoring a one-shot watch reports whether its znode exists.
+                if kind in _ONE_SHOTS and not role_allows(path, READ, conn.identities_here):
+                    continue
                 event = self._rearm[kind](conn, path, revision)
                 if event is not None:
                     self._tell(conn, event, path)

@@ -175,6 +175,18 @@ def test_zookeeper_clients_log_in_after_the_handshake(world):
     assert world.single.node.reader.stat("/t/app/x") is None
 
 
+def test_restored_watches_reveal_nothing_outside_the_grants(world):
+    """A missing znode would be reported as deleted, and an existing one would be watched."""
+    peer = zk.zoo(world.single)
+    peer.ok(zk.auth("digest", ANN))
+    paths = ["/t/app/gone", "/other/gone"]
+
+    peer.ok(zk.set_watches(0, data=paths, child=paths, exist=["/t/app/new", "/other/new"]))
+
+    assert [event.path for event in peer.events()] == ["/t/app/gone"] * 2
+    assert world.single.node.registry.paths_of(peer.conn) == ["/t/app/new"]
+
+
 def test_a_zookeeper_session_does_not_survive_without_a_login(world):
     """A client with a revoked certificate kept its locks by reconnecting and sending pings."""
     first = zk.zoo(world.single)
