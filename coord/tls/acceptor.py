@@ -20,6 +20,9 @@ thousands in one iteration would delay heartbeats beyond the election timeout.""
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 HANDSHAKE_BYTES_MAX: Final = 512 * 1_024
 """Leaves room for requests that follow the handshake at once."""
+READ_AHEAD_BYTES: Final = 64 * 1_024
+"""Beyond this, the socket is not read until the handshake's next step. A large upload that follows
+the handshake would otherwise exceed HANDSHAKE_BYTES_MAX while that step waits for its turn."""
 PENDING_MAX: Final = 256
 LOG_INTERVAL_S: Final = 10.0
 LOG_LINES_MAX: Final = 32
@@ -170,6 +173,8 @@ class _Accepted(TlsStream):
         elif not self._has_failed:
             super().handshake_received(data)
             self._acceptor.enqueue(self)
+            if self._received > READ_AHEAD_BYTES:
+                self.raw.pause_reading()
 
     def handshake_lost(self) -> None:
         self._acceptor.forget(self)
@@ -193,6 +198,8 @@ class _Accepted(TlsStream):
         """Process the handshake messages received so far."""
         if self.is_closing():
             return
+        if self._received > READ_AHEAD_BYTES:
+            self.raw.resume_reading()
         if not self.has_begun:
             self.has_begun = True
             self.begin(self._acceptor.context(), server_side=True)

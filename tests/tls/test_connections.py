@@ -93,6 +93,21 @@ async def serving(directory, **settings):
             await asyncio.sleep(0)
 
 
+async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki, monkeypatch):
+    """The server read on, and dropped the connection at HANDSHAKE_BYTES_MAX."""
+    data, run = random.randbytes(4 * accepting.HANDSHAKE_BYTES_MAX), accepting.Acceptor._run
+    later = asyncio.get_running_loop().call_later
+    monkeypatch.setattr(accepting.Acceptor, "_run", lambda it: later(0.2, run, it))
+
+    async with serving(pki.server()) as served:
+        caller = await served.connect(tls_context(pki.client()))
+        echoed = await caller.ask(data)
+        while isinstance(echoed, bytes) and len(echoed) < len(data):
+            echoed += await caller.events.get()
+
+    assert echoed == data
+
+
 async def test_an_http_port_is_named():
     """Its reply would otherwise be read as a frame of a gigabyte."""
     caller = Caller()
