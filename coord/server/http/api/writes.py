@@ -10,6 +10,7 @@ from coord.model.errors import (
     BY_CODE,
     BadArgumentsError,
     CoordError,
+    InvalidAclError,
     NoAuthError,
     SequenceGapError,
     TransactionError,
@@ -65,8 +66,12 @@ def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
 def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:
     """All operations or none. Raises RequestError."""
     made = []
-    for entry in entries[: TXN_OPERATIONS_MAX + 1]:  # One too many is enough to be refused.
-        made.append((yield from _operation(entry)))
+    # One operation too many is enough for the transaction to be refused.
+    for number, entry in enumerate(entries[: TXN_OPERATIONS_MAX + 1], 1):
+        try:
+            made.append((yield from _operation(entry)))
+        except (BadArgumentsError, InvalidAclError) as error:
+            raise type(error)(f"operation {number} of {len(entries)}: {error}") from None
         yield OPERATION_WORK
     multi: rq.Multi = checked(rq.MULTI, made)
     return multi

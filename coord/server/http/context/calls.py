@@ -123,6 +123,8 @@ class Call:
                         await self.take_turn(len(chunk))
         except TimeoutError:
             raise BadArgumentsError(f"the body did not arrive within {BODY_S:.0f} s") from None
+        except ConnectionError:
+            raise BadArgumentsError("the connection closed before the body had arrived") from None
         except web.RequestPayloadError:
             raise BadArgumentsError("the request body does not match its headers") from None
         await self.take_turn(size >> 3)  # The handler decodes it next.
@@ -136,8 +138,12 @@ class Call:
                 found = json.loads(raw) if len(raw) <= LARGE_BODY_BYTES else await self._decode(raw)
             except TooComplexError as error:
                 raise BadArgumentsError(f"the body is not a valid request: {error}") from None
-            except (ValueError, RecursionError) as error:
+            except RecursionError:
+                raise BadArgumentsError("the body is not JSON: it is nested too deeply") from None
+            except (json.JSONDecodeError, UnicodeDecodeError) as error:
                 raise BadArgumentsError(f"the body is not JSON: {error}") from None
+            except ValueError:
+                raise BadArgumentsError("the body is not JSON: a number is too long") from None
         if not isinstance(found, dict):
             raise BadArgumentsError("the body must be a JSON object")
         return found

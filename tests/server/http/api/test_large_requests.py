@@ -24,6 +24,7 @@ from coord.server.http.common.waiting import CHUNK_BYTES, STEPS_WORK
 from coord.server.http.context import calls
 from coord.server.http.context.answers import JSON
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
+from coord.server.http.context.services import LARGE_BODIES_MAX
 from coord.store.query import history
 from tests.node.single import create, get, put
 from tests.server.http.api.conftest import ROOT
@@ -162,6 +163,41 @@ async def test_a_deep_path_is_routed_without_a_lookup_of_each_prefix(
     found = await api.ask(method, prefix + "/a" * 600)
 
     assert (found.status, found.headers.get("Allow")) == (status, allow)
+
+
+async def test_an_abandoned_upload_is_no_server_error(api, caplog):
+    """It was logged with a traceback."""
+    _, writer = await asyncio.open_connection("127.0.0.1", api.port)
+    writer.write(b"PUT /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999\r\n\r\nx")
+    room = api.door.services.large_bodies
+    while room._value == LARGE_BODIES_MAX:
+        await asyncio.sleep(0.001)
+    writer.close()
+    while room._value < LARGE_BODIES_MAX:
+        await asyncio.sleep(0.001)
+
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+@pytest.mark.parametrize(
+    ("text", "detail"),
+    [
+        ("[" * 100_000, "the body is not JSON: it is nested too deeply"),
+        ("1" * 70_000, "the body is not JSON: a number is too long"),
+        (
+            json.dumps({"operations": [{"op": "check", "path": "/"}, {"op": "set"}]}),
+            "operation 2 of 2: path is missing",
+        ),
+    ],
+    ids=["nested", "number", "operation"],
+)
+async def test_an_unusable_body_is_explained(api, text, detail):
+    """In the terms of the request, not of Python."""
+    headers = {"Content-Type": JSON}
+
+    refused = await api.refused("POST", "/v1/transactions", data=text, headers=headers)
+
+    assert (refused.status, refused.json["detail"]) == (400, detail)
 
 
 async def test_input_is_parsed_in_turns(api, monkeypatch):
