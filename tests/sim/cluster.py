@@ -259,6 +259,8 @@ class Cluster:
         """A change of the membership that was asked for just now may need a voter whom the choice
         of the majority would leave out; so what is under way ends first, if it can. The operator
         hears that it has begun, not that it is over."""
+        if self.operator.has_lost_change:  # A link that was cut may deliver it only now.
+            self.kernel.run_until(self.kernel.now_us + 100 * US_PER_MS)
         end_us = self.kernel.now_us + PATIENCE_US
         self.kernel.run_while(self._is_changing, end_us)
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from coord.model import requests as rq
+from coord.model.errors import ConnectionLostError
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.sim import US_PER_S, End, Network, Process, host_name
 from tests.sim.clients import PORT
@@ -30,6 +31,8 @@ class Operator:
         self.waiting = 0
         self.changes = 0
         """Changes of the members that were asked for and may still be made."""
+        self.has_lost_change = False
+        """A server could not tell what became of a change that it had passed on."""
         self._network = network
         self.process.start()
 
@@ -92,6 +95,8 @@ class _Question:
                 end, self._end = self._end, None
                 end.close()
                 self._over(is_settled=True)
+                if self.is_change and message.code == ConnectionLostError.code:
+                    self._operator.has_lost_change = True
                 if message.code:
                     self._operator.refused += 1
                 else:
