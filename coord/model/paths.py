@@ -7,6 +7,7 @@ Invariant: every path that entered the log passed :func:`check_path`; apply does
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
 from coord.model.errors import BadArgumentsError
@@ -34,7 +35,8 @@ def check_path(path: str, *, sequential: bool = False) -> None:
     """
     if path in _valid_cache:
         return
-    reason = _broken_rule(path + "0" if sequential else path)
+    judge = _broken_rule if len(path) <= REMEMBERED_MAX else _broken_rule_of_long
+    reason = judge(path + "0" if sequential else path)
     if reason is not None:
         raise BadArgumentsError(f"path {path!r} is not valid: {reason}")
     if not sequential and len(path) <= REMEMBERED_MAX:
@@ -59,6 +61,10 @@ def _broken_rule(path: str) -> str | None:
     if len(path.encode()) > PATH_BYTES_MAX:
         return f"it is longer than {PATH_BYTES_MAX} bytes"
     return None
+
+
+_broken_rule_of_long: Final = lru_cache(2)(_broken_rule)
+"""A request can have its path checked several times, and a megabyte takes 6 ms."""
 
 
 def parent_of(path: str) -> str:

@@ -37,7 +37,7 @@ from coord.model.limits import (
     REVISION_MAX,
     SESSION_ID_MAX,
 )
-from coord.model.paths import check_path
+from coord.model.paths import REMEMBERED_MAX, check_path
 from coord.node.arguments import integer_in
 from coord.node.core.replacement import Addresses, tolerance
 from coord.node.gateway.identity import user_names
@@ -177,6 +177,8 @@ class Admin:
                 self._fail(conn, xid, error)
                 return
             request = request._replace(arguments={**arguments, "before": before})
+            if len(path) > REMEMBERED_MAX:
+                yield  # Each change that was searched holds the path twice.
         self.call(conn, xid, request)
 
     def _answer(self, conn: Connection, xid: int, request: rq.Admin) -> None:

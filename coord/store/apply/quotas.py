@@ -173,7 +173,8 @@ def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
     if raw.startswith(_SYSTEM) and raw[len(_SYSTEM) :][:1] in (b"", b"/"):
         return None
     end = len(raw)
-    if end > _SHORT_PATH_BYTES and end * raw.count(b"/") > _SHORT_PATH_BYTES * len(limited):
+    scan_cost = _SHORT_PATH_BYTES * len(limited)
+    if end > scan_cost or (end > _SHORT_PATH_BYTES and end * raw.count(b"/") > scan_cost):
         # Looking up every ancestor would take time quadratic in the depth.
         around = [it for it in limited if raw.startswith(it) and raw[len(it) : len(it) + 1] in b"/"]
         return max(around, key=len) if around else None

@@ -12,6 +12,7 @@ Integers in keys are big-endian, so that keys sort numerically.
 from __future__ import annotations
 
 import struct
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -47,7 +48,7 @@ FEATURE_LEVEL: Final = b"feature_level"
 STATE: Final = b"state"
 SAMPLES: Final = b"samples"
 
-_LONG_PATH_BYTES: Final = 16_384
+_LONG_BYTES: Final = 16_384
 _PARENTS_CACHED_MAX: Final = 65_536
 _FIRST_NAME: Final = b"\x01"
 
@@ -130,13 +131,10 @@ class PathKeys:
     emptied when full.
     """
 
-    __slots__ = ("_long", "cache")
+    __slots__ = ("cache",)
 
     def __init__(self) -> None:
         self.cache: dict[bytes, bytes] = {}
-        self._long = (b"", b"")
-        """The last very long path and its key. A request needs the key several times, and hashing
-        a megabyte takes 3 ms."""
 
     def prefix(self, parent: bytes) -> bytes:
         """What the keys of all children of ``parent`` (no trailing slash) start with."""
@@ -151,19 +149,10 @@ class PathKeys:
 
     def key(self, path: bytes) -> bytes:
         """Key of the node at an absolute path."""
-        if len(path) > _LONG_PATH_BYTES:
-            return self._long_key(path)
         cut = path.rfind(b"/")
         parent, name = path[:cut], path[cut + 1 :]
         prefix = self.cache.get(parent) or self.prefix(parent)
         return prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
-
-    def _long_key(self, path: bytes) -> bytes:
-        last = self._long
-        if last[0] != path:
-            parent, _, name = path.rpartition(b"/")
-            last = self._long = path, self.prefix(parent) + name_key(name)
-        return last[1]
 
 
 def name_key(name: bytes) -> bytes:
@@ -171,7 +160,7 @@ def name_key(name: bytes) -> bytes:
     their names unless a long name shares its first 470 bytes with another."""
     if len(name) <= SHORT_NAME_BYTES_MAX:
         return name
-    return name[:_LONG_NAME_KEPT] + blake2b(name, digest_size=HASH_BYTES).digest()
+    return name[:_LONG_NAME_KEPT] + _hash(name)
 
 
 def listing_order(name: str) -> bytes:
@@ -181,7 +170,19 @@ def listing_order(name: str) -> bytes:
 
 def parent_hash(parent: bytes) -> bytes:
     """128 bits of a parent's path; a record holds its whole path and is compared with it."""
-    return blake2b(parent, digest_size=HASH_BYTES).digest()
+    return _hash(parent)
+
+
+def _hash(text: bytes) -> bytes:
+    return _long_hash(text) if len(text) > _LONG_BYTES else _blake2b(text)
+
+
+def _blake2b(text: bytes) -> bytes:
+    return blake2b(text, digest_size=HASH_BYTES).digest()
+
+
+_long_hash: Final = lru_cache(4)(_blake2b)
+"""A request needs its key several times, and hashing a megabyte takes 3 ms."""
 
 
 def children_range(prefix: bytes, after: bytes = b"") -> tuple[bytes, bytes | None]:

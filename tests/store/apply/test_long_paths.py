@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,7 +15,7 @@ from coord.model.features import LEVEL_1, LEVEL_2
 from coord.model.requests import Create, Delete, Multi
 from coord.store.apply.quotas import quota_of
 from coord.store.query.reader import TreeReader
-from coord.store.tables.schema import PathKeys, name_key, parent_hash
+from coord.store.tables.schema import PathKeys
 from tests.store.tree_fixtures import Log, make_memory
 
 DEEP = "/a" * 50_000
@@ -41,10 +43,11 @@ def test_the_quota_of_a_deep_path_is_found_without_its_ancestors():
 
 
 def test_the_keys_of_long_paths():
-    """The last one is remembered."""
+    """Their hashes are cached."""
     keys = PathKeys()
     for parent, name in [(DEEP, "x"), (DEEP, "x"), (DEEP, "y"), ("", "n" * 20_000), (DEEP, "x")]:
-        expected = parent_hash(parent.encode()) + name_key(name.encode())
+        head, tail = (blake2b(it.encode(), digest_size=16).digest() for it in (parent, name))
+        expected = head + (name.encode() if len(name) == 1 else name[:470].encode() + tail)
         assert keys.key(f"{parent}/{name}".encode()) == expected
 
 
