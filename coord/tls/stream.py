@@ -181,10 +181,6 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         """As the TCP transport's, with the entries of ``info``."""
         return self.info[name] if name in self.info else self.raw.get_extra_info(name, default)
 
-    def is_reading(self) -> bool:
-        """Whether the application has not paused reading."""
-        return not self._is_paused
-
     def pause_reading(self) -> None:
         """Stop reading. No complete record is ever held back, so this takes effect at once."""
         self._is_paused = True

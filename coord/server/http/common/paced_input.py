@@ -3,69 +3,84 @@
 from __future__ import annotations
 
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from aiohttp import web
 
-from coord.model.limits import KIB, MIB
-
 if TYPE_CHECKING:
+    import asyncio
+
     from coord.node.time_slices import TimeSlices
 
 SHORT_BYTES: Final = 512
 """A read this short, such as a health probe, never waits."""
-PIECE_BYTES: Final = 8 * KIB
-HELD_BYTES_MAX: Final = 8 * MIB
-"""aiohttp can resume reading while input is held. No valid body gets this far ahead."""
+
+
+class _Gate:
+    """The transport as aiohttp sees it. The socket is read only if neither aiohttp's flow control
+    nor a read that waits for its turn has paused it."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self.held = b""
+        self._transport = transport
+        self._is_paused = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)
+
+    def pause_reading(self) -> None:
+        self._is_paused = True
+        self._transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._is_paused = False
+        if not self.held:
+            self._transport.resume_reading()
+
+    def hold(self, data: bytes) -> None:
+        self.held += data
+        self._transport.pause_reading()
+
+    def release(self) -> bytes:
+        data, self.held = self.held, b""
+        if not self._is_paused:
+            self._transport.resume_reading()
+        return data
 
 
 class PacedHandler(web.RequestHandler):
-    """Parses input in pieces, and stops reading while the rest waits for its turn.
+    """Once the budget is spent, a read waits for its turn.
 
-    Pieces are charged by their time: a body in chunks of one byte costs a hundred times the usual.
+    Reads are charged by their time: a body in chunks of one byte costs a hundred times the usual.
     """
 
-    __slots__ = ("_held", "_slices")
+    __slots__ = ("_gate", "_slices")
+    _gate: _Gate
 
     def __init__(self, slices: TimeSlices, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._slices = slices
-        self._held = bytearray()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Put the gate between aiohttp and the socket."""
+        self._gate = _Gate(cast("asyncio.Transport", transport))
+        super().connection_made(cast("asyncio.Transport", self._gate))
 
     def data_received(self, data: bytes) -> None:
-        """Aiohttp also calls this without data, to continue parsing after a pause of its own."""
-        if not data or (len(data) <= SHORT_BYTES and not self._held):
-            self._parse(data)
-        elif self._held:
-            self._held += data
-            if self.transport is not None:
-                self.transport.pause_reading()
-                if len(self._held) > HELD_BYTES_MAX:
-                    self.transport.abort()
+        """Without data, this is aiohttp continuing to parse after a pause of its own."""
+        gate = self._gate
+        if data and gate.held:
+            gate.hold(data)
+        elif len(data) > SHORT_BYTES and self._slices.left <= 0:
+            gate.hold(data)
+            self._slices.add(self._parse_held, lambda: {"request": "HTTP input"})
         else:
-            self._held += data
-            if not self._parse_held():
-                self._slices.add(self._continue, lambda: {"request": "HTTP input"})
-
-    def _continue(self) -> bool:
-        if self.transport is not None and not self.transport.is_closing():
-            self.transport.resume_reading()
-        return self._parse_held()
+            self._parse(data)
 
     def _parse_held(self) -> bool:
-        transport, held = self.transport, self._held
-        if transport is None or transport.is_closing():
-            held.clear()
-            return True
-        # Once aiohttp has paused the socket, its parser only stores the input, and it will resume.
-        while held and (self._slices.left > 0 or not transport.is_reading()):
-            size = PIECE_BYTES if transport.is_reading() else len(held)
-            piece = bytes(held[:size])
-            del held[:size]
-            self._parse(piece)
-        if held:
-            transport.pause_reading()
-        return not held
+        if self.transport is not None and not self.transport.is_closing():
+            self._parse(self._gate.release())
+        return True
 
     def _parse(self, data: bytes) -> None:
         began_ns = perf_counter_ns()

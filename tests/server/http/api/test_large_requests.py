@@ -201,23 +201,49 @@ async def test_an_unusable_body_is_explained(api, text, detail):
 
 
 async def test_input_is_parsed_in_turns(api, monkeypatch):
-    """Here a body in chunks of one byte, with a second request behind it."""
+    """Here bodies in chunks of one byte, each with pipelined requests behind it."""
     api.single.client().call(create("/a"))
-    data, clock = os.urandom(30_000), itertools.count(step=5_000_000)
+    data, clock = os.urandom(1_000), itertools.count(step=20_000_000)
     head = b"%b /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n"
     body = b"".join(b"1\r\n%c\r\n" % byte for byte in data) + b"0\r\n\r\n"
-    monkeypatch.setattr(paced_input, "perf_counter_ns", lambda: next(clock))  # 5 ms per piece.
-    counts = _calls_per_turn(api, monkeypatch, web.RequestHandler, "data_received")
+    gets = head % (b"GET", b"Accept: */*") * 99 + head % (b"GET", b"Connection: close")
+    turns, parsed_in, parse = [], [], web.RequestHandler.data_received
+    api.single.node.slices.before_turn = lambda: turns.append(None)
 
-    reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
-    writer.write(head % (b"PUT", b"Transfer-Encoding: chunked") + body)
-    writer.write(head % (b"GET", b"Connection: close"))
-    answers = await reader.read()
-    writer.close()
+    def counted(handler, read):
+        parsed_in.extend([len(turns)] * bool(read))
+        parse(handler, read)
 
-    assert answers.count(b"HTTP/1.1 200") == 2
-    assert base64.b64encode(data) in answers
-    assert len(counts) >= len(body) // (4 * paced_input.PIECE_BYTES)
+    monkeypatch.setattr(paced_input, "perf_counter_ns", lambda: next(clock))  # 20 ms per read.
+    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
+    monkeypatch.setattr(web.RequestHandler, "data_received", counted)
+    streams = [await asyncio.open_connection("127.0.0.1", api.port) for _ in range(8)]
+
+    for _, writer in streams:
+        writer.write(head % (b"PUT", b"Transfer-Encoding: chunked") + body + gets)
+    for reader, writer in streams:
+        assert (await reader.read()).count(base64.b64encode(data)) == 100
+        writer.close()
+
+    assert len(set(parsed_in)) == 8
+
+
+@pytest.mark.parametrize("last", ["resume_reading", "release"])
+def test_the_socket_is_read_only_if_neither_aiohttp_nor_a_waiting_read_objects(last):
+    """Either one resuming it against the other would let input pile up without a bound."""
+    reading = []
+    gate = paced_input._Gate(
+        SimpleNamespace(
+            pause_reading=lambda: reading.append(False), resume_reading=lambda: reading.append(True)
+        )
+    )
+    gate.hold(b"x")
+    gate.pause_reading()
+
+    (gate.release if last == "resume_reading" else gate.resume_reading)()
+    assert not any(reading)
+    getattr(gate, last)()
+    assert reading[-1]
 
 
 @pytest.mark.parametrize("header", ["Application/JSON ; charset=utf-8", JSON + ";" * 8_000])
