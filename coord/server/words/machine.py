@@ -56,7 +56,8 @@ def open_descriptors() -> int | None:
     """Descriptors open now; None where there is no /proc, or none is left to look there."""
     try:
         # Since Linux 6.2 the size is the count. Listing 10,000 descriptors takes 10 ms.
-        return _OPEN_DESCRIPTORS.stat().st_size or len(os.listdir(_OPEN_DESCRIPTORS))  # noqa: PTH208
+        count = _OPEN_DESCRIPTORS.stat().st_size
+        return count or len(os.listdir(_OPEN_DESCRIPTORS))  # noqa: PTH208
     except OSError:
         return None
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 import msgpack
 
 from coord.model import requests
-from coord.model.acl import ADMIN, permits
+from coord.model.acl import ADMIN
+from coord.model.authorization import acl_allows
 from coord.model.commands import STAMP
 from coord.model.copying import unpacker_of
 from coord.model.errors import InvalidAclError, NoNodeError
@@ -42,7 +43,7 @@ def load_acl(tree: Tree, path: str) -> Generator[None, None, None]:
         return
     if len(acl) > ENTRIES_AT_ONCE:
         yield
-        permits(acl, ADMIN, ())
+        acl_allows(path, acl, ADMIN, ())
         yield
 
 
