@@ -166,6 +166,31 @@ def test_everything_is_within_reach_of_the_keyboard(tab: Tab, client: SyncClient
     page.get_by_text("Value changed").wait_for()
 
 
+def test_a_key_that_overtakes_the_navigation_is_not_undone(tab: Tab, client: SyncClient) -> None:
+    """A busy browser handles input first. The late navigation then moved the cursor back."""
+    for name in ("", "/a", "/b", "/c"):
+        client.create(f"/race{name}")
+    page = tab.open("#/tree/race/a")
+    active(page, "a")
+    page.evaluate(
+        """() => {
+          const tree = document.querySelector("[role=tree]");
+          const press = (key) => tree.dispatchEvent(new KeyboardEvent("keydown", { key }));
+          const later = window.setTimeout;
+          const twice = () => [1, 2].forEach(() => press("ArrowDown"));
+          addEventListener("hashchange", twice, { once: true });
+          // The timer that this key starts changes the address. One more key follows at once.
+          window.setTimeout = (call, ms) => later(() => [call(), press("ArrowDown")], ms);
+          press("ArrowUp");
+          window.setTimeout = later;
+        }"""
+    )
+
+    page.wait_for_url(re.compile("race/[bc]$"))
+    assert page.url.endswith("race/c")
+    active(page, "c")
+
+
 def focused(page: Page) -> str:
     """What has the focus, by its name or text."""
     name = page.evaluate(

@@ -29,6 +29,8 @@ export class TreeView {
     );
     this.isShown = false;
     this.timer = 0;
+    /** The path that the last pick has put into the address. */
+    this.picked = null;
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(detail));
     app.live.addEventListener("first", ({ detail }) => this.onFirstOpen(detail));
     app.live.addEventListener("reset", () => this.onReset());
@@ -46,6 +48,8 @@ export class TreeView {
     clearTimeout(this.timer);
     this.timer = setTimeout(() => {
       const { tab } = this.node;
+      this.timer = 0;
+      this.picked = path;
       location.hash = address("tree", path, { at: app.asOf, tab: tab === "value" ? null : tab });
     }, MOVING_MS);
   }
@@ -57,7 +61,8 @@ export class TreeView {
     if (!this.rows.tree.directory(ROOT)) this.rows.start();
     this.rows.create.disabled = app.asOf !== null;
     const read = this.node.show(path, query);
-    await this.rows.select(path);
+    // A key can come between a pick and its hashchange event. The cursor must not jump back then.
+    if (!this.timer || path !== this.picked) await this.rows.select(path);
     this.rows.follow();
     await read;
   }
@@ -66,6 +71,7 @@ export class TreeView {
     this.isShown = false;
     this.rows.doubtAll();
     clearTimeout(this.timer);
+    this.timer = 0;
   }
 
   restart() {
