@@ -33,7 +33,6 @@ from tests.stress import (  # noqa: F401 (importing them registers their cases)
     operator_cases,
     watch_cases,
 )
-from tests.stress.awake_cpus import awake_cpus
 from tests.stress.cases import CASES
 from tests.stress.quiet_disk import data_directory
 from tests.stress.world import Result, World, running_cluster
@@ -56,7 +55,6 @@ def _parser():
     add("--scale", type=float, default=1.0, help="multiply sizes by this, at most 1 (default: 1)")
     add("--nodes", type=int, choices=(1, 3, 5), default=3, help="servers (default: 3)")
     add("--dir", type=Path, help="where to put the data directories, which need up to 12 GB")
-    add("--allow-idle", action="store_true", help="do not keep the CPUs busy at idle priority")
     add("--profile", action="store_true", help="show where the longest slice spent its time")
     add("--json", action="store_true", help="print each result as a line of JSON")
     return parser
@@ -108,7 +106,6 @@ def main():
     failed = 0
     for name in options.cases or CASES:
         with (
-            contextlib.nullcontext() if options.allow_idle else awake_cpus(),
             data_directory(options.dir) as directory,
             running_cluster(directory, options.nodes, profile=options.profile) as cluster,
         ):
