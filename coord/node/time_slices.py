@@ -127,7 +127,10 @@ class TimeSlices:
             is_done = self._continue_reports()
             self.report(self._clock.monotonic_ms() - began_ms, describe)
         if not is_done:
-            self.add(self._continue_reports, lambda: self._describe_report())  # noqa: PLW0108
+            self.add(self._continue_reports, self._describe_last_report)
+
+    def _describe_last_report(self) -> dict[str, object]:
+        return self._describe_report()
 
     def _continue_reports(self) -> bool:
         job, self._describe_report = entry = self._reports.popleft()

@@ -17,6 +17,8 @@ VERSION: Final = 1
 """The protocol version this build speaks."""
 HELLO_BYTES: Final = len(HELLO) + 1
 
+PROBE_WORDS: Final = frozenset({"ruok", "isro"})
+"""The four-letter words of health probes. They need no login and never wait for a turn."""
 WORD_BYTES: Final = 4
 FOUR_LETTER_WORDS: Final = frozenset({
     b"conf", b"cons", b"crst", b"dirs", b"dump", b"envi", b"isro", b"mntr", b"ruok", b"srst",

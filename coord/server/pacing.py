@@ -26,6 +26,7 @@ from coord.node.time_slices import (
     TimeSlices,
 )
 from coord.protocol.native.server import NativeCodec
+from coord.protocol.sniff import PROBE_WORDS
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.buffers import UNCOUNTED_BYTES, Buffers
 from coord.server.connection import ClientConnection, Words
@@ -45,7 +46,6 @@ INLINE_BYTES_MAX: Final = 16 * KIB
 """More input than this is a long job: one transaction can take 20 ms to decode."""
 HELD_WRITES_MAX: Final = 64
 HELD_WRITE_BYTES_MAX: Final = 16 * KIB
-PROBE_WORDS: Final = (b"ruok", b"isro")
 READ_WORK: Final = 16
 WRITE_WORK: Final = 20
 CLOSE_WORK: Final = 100
@@ -142,13 +142,14 @@ class PacedConnection(ClientConnection):
             slices.defer(self._feed_rest, self._describe)
 
     def _answer_word(self, word: bytes) -> None:
-        if word in PROBE_WORDS:
+        name = word.decode("ascii", "replace")
+        if name in PROBE_WORDS:
             super()._answer_word(word)
             return
         self._is_answering = True
         self._newcomers.discard(self)
         super().pause_reading()  # A client may close its side after the word, as netcat does.
-        steps, name = self._word_steps(word), word.decode("ascii", "replace")
+        steps = self._word_steps(word)
         self._slices.run_report(
             lambda: not self._is_open() or next(steps, True),
             lambda: {"address": self._address, "request": name},

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from coord.protocol.sniff import PROBE_WORDS
 from coord.server.words import listings, machine, render
 
 if TYPE_CHECKING:
@@ -13,8 +14,6 @@ if TYPE_CHECKING:
     from coord.server.words.facts import ClientsFacts, ServerFacts
 
 NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
-PROBES: Final = frozenset({"ruok", "isro"})
-"""Words carry no credentials, so only these work if a login is required."""
 
 Format = Callable[[], str]
 Answer = Callable[["Collector"], str | Format]
@@ -59,7 +58,7 @@ def answer_while_waiting(
 def _refusal(name: str, allowed: Collection[str], requires_login: bool) -> str:
     if name not in allowed:
         return f"{name} is not executed because it is not in the whitelist.\n"
-    if name not in PROBES and requires_login:
+    if name not in PROBE_WORDS and requires_login:  # Words carry no credentials.
         return f"{name} is not executed because auth.required is set.\n"
     return ""
 
