@@ -6,6 +6,7 @@ copy of 16 MiB can therefore take 15 to 50 ms.
 
 from __future__ import annotations
 
+import ctypes
 from collections.abc import Generator, Sequence
 from io import BytesIO
 from typing import Final, TypeVar
@@ -17,6 +18,9 @@ from coord.model.limits import KIB, MIB
 COPIED_AT_ONCE: Final = 2 * MIB
 
 _Result = TypeVar("_Result")
+_new_bytes: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
+    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+)
 
 
 def to_end(steps: Generator[None, None, _Result]) -> _Result:
@@ -33,8 +37,10 @@ def joined_in_steps(
     pieces: Sequence[bytes | memoryview], step_bytes: int = COPIED_AT_ONCE
 ) -> Generator[None, None, bytes]:
     """``b"".join(pieces)``, with a pause after every ``step_bytes``."""
-    # BytesIO writes into an unshared bytes object in place, and returns that same object.
-    joined, room = BytesIO(bytes(sum(map(len, pieces)))), step_bytes
+    # BytesIO writes into an unshared bytes object in place, and returns that same object. It starts
+    # uninitialized, because ``bytes(size)`` would clear reused memory in one step.
+    size = sum(map(len, pieces))
+    joined, room = BytesIO(_new_bytes(None, size)), step_bytes
     for piece in pieces:
         rest = memoryview(piece)
         while len(rest) > room:
@@ -42,6 +48,7 @@ def joined_in_steps(
             rest, room = rest[room:], step_bytes
             yield
         room -= joined.write(rest)
+    assert joined.tell() == size, "every byte has been overwritten"
     return joined.getvalue()
 
 
