@@ -66,6 +66,8 @@ SMALL_DATA_BYTES_MAX: Final = 2 * KIB
 MEDIUM_PASSING_MAX: Final = 6
 """Medium writes in flight that have passed a full window. So few cannot fill it by themselves, and
 therefore cannot starve the line."""
+FEW_WRITES_MAX: Final = 64
+"""So few small writes cannot fill the window, so letting them pass cannot starve the line."""
 READ_IN_LINE_MAX: Final = 16
 """Native connections in line whose sockets are still read, so that their heartbeats arrive."""
 _WINDOW_FULL: Final = OverloadedError("this server is busy with large writes; retry later")
@@ -89,6 +91,7 @@ class Admission:
         self._scheduler = scheduler
         self.pacer = BulkPacer(scheduler, clock, self._unapplied_bytes, self._request_turn)
         self._parts = parts
+        parts.is_contended = self.pacer.is_contended
         self._release = release
         self._flushes = -1
         """The tree's flushes when the last large write was accepted."""
@@ -258,9 +261,14 @@ class Admission:
         self._bulk.discard(conn)
         self._medium.pop(conn, None)
 
+    @property
+    def has_few_writes(self) -> bool:
+        """Whether the line, if there is one, waits for large writes and not for pipelines."""
+        return self.writes_in_flight + LIGHT_IN_FLIGHT_MAX <= FEW_WRITES_MAX
+
     def let_pass(self, conn: Connection) -> bool:
         """Take a connection out of the line if it would not have had to join it now. The window
-        stays full for as long as a long command is being applied."""
+        stays full for as long as a large write is being sent or applied."""
         if self._line.get(conn, True) or conn in self._medium or conn.in_flight or self.is_full():
             return False
         self._leave_line(conn)

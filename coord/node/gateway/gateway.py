@@ -662,7 +662,7 @@ class Gateway(Dispatcher):
         reached = [] if self.early.lookahead is None else self.early.on_applied(batch)
         revoked = self._publish(batch)
         if batch.parts:
-            self._parts.on_applied(batch.parts, self.admission.pacer.is_contended)
+            self._parts.on_applied(batch.parts)
         attached, touched = self.attached, []
         for applied in batch.results:
             if applied.kind >= commands.OPEN_SESSION:
@@ -679,6 +679,8 @@ class Gateway(Dispatcher):
             self._forwarder.progress += 1
         for conn in touched:
             if conn.waiting and not conn.in_flight:
+                if self.admission.has_few_writes and self.admission.let_pass(conn):
+                    conn.unpause(Pause.ADMISSION)
                 self._pump(conn)
             self._resume(conn)
         for conn in reached:

@@ -37,6 +37,8 @@ class PartSender:
     """
 
     def __init__(self, forwarder: Forwarder) -> None:
+        self.is_contended: Callable[[int], bool] = lambda _session: False
+        """Whether sessions other than this one have made small writes recently."""
         self._forwarder = forwarder
         self._writes: dict[Connection, _Write] = {}
         self._latest: Connection | None = None
@@ -49,7 +51,7 @@ class PartSender:
         else:
             self._latest = conn
             self._writes[conn] = _Write(seq, command)
-            self._send(conn, PARTS_AHEAD)
+            self._send(conn, self._ahead(conn))
 
     def bytes_in_flight(self) -> int:
         """The size of the write in parts that is in flight, or 0."""
@@ -60,15 +62,16 @@ class PartSender:
         """Whether the connection's next write must wait, because it would overtake parts."""
         return conn in self._writes
 
-    def on_applied(
-        self, parts: list[tuple[int, int, int, int]], is_contended: Callable[[int], bool]
-    ) -> None:
+    def _ahead(self, conn: Connection) -> int:
+        return 1 if self.is_contended(conn.session) else PARTS_AHEAD
+
+    def on_applied(self, parts: list[tuple[int, int, int, int]]) -> None:
         """Send one more entry for each part that has been applied."""
         for session, generation, seq, number in parts:
             for conn, write in list(self._writes.items()):
                 if (conn.session, conn.generation, write.seq) == (session, generation, seq):
                     self._forwarder.progress += 1
-                    self._send(conn, number + 1 + (1 if is_contended(session) else PARTS_AHEAD))
+                    self._send(conn, number + 1 + self._ahead(conn))
 
     def finish(self, conn: Connection) -> None:
         """Send the rest at once: the connection has ended, and a close may follow the write."""

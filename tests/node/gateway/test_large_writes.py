@@ -8,7 +8,9 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.errors import CorruptionError
 from coord.model.limits import MIB, VALUE_BYTES_MAX, WRITE_PART_BYTES
+from coord.model.znode import Stat
 from coord.node.gateway import quota_counts
+from coord.node.gateway.admission import LIGHT_IN_FLIGHT_MAX
 from coord.node.gateway.part_sender import PARTS_AHEAD
 from coord.store.apply import long_commands, quotas
 from coord.store.tables import write_behind
@@ -47,10 +49,26 @@ def test_a_small_write_passes_the_parts_of_a_large_one():
     steps = growth(single, single.store.log.written_bytes)
 
     assert max(steps) < (PARTS_AHEAD + 1) * WRITE_PART_BYTES
-    assert small.reply(xid).revision == start + PARTS_AHEAD + 1
+    assert small.reply(xid).revision == start + 2
     assert (large.reply(first).err, large.reply(second).err) == (0, 0)
     assert small.call(get("/a")).body[0] == b"last"
     assert single.node.forwarder.resends == 0
+
+
+def test_a_burst_of_small_writes_does_not_wait_for_all_parts():
+    """After eight writes, a client stayed in line until the large write had ended."""
+    single = Single(feature_level=2)
+    large, small = roomy_client(single), single.client()
+    small.call(create("/a"))
+    (xid,) = large.send(zk.put("/a", VALUE))
+    wait_proposed(large)
+
+    xids = small.send(*[create(f"/{n}") for n in range(3 * LIGHT_IN_FLIGHT_MAX)])
+    single.run()
+
+    assert [small.reply(it).code for it in xids] == [0] * len(xids)
+    assert large.reply(xid).err == 0
+    assert small.reply(xids[-1]).revision < Stat.unpack(small.call(get("/a")).body[1]).mzxid
 
 
 @pytest.mark.parametrize(("is_alone", "ahead"), [(True, PARTS_AHEAD), (False, 1)])
@@ -64,7 +82,7 @@ def test_parts_are_sent_one_at_a_time_while_others_write(is_alone, ahead):
 
     steps = [it // WRITE_PART_BYTES for it in growth(single, single.store.log.written_bytes)]
 
-    assert max([it for it in steps if it][2:]) == ahead
+    assert max(steps) == ahead
     assert large.reply(xid).err == 0
 
 
