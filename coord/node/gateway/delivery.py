@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from coord.model.errors import CompactedError, LimitError
 from coord.model.limits import KIB, MIB, REPLY_BURST_BYTES
 from coord.node.gateway.connection import CROWD_READS, Pause, Phase
+from coord.node.gateway.disposal import Disposal
 from coord.node.gateway.publication import Publication
 from coord.watch.matching import STEP_ITEMS, Matching
 
@@ -100,6 +101,7 @@ class Delivery:
         self._outboxes = outboxes
         self._slices = slices
         self._streams = streams
+        self._disposal = Disposal(slices)
         self._queues: dict[Connection, _Queue] = {}
         self._ready: deque[Connection] = deque()
         self._congested: dict[Connection, None] = {}
@@ -131,6 +133,8 @@ class Delivery:
             return
         if self._outboxes.dirty:
             self._outboxes.flush()
+        if not is_short:
+            self._disposal.take(batch.changes)
         steps = self._match(batch) if first is None else chain(first, self._match(batch))
         if not next(steps, True):
             self._matching = batch
@@ -404,6 +408,8 @@ class Delivery:
         queue.size -= publication.size + _bytes_of(heard)
         publication.readers -= 1
         self._size -= _bytes_of(heard) + (0 if publication.readers else publication.size)
+        if not publication.readers:
+            self._disposal.take(publication.events)
 
     def _discard(self, queue: _Queue) -> None:
         while queue.shares:

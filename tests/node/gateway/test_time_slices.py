@@ -8,9 +8,11 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
+from coord.model.events import Change
 from coord.model.limits import MIB
 from coord.node.gateway import queries
 from coord.node.gateway.admission import MEDIUM_PASSING_MAX, WINDOW_BYTES
+from coord.node.gateway.disposal import FREED_AT_ONCE
 from coord.node.gateway.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
 from coord.node.gateway.reads import READ_WORK
 from coord.node.gateway.streams import DROPPED_AT_ONCE
@@ -429,6 +431,25 @@ def test_a_batch_of_transactions_is_applied_in_parts(monkeypatch):
 
     assert peer.link.writes - writes == 5
     assert [peer.reply(xid).code for xid in xids] == [0] * 9
+
+
+@pytest.mark.parametrize("is_watched", [False, True])
+def test_a_large_batch_is_freed_in_slices(is_watched, monkeypatch):
+    """Its changes were freed together, after the batch or after its last event."""
+    single, freed = Single(feature_level=2), []
+    peer = zk.zoo(single)
+    peer.ok(zk.create("/a"))
+    if is_watched:
+        single.client().call(rq.Watch("/", 2, False, None))
+    counted = type("Counted", (Change,), {"__del__": lambda _self: freed.append(1)})
+    monkeypatch.setattr("coord.store.apply.tree.Change", counted)
+    count = 5 * FREED_AT_ONCE
+
+    peer.send(zk.multi(*[zk.put("/a", b"x")] * count))
+    steps = growth(single, lambda: len(freed))
+
+    assert sum(steps) == count
+    assert max(steps) <= 2 * FREED_AT_ONCE
 
 
 def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
