@@ -114,6 +114,7 @@ class Node:
         self.registry = WatchRegistry(settings.watches_per_connection_max, settings.watch_bytes_max)
         self.rounds = ReadRounds()
         self.slices = TimeSlices(scheduler, clock)
+        self.slices.priority = self.driver.priority
         self.driver.applier.report = self.slices.report
         self.slices.before_turn = self.driver.flush_if_due
         self.turns = Turns(self.slices)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model.histogram import Histogram
 from coord.model.limits import TICK_MS
+from coord.node.commit_priority import RETRY_MS, CommitPriority
 
 if TYPE_CHECKING:
     from coord.node.ports import Clock, Scheduler
@@ -77,6 +78,7 @@ class TimeSlices:
         self.scheduler = scheduler
         self.before_turn: Callable[[], None] = lambda: None
         """Lets Raft send first, so that its peers and its disk work during the turn."""
+        self.priority = CommitPriority(clock, lambda _count_max: [])
         self._clock = clock
         self._new: deque[tuple[Job, Describe]] = deque()
         self._crowd: deque[tuple[Job, Describe]] = deque()
@@ -212,14 +214,25 @@ class TimeSlices:
         work = max(FIRST_SLICE_WORK, TURN_WORK - ARRIVAL_WORK * self._arrivals)
         room, self._arrivals = work // 2 if self._crowd and self._long else work, 0
         self._serve(self._crowd, FIRST_SLICE_WORK, room)
-        took_ms = 0 if self._is_resting else self._serve(self._long, work, room)
-        if took_ms >= REST_MS and self._long:
-            self._is_resting = True
-            self.scheduler.call_later(REST_MS, self._end_rest)
+        if self._long and not self._is_resting:
+            self._serve_long(work, room)
         self._is_in_turn = self._is_turn_due = False
         self.left = INLINE_WORK
         if self._new or self._crowd or (self._long and not self._is_resting):
             self._request_turn()
+
+    def _serve_long(self, slice_work: int, room: int) -> None:
+        if self.priority.must_wait():
+            self._rest(RETRY_MS)
+            return
+        took_ms = self._serve(self._long, slice_work, room)
+        self.priority.has_run(took_ms)
+        if took_ms >= REST_MS and self._long:
+            self._rest(REST_MS)
+
+    def _rest(self, rest_ms: int) -> None:
+        self._is_resting = True
+        self.scheduler.call_later(rest_ms, self._end_rest)
 
     def _end_rest(self) -> None:
         self._is_resting = False

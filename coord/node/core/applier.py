@@ -15,6 +15,7 @@ from coord.model.errors import (
     StorageError,
 )
 from coord.model.limits import KIB
+from coord.node.commit_priority import RETRY_MS
 from coord.raft import Index, LogSlice
 from coord.raft.unstable import cut_to_bytes, payload_bytes
 from coord.store.apply.state_machine import cut_batch
@@ -23,6 +24,7 @@ from coord.store.query.counts import FLUSHED_BYTES_MAX
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
+    from coord.node.commit_priority import CommitPriority
     from coord.node.core.events import DriverEvents
     from coord.node.ports import Clock, Scheduler
     from coord.node.time_slices import Describe
@@ -65,6 +67,7 @@ class Applier:
         events: DriverEvents,
         wake: Callable[[], None],
         fail: Callable[[BaseException], None],
+        priority: CommitPriority,
     ) -> None:
         self.raft = raft
         self._store = store
@@ -73,11 +76,14 @@ class Applier:
         self._events = events
         self._wake = wake
         self._fail = fail
+        self._priority = priority
         self._suspended = False
         self._current: list[LogSlice] = []
         self._committed: list[LogSlice] = []
         self._applying: Generator[None, None, AppliedBatch] | None = None
         """The batch ``_current`` on its way into the tree."""
+        self._is_long = False
+        """One command of that batch has taken the whole of the last slice."""
         self._apply_pause_due = False
         self._is_poll_due = False
         self._reads: deque[tuple[int, Index]] = deque()
@@ -204,6 +210,9 @@ class Applier:
     def _apply_slice(self) -> None:
         budget_ms, index = APPLY_BUDGET_MS, -1
         if self._applying is not None:
+            if self._is_long and self._priority.must_wait():
+                self._pause_apply(RETRY_MS)
+                return
             budget_ms, index = CONTINUED_BUDGET_MS, self._store.machine.current_index
         deadline_ms = self._clock.monotonic_ms() + budget_ms
         while self.has_work() and not self.is_held:
@@ -221,9 +230,12 @@ class Applier:
                 took_ms = over_ms + budget_ms
                 if over_ms > 0:
                     self.report(took_ms, self._describe)
+                self._is_long = self._is_still_at(index)
+                if self._is_long:
+                    self._priority.has_run(took_ms)
                 if has_waited and self._store.tree.is_waiting:
                     self._poll_flush()
-                elif took_ms >= SLOW_STEP_MS and self._is_still_at(index):
+                elif took_ms >= SLOW_STEP_MS and self._is_long:
                     self._pause_apply(min(took_ms, REST_MS_MAX))
                 elif self.has_work():
                     self._pause_apply(0)
@@ -339,7 +351,7 @@ class Applier:
         if batch.last < self._current[-1].last:
             left = [_after(it, batch.last) for it in self._current if it.last > batch.last]
             self._committed[:0] = left
-        self._apply_failures = 0
+        self._apply_failures, self._is_long = 0, False
         self.applied_entries += batch.last - batch.first + 1
         self.raft.applied(Index(batch.last))
         self._events.on_applied(batch)

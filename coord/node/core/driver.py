@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model.commands import STAMP
 from coord.model.limits import MIB, NODE_BYTES_IN_FLIGHT_MAX, NODE_WRITES_IN_FLIGHT_MAX
+from coord.node.commit_priority import CommitPriority
 from coord.node.core.applier import Applier
 from coord.node.core.snapshot_transfer import SnapshotTransfer
 from coord.node.peers.outbox import PeerOutbox
@@ -84,7 +85,10 @@ class Driver:
         self._waiting: deque[_Turn] = deque()
         """Readys that wait for their turn of durability. Invariant: seqs grow, and the first is
         not durable yet."""
-        self.applier = Applier(raft, store, scheduler, clock, events, self.wake, self.fail)
+        self.priority = CommitPriority(clock, self._in_flight)
+        self.applier = Applier(
+            raft, store, scheduler, clock, events, self.wake, self.fail, self.priority
+        )
         self.snapshots = SnapshotTransfer(raft, store, self.applier, events, self.wake, self.fail)
         self._leadership = raft.leadership
         self._stamp_term: Term | None = None
@@ -165,6 +169,10 @@ class Driver:
             "log_writes": len(self._waiting),
             "apply": self.applier.queued,
         }
+
+    def _in_flight(self, count_max: int) -> list[bytes]:
+        room = count_max - len(self._proposals)
+        return self._proposals + self.raft.in_flight(room) if room > 0 else []
 
     def read_index(self, read_id: int) -> bool:
         """Start a linearizable read round; False if no leader is known (the next tick's flush
