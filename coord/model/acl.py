@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
+from collections.abc import Generator
 from functools import lru_cache
-from itertools import repeat
-from typing import Final, NamedTuple
+from itertools import islice, repeat
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -62,6 +64,8 @@ _UNPACKED_KEPT: Final = 1_024
 _LARGE_KEPT: Final = 8
 _SCANNED_MAX: Final = 64
 """An ACL with more entries is indexed."""
+LOADED_AT_ONCE: Final = 500
+"""Indexing so many IP networks takes about 2 ms."""
 
 
 def unpack(packed: bytes) -> tuple[Acl, ...]:
@@ -71,18 +75,55 @@ def unpack(packed: bytes) -> tuple[Acl, ...]:
     """
     if not packed:
         return OPEN
-    return _unpack_large(packed) if len(packed) > _SMALL_BYTES_MAX else _unpack_small(packed)
+    if len(packed) <= _SMALL_BYTES_MAX:
+        return _unpack_small(packed)
+    acl = _large.get(packed) or _unpack(packed)
+    _keep(_large, packed, acl)
+    return acl
+
+
+def load_in_steps(packed: bytes) -> Generator[None, None, tuple[Acl, ...]]:
+    """``unpack``, and index the result. Both are cached when it returns."""
+    if len(packed) <= _SMALL_BYTES_MAX:
+        return unpack(packed)
+    acl = _large.get(packed)
+    if acl is None:
+        unpacker = msgpack.Unpacker(use_list=False)
+        unpacker.feed(packed)
+        entries: list[Any] = []
+        for at in range(0, unpacker.read_array_header(), LOADED_AT_ONCE):
+            if at:
+                yield
+            entries += map(_new, repeat(Acl), islice(unpacker, LOADED_AT_ONCE))
+        acl = tuple(entries)
+    if len(acl) > _SCANNED_MAX and id(acl) not in _indexes:
+        index: _Index = {}
+        for at in range(0, len(acl), LOADED_AT_ONCE):
+            if len(acl) > LOADED_AT_ONCE:
+                yield
+            _add_to_index(index, acl[at : at + LOADED_AT_ONCE])
+        _keep(_indexes, id(acl), (acl, index))
+    _keep(_large, packed, acl)
+    return acl
 
 
 def _unpack(packed: bytes) -> tuple[Acl, ...]:
     return tuple(map(_new, repeat(Acl), msgpack.unpackb(packed, use_list=False)))
 
 
+def _keep(cache: OrderedDict[Any, Any], key: object, value: object) -> None:
+    """Make this the newest item. Only one is evicted, since freeing a long ACL takes time too."""
+    cache.pop(key, None)
+    cache[key] = value
+    if len(cache) > _LARGE_KEPT:
+        cache.popitem(last=False)
+
+
 _unpack_small: Final = lru_cache(_UNPACKED_KEPT)(_unpack)
-_unpack_large: Final = lru_cache(_LARGE_KEPT)(_unpack)
+_large: Final[OrderedDict[bytes, tuple[Acl, ...]]] = OrderedDict()
 _Index = dict[str, dict[object, int]]
 """Permissions by scheme, then by id, by network, or under None for everyone."""
-_indexes: Final[dict[int, tuple[tuple[Acl, ...], _Index]]] = {}
+_indexes: Final[OrderedDict[int, tuple[tuple[Acl, ...], _Index]]] = OrderedDict()
 """By ``id`` of the ACL, since hashing it takes as long as a scan. Holding it keeps the id taken."""
 
 
@@ -113,16 +154,18 @@ def _index(acl: tuple[Acl, ...]) -> _Index:
     if known is not None:
         return known[1]
     index: _Index = {}
+    _add_to_index(index, acl)
+    _keep(_indexes, id(acl), (acl, index))
+    return index
+
+
+def _add_to_index(index: _Index, acl: tuple[Acl, ...]) -> None:
     for perms, scheme, name in acl:
         by_id = index.get(scheme)
         if by_id is None:
             by_id = index[scheme] = {}
         key = None if scheme == "world" else parse_network(name) if scheme == "ip" else name
         by_id[key] = by_id.get(key, 0) | perms
-    if len(_indexes) >= _LARGE_KEPT:
-        _indexes.clear()
-    _indexes[id(acl)] = acl, index
-    return index
 
 
 def _names(entry: Acl, identities: tuple[Identity, ...]) -> bool:

@@ -9,6 +9,8 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
+from coord.model.acl import ADMIN, LOADED_AT_ONCE, READ, Acl, load_in_steps
+from coord.model.authorization import allows, redacted
 from coord.model.errors import (
     CoordError,
     NoAuthError,
@@ -21,14 +23,14 @@ from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import page_size
 from coord.node.gateway.time_slices import Found
-from coord.node.time_slices import TURN_WORK
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
-from coord.protocol.native.server import PackedArray
+from coord.protocol.native.server import PackedArray, packed_array, packed_items
 from coord.protocol.zookeeper.jute import INT, packed_string
 from coord.protocol.zookeeper.replies import PackedNames
+from coord.store.tables.znode_record import STAT_AT, STAT_END, packed_acl_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
 OWNED_AT_ONCE: Final = 2_000
 COUNTED_AT_ONCE: Final = 500
 """Nodes of a subtree counted before others have a turn: about 2 ms."""
+ACL_ATTEMPTS: Final = 3
+"""An ACL that is replaced this often while its reply is prepared is served in one step."""
 
 
 class Questions:
@@ -58,8 +62,8 @@ class Questions:
         self._reads = reads
         self._turns = turns
         self._listings = turns.listings
-        self._large_gets: deque[tuple[Connection, int, rq.Get]] = deque()
-        """They are served one after another, so that only one large value is in memory."""
+        self._large_reads: deque[tuple[Connection, int, rq.Get | rq.GetAcl]] = deque()
+        """They are served one after another, so that only one large value or ACL is in memory."""
         reads.serve_in_turns = self._read
         reads.slices, reads.postpone = turns.slices, turns.postpone
 
@@ -120,48 +124,59 @@ class Questions:
         if type(request) is rq.Children:
             self._in_turns(conn, xid, request, self._listing())
             return
-        if type(request) is rq.GetAcl:
-            self._in_turns(conn, xid, request, self._long_acl())
-            return
         conn.pause(Pause.TIME_SLICES)
-        if not self._large_gets:
-            steps = self._serve_large_gets()
-            self._turns.slices.add(lambda: next(steps, True) is True, lambda: {"request": "Get"})
-        self._large_gets.append((conn, xid, request))
+        if not self._large_reads:
+            steps = self._serve_large_reads()
+            self._turns.slices.add(lambda: next(steps, True) is True, self._describe_large_read)
+        self._large_reads.append((conn, xid, request))
 
-    def _long_acl(self) -> _Answer:
-        """Decodes the ACL, then indexes it, then replies. ``coord.model.acl`` caches both."""
-        calls = 0
+    def _describe_large_read(self) -> dict[str, object]:
+        reads = self._large_reads
+        return {"request": type(reads[0][2]).__name__ if reads else "Get"}
 
-        def read_on(conn: Connection, request: rq.GetAcl) -> tuple[Any, ...] | None:
-            nonlocal calls
-            calls += 1
-            if calls == 1:
-                self._reads.reader.acl(request.path)
-            elif calls == 2:
-                self._reads.may_read(conn, request.path)
-            else:
-                self._turns.slices.charge(TURN_WORK)
-                return self._reads.get_acl(conn, request)
-            return None
-
-        return read_on
-
-    def _serve_large_gets(self) -> Iterator[None]:
-        """Loads each value in steps, and then serves the request from the current tree."""
+    def _serve_large_reads(self) -> Iterator[None]:
+        """Loads each value or ACL in steps, and then serves the request from the current tree."""
         loaded = (b"", b"")
-        while self._large_gets:
-            conn, xid, request = self._large_gets[0]
-            if conn.phase is not Phase.CLOSED:
-                key = self._reads.reader.large_blob_key(request.path)
-                if key and key != loaded[0]:
-                    value = yield from self._reads.reader.blob_in_steps(key)
-                    loaded = (key, value)
-            if conn.phase is not Phase.CLOSED:
-                self._get(conn, xid, request, loaded)
+        while self._large_reads:
+            conn, xid, request = self._large_reads[0]
+            if isinstance(request, rq.GetAcl):
+                yield from self._get_acl(conn, xid, request)
+            else:
+                if conn.phase is not Phase.CLOSED:
+                    key = self._reads.reader.large_blob_key(request.path)
+                    if key and key != loaded[0]:
+                        value = yield from self._reads.reader.blob_in_steps(key)
+                        loaded = (key, value)
+                if conn.phase is not Phase.CLOSED:
+                    self._get(conn, xid, request, loaded)
             yield  # The connection's next request can be large too.
             self.gateway.release(conn, Pause.TIME_SLICES)
-            self._large_gets.popleft()
+            self._large_reads.popleft()
+
+    def _get_acl(
+        self, conn: Connection, xid: int, request: rq.GetAcl
+    ) -> Generator[None, None, None]:
+        """Refusals, and the ACL of a record that is long for another reason, take the usual way."""
+        for _ in range(ACL_ATTEMPTS):
+            record = None if conn.phase is Phase.CLOSED else self._reads.reader.record(request.path)
+            packed, who = b"" if record is None else packed_acl_of(record), conn.identities_here
+            acl = yield from load_in_steps(packed)
+            if not packed or not allows(request.path, acl, READ | ADMIN, who):
+                break
+            entries: Any
+            if allows(request.path, acl, ADMIN, who):
+                entries = acl if conn.is_zookeeper else packed_array(len(acl), packed)
+            else:
+                entries = yield from _redacted_in_steps(acl, conn.is_zookeeper)
+            yield
+            reader = self._reads.reader
+            record = None if conn.phase is Phase.CLOSED else reader.record(request.path)
+            if record and packed_acl_of(record) == packed and conn.identities_here == who:
+                body = (entries, record[STAT_AT:STAT_END])
+                self.gateway.send(conn, conn.codec.reply(xid, reader.revision, body))
+                return
+        if conn.phase is not Phase.CLOSED:
+            self._answer(conn, xid, request, self._reads.get_acl)
 
     def _get(
         self, conn: Connection, xid: int, request: rq.Get, loaded: tuple[bytes, bytes]
@@ -243,6 +258,20 @@ class Questions:
             return True
 
         return count
+
+
+def _redacted_in_steps(acl: tuple[Acl, ...], is_zookeeper: bool) -> Generator[None, None, Any]:
+    """``redacted``, packed already for the native protocol."""
+    entries: list[Acl] = []
+    pieces: list[bytes] = []
+    for at in range(0, len(acl), LOADED_AT_ONCE):
+        yield
+        part = redacted(acl[at : at + LOADED_AT_ONCE])
+        if is_zookeeper:
+            entries += part
+        else:
+            pieces.append(packed_items(part))
+    return entries if is_zookeeper else PackedArray(len(acl), pieces)
 
 
 def _who_am_i(conn: Connection, _request: rq.WhoAmI) -> tuple[Any, ...]:

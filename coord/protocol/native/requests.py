@@ -9,11 +9,15 @@ Check a value's type before formatting it: formatting a deeply nested value rais
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
+from itertools import islice
 from typing import Any, Final
+
+import msgpack
 
 from coord.model import requests
 from coord.model.acl import ALL, OPEN, Acl
+from coord.model.decoding import first_value_bytes
 from coord.model.errors import (
     UNFORESEEN,
     BadArgumentsError,
@@ -49,8 +53,14 @@ SCHEMES: Final = frozenset({"world", "auth", "digest", "ip", "sasl", "x509", "in
 """``auth`` stands for whatever the connection has proven; the gateway expands it."""
 SEQUENCE_SUFFIX_BYTES_MAX: Final = 11
 """Ten digits and, after the counter has wrapped, a sign."""
-ACL_ENTRIES_AT_ONCE: Final = 4_000
-_WITH_ACL: Final = (requests.CREATE, requests.SET_ACL)
+ACL_ENTRIES_AT_ONCE: Final = 500
+ARRAY_ITEMS_MAX: Final = 2 * ACL_ENTRIES_MAX
+"""An ACL that is too long gets an error reply instead of a closed connection."""
+MAP_ITEMS_MAX: Final = 1_024
+_ARRAY_TAGS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
+_WRITE_ARGUMENTS_AT: Final = 4
+"""After xid, op, seq and acked."""
+_ACL_ARGUMENTS: Final = ((requests.CREATE, 2), (requests.SET_ACL, 1))
 WATCH_MODES: Final = 3
 ADMIN_ARGUMENTS_MAX: Final = 16
 ARGUMENT_DEPTH_MAX: Final = 2
@@ -444,25 +454,97 @@ OTHERS: Final[dict[int, Callable[[Arguments], requests.Request]]] = {
 }
 
 
-def decode_long_acls(fields: Arguments) -> Iterator[bool]:
-    """Replace the long ACLs in a write's frame by their decoded form. Yields True between steps.
-    It leaves an invalid one for ``decode_request`` to report."""
-    holders: list[tuple[Any, Any, int]] = [(fields[1], fields, 4)]
-    if fields[1] == requests.MULTI and type(fields[-1]) is list:
-        operations = fields[-1][:TXN_OPERATIONS_MAX]
-        holders = [(it[0], it, 1) for it in operations if type(it) is list and it]
-    for op, holder, start in holders:
-        at = start + (2 if op == requests.CREATE else 1)
-        acl = holder[at] if op in _WITH_ACL and at < len(holder) else None
-        if type(acl) is list and ACL_ENTRIES_AT_ONCE < len(acl) <= ACL_ENTRIES_MAX:
-            entries: list[Acl] = []
-            for first in range(0, len(acl), ACL_ENTRIES_AT_ONCE):
-                try:
-                    entries += map(_acl_entry, acl[first : first + ACL_ENTRIES_AT_ONCE])
-                except InvalidAclError:
-                    return
+class LongFrame:
+    """Unpacks a long frame in steps, and decodes its ACLs on the way.
+
+    The raw entries of a long ACL never exist all at once: building, collecting and freeing 20,000
+    lists would each block the event loop. ``decode_request`` gives the same result for ``fields``
+    as for the plainly unpacked frame, errors included.
+    """
+
+    def __init__(self, payload: bytes) -> None:
+        self.fields: Any = None
+        """Set by the last step."""
+        self._payload = payload
+        self._unpacker = msgpack.Unpacker(
+            max_buffer_size=len(payload), max_array_len=ARRAY_ITEMS_MAX, max_map_len=MAP_ITEMS_MAX
+        )
+        self._room = ACL_ENTRIES_AT_ONCE
+        """Fields and ACL entries that the current step may still unpack."""
+
+    def steps(self) -> Generator[bool, None, None]:
+        """Yields True between steps. Raises as ``coord.model.decoding.unpack`` does."""
+        # The scan also proves that every array has the items that its header claims.
+        if first_value_bytes(self._payload) < len(self._payload):
+            raise ValueError("received extra data")
+        self._unpacker.feed(self._payload)
+        self.fields = yield from self._request(1, _WRITE_ARGUMENTS_AT)
+        yield True
+
+    def _request(self, op_at: int, arguments_at: int) -> Generator[bool, None, Any]:
+        """The frame, or one operation of a transaction."""
+        if not self._is_at_array():
+            return self._unpacker.unpack()
+        fields: list[Any] = []
+        for at in range(self._array_length()):
+            if self._must_pause(1):
                 yield True
-            holder[at] = tuple(entries)
+            op, argument = fields[op_at] if at > op_at else None, at - arguments_at
+            if not self._is_at_array():
+                field = self._unpacker.unpack()
+            elif (op, argument) in _ACL_ARGUMENTS:
+                field = yield from self._acl()
+            elif op == requests.MULTI and argument == 0 and op_at:
+                field = yield from self._operations()
+            else:
+                field = self._unpacker.unpack()
+            fields.append(field)
+        return fields
+
+    def _operations(self) -> Generator[bool, None, Any]:
+        operations: list[Any] = []
+        for _ in range(self._array_length()):
+            if self._must_pause(1):
+                yield True
+            operation = yield from self._request(0, 1)
+            operations.append(operation)
+        return operations
+
+    def _acl(self) -> Generator[bool, None, Any]:
+        """The decoded ACL, or else a list that ``decode_acl`` refuses for the same reason."""
+        count = self._array_length()
+        refused: list[Any] | None = None if 0 < count <= ACL_ENTRIES_MAX else [None] * count
+        acl: list[Acl] = []
+        for at in range(0, count, ACL_ENTRIES_AT_ONCE):
+            size = min(ACL_ENTRIES_AT_ONCE, count - at)
+            if self._must_pause(size):
+                yield True
+            entries = list(islice(self._unpacker, size))
+            if refused is None:
+                try:
+                    decoded = decode_acl(entries)
+                except InvalidAclError:
+                    refused = entries
+                else:
+                    if size == count:
+                        return decoded  # OPEN is recognized by its identity.
+                    acl += decoded
+        return tuple(acl) if refused is None else refused
+
+    def _must_pause(self, size: int) -> bool:
+        """Whether the next ``size`` items belong to a new step."""
+        is_full = size > self._room
+        self._room = (ACL_ENTRIES_AT_ONCE if is_full else self._room) - size
+        return is_full
+
+    def _is_at_array(self) -> bool:
+        return self._payload[self._unpacker.tell()] in _ARRAY_TAGS
+
+    def _array_length(self) -> int:
+        count: int = self._unpacker.read_array_header()
+        if count > ARRAY_ITEMS_MAX:
+            raise ValueError(f"{count} exceeds max_array_len({ARRAY_ITEMS_MAX})")
+        return count
 
 
 def decode_request(fields: Arguments) -> tuple[requests.Request, int, int]:

@@ -23,8 +23,8 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.events import ChangeKind, WatchEvent
-from coord.model.limits import ACL_ENTRIES_MAX, DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB
-from coord.model.requests import CREATE, GET, MULTI, SET, SET_ACL, Get, Request, Set
+from coord.model.limits import DATA_BYTES_MAX, FRAME_BYTES_MAX, KIB
+from coord.model.requests import GET, SET, Get, Request, Set
 from coord.protocol.framing import (
     LENGTH,
     LENGTH_BYTES,
@@ -33,11 +33,13 @@ from coord.protocol.framing import (
 )
 from coord.protocol.native.requests import (
     ANY_VERSION,
+    ARRAY_ITEMS_MAX,
     INT32_MAX,
     LEVEL_MAX,
+    MAP_ITEMS_MAX,
     SEQ_MAX,
     XID_MAX,
-    decode_long_acls,
+    LongFrame,
     decode_request,
 )
 from coord.protocol.sniff import HELLO, HELLO_BYTES, VERSION
@@ -55,16 +57,13 @@ _SIX: Final = b"\x96"
 _FIVE: Final = b"\x95"
 _ONE: Final = b"\x91"
 _BIN32: Final = b"\xc6"
-_LISTING_FIELDS: Final = 4
 LARGE_VALUE_BYTES: Final = 256 * KIB
 
 _SMALL_FRAME_BYTES: Final = 4 * KIB
 assert _SMALL_FRAME_BYTES <= DATA_BYTES_MAX
 _SLICED_BYTES: Final = 64 * KIB
-_WITH_ACLS: Final = (CREATE, SET_ACL, MULTI)
-_ARRAY_ITEMS_MAX: Final = 2 * ACL_ENTRIES_MAX
-"""An ACL that is too long gets an error reply instead of a closed connection."""
-_MAP_ITEMS_MAX: Final = 1_024
+_NOT_A_REQUEST: Final = "a frame is not an array [xid, op, …]"
+_BAD_XID: Final = "xid must be an integer greater than the previous xid"
 
 Decoded = tuple[int, Request | CoordError, int, int]
 """(xid, request or the error to answer with, seq, acked); seq is 0 for all but writes."""
@@ -97,16 +96,21 @@ class PackedArray:
         self.pieces = pieces
 
 
-def packed_items(items: list[str]) -> bytes:
+def packed_items(items: Sequence[object]) -> bytes:
     """Consecutive items of an array."""
     packed: bytes = _pack(items)
     return packed[len(_array_head(len(items))) :]
 
 
+def packed_array(count: int, packed: bytes) -> PackedArray:
+    """An array of ``count`` items that msgpack has packed as a whole."""
+    return PackedArray(count, [packed[len(_array_head(count)) :]])
+
+
 class NativeCodec:
     """One connection's codec. Not shared; holds only bytes that are not yet a frame.
 
-    With ``in_slices``, a long frame that can hold ACLs is decoded over several calls of ``feed``,
+    With ``in_slices``, a long frame with long arrays is decoded over several calls of ``feed``,
     which the caller must repeat while ``is_busy``.
 
     Invariants:
@@ -115,16 +119,15 @@ class NativeCodec:
       * ``_last_xid`` is the greatest xid seen; xids only grow, so a reply names one request.
     """
 
-    __slots__ = ("_in_slices", "_last_xid", "_needed", "_rest", "_steps", "_unpacked", "is_busy")
+    __slots__ = ("_in_slices", "_last_xid", "_long", "_needed", "_rest", "is_busy")
     is_zookeeper: ClassVar[bool] = False
 
     def __init__(self, *, in_slices: bool = False) -> None:
         self.is_busy = False
         """Whether ``feed`` has work left without further input."""
         self._in_slices = in_slices
-        self._unpacked: list[Any] = []
-        """The fields of the frame that keeps it busy."""
-        self._steps: Iterator[bool] | None = None
+        self._long: Iterator[Decoded | None] | None = None
+        """Decodes the frame that keeps it busy."""
         self._rest = bytearray()
         self._needed = LENGTH_BYTES
         self._last_xid = -1
@@ -155,14 +158,14 @@ class NativeCodec:
         return self._frames(data, 0)
 
     def _finish(self, data: bytes) -> list[Decoded]:
-        """Check the unpacked frame. Later frames wait for the next call."""
+        """Take one step with the long frame. Later frames wait for the next call."""
         self._rest += data
-        if self._steps is not None and next(self._steps, False):
-            return []
-        fields, self._unpacked, self._steps = self._unpacked, [], None
-        if fields:
-            self.is_busy = bool(self._rest)
-            return [_decode(fields[0], fields[1], fields)]
+        if self._long is not None:
+            decoded = next(self._long)
+            if decoded is None:
+                return []
+            self._long, self._last_xid, self.is_busy = None, decoded[0], bool(self._rest)
+            return [decoded]
         self.is_busy = False
         return self.feed(b"")
 
@@ -202,14 +205,23 @@ class NativeCodec:
                     fields = _unpack(data[at + LENGTH_BYTES : stop], max_array_len=SHORT_ARRAY_MAX)
                 except UNFORESEEN:
                     fields = _unpack_large(data, at + LENGTH_BYTES, length)
+            elif _SLICED_BYTES < length <= FRAME_BYTES_MAX and self._in_slices:
+                payload = data[at + LENGTH_BYTES : stop]
+                try:
+                    fields = _unpack(
+                        payload, max_array_len=SHORT_ARRAY_MAX, max_map_len=MAP_ITEMS_MAX
+                    )
+                except UNFORESEEN:
+                    self._long, self.is_busy, at = _in_steps(payload, last_xid), True, stop
+                    break
             else:
                 fields = _unpack_large(data, at + LENGTH_BYTES, length)
             at = stop
             if type(fields) is not list or len(fields) < 2:
-                raise ProtocolError("a frame is not an array [xid, op, …]")
+                raise ProtocolError(_NOT_A_REQUEST)
             xid, op = fields[0], fields[1]
             if type(xid) is not int or not last_xid < xid <= XID_MAX:
-                raise ProtocolError("xid must be an integer greater than the previous xid")
+                raise ProtocolError(_BAD_XID)
             last_xid = xid
             if op == SET and len(fields) == 7 and length <= _SMALL_FRAME_BYTES:
                 _, _, seq, acked, path, value, version = fields
@@ -234,9 +246,6 @@ class NativeCodec:
                 ):
                     append((xid, _new(Get, (path, watch, level)), 0, 0))
                     continue
-            elif length > _SLICED_BYTES and self._in_slices and op in _WITH_ACLS:
-                self._unpacked, self._steps, self.is_busy = fields, decode_long_acls(fields), True
-                break
             append(_decode(xid, op, fields))
         self._last_xid = last_xid
         self._needed = needed
@@ -261,8 +270,8 @@ class NativeCodec:
         """
         if len(body) == 2 and type(body[0]) is bytes and len(body[0]) > LARGE_VALUE_BYTES:
             return b"".join(NativeCodec.value_reply(xid, revision, body))  # One copy, not three.
-        if len(body) == _LISTING_FIELDS and type(body[0]) is PackedArray:
-            return _listing_reply(xid, revision, body[0], body[1:])
+        if body and type(body[0]) is PackedArray:
+            return _array_reply(xid, revision, body[0], body[1:])
         payload: bytes = _pack((xid, 0, revision, *body))
         size = len(payload)
         if size < len(_LENGTHS):
@@ -333,9 +342,9 @@ class NativeCodec:
         return _framed(_pack((CANCELLED, watch_id, revision, error.code, str(error))))
 
 
-def _listing_reply(xid: int, revision: int, names: PackedArray, rest: tuple[Any, ...]) -> bytes:
-    head = _array_head(3 + _LISTING_FIELDS) + _pack((xid, 0, revision))[1:]
-    pieces: list[bytes] = [head + _array_head(names.count), *names.pieces, _pack(rest)[1:]]
+def _array_reply(xid: int, revision: int, array: PackedArray, rest: tuple[Any, ...]) -> bytes:
+    head = _array_head(4 + len(rest)) + packed_items((xid, 0, revision))
+    pieces: list[bytes] = [head + _array_head(array.count), *array.pieces, packed_items(rest)]
     size = sum(map(len, pieces))
     if size > LISTING_FRAME_BYTES_MAX:
         return _too_large(xid, revision, size)
@@ -381,8 +390,29 @@ def _unpack_large(data: bytes, at: int, length: int) -> Any:
         raise ProtocolError(f"a frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")
     try:
         return unpack(
-            data[at : at + length], max_array_len=_ARRAY_ITEMS_MAX, max_map_len=_MAP_ITEMS_MAX
+            data[at : at + length], max_array_len=ARRAY_ITEMS_MAX, max_map_len=MAP_ITEMS_MAX
         )
+    except UNFORESEEN as error:
+        raise ProtocolError(f"a frame is not msgpack: {error}") from error
+
+
+def _in_steps(payload: bytes, last_xid: int) -> Iterator[Decoded | None]:
+    """Yields None between steps, and the request at the end. Raises ProtocolError."""
+    frame = LongFrame(payload)
+    steps = frame.steps()
+    while _advance(steps):
+        yield None
+    fields = frame.fields
+    if type(fields) is not list or len(fields) < 2:
+        raise ProtocolError(_NOT_A_REQUEST)
+    if type(fields[0]) is not int or not last_xid < fields[0] <= XID_MAX:
+        raise ProtocolError(_BAD_XID)
+    yield _decode(fields[0], fields[1], fields)
+
+
+def _advance(steps: Iterator[bool]) -> bool:
+    try:
+        return next(steps, False)
     except UNFORESEEN as error:
         raise ProtocolError(f"a frame is not msgpack: {error}") from error
 

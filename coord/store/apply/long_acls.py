@@ -9,19 +9,18 @@ from typing import TYPE_CHECKING, Final
 import msgpack
 
 from coord.model import requests
-from coord.model.acl import ADMIN
-from coord.model.authorization import acl_allows
+from coord.model.acl import load_in_steps
 from coord.model.commands import STAMP
 from coord.model.copying import unpacker_of
 from coord.model.errors import InvalidAclError, NoNodeError
 from coord.model.features import Bounds
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES
-from coord.store.tables.znode_record import acl_of, pack_acl
+from coord.store.tables.znode_record import pack_acl, packed_acl_of
 
 if TYPE_CHECKING:
     from coord.store.apply.tree import Tree
 
-ENTRIES_AT_ONCE: Final = 2_000
+ENTRIES_AT_ONCE: Final = 500
 _ACL_AT: Final = {
     bytes(msgpack.packb([kind] * fields))[:2]: at
     for kind, fields, at in ((requests.CREATE, 11, 8), (requests.SET_ACL, 9, 7))
@@ -36,14 +35,12 @@ def may_have_long_acl(payload: bytes) -> bool:
 
 
 def load_acl(tree: Tree, path: str) -> Generator[None, None, None]:
-    """Decode and index the ACL that a long one replaces, in a step each. Both are cached."""
+    """Decode and index the ACL that a long one replaces, so that the write finds it cached."""
     try:
-        acl = acl_of(tree.find(path)[1])
+        packed = packed_acl_of(tree.find(path)[1])
     except NoNodeError:
         return
-    if len(acl) > ENTRIES_AT_ONCE:
-        yield
-        acl_allows(path, acl, ADMIN, ())
+    if len((yield from load_in_steps(packed))) > ENTRIES_AT_ONCE:
         yield
 
 

@@ -7,21 +7,24 @@ from io import BytesIO
 import pytest
 
 from coord.model import acl as acls
-from coord.model import commands, copying
+from coord.model import authorization, commands, copying
 from coord.model import requests as rq
-from coord.model.acl import ALL, OPEN, Acl
+from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.authorization import redacted
 from coord.model.copying import COPIED_AT_ONCE
-from coord.model.errors import InvalidAclError, NoAuthError, TooLargeError
+from coord.model.errors import InvalidAclError, NoAuthError, NoNodeError, TooLargeError
 from coord.model.limits import MIB
 from coord.model.null_data import NULL_DATA
-from coord.node.gateway import auth, identity
+from coord.node.gateway import auth, identity, queries
 from coord.node.gateway.audit import Audit
 from coord.node.ports import Codec
 from coord.node.time_slices import TURN_WORK, TimeSlices
 from coord.protocol.native import requests as native
+from coord.protocol.native import server as native_server
 from coord.protocol.native.client import StreamPush, encode_request
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import HELLO, VERSION
+from coord.protocol.zookeeper.jute import packed_acl
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.raft.types import EntryKind
 from coord.store.apply import long_acls, state_machine
@@ -37,6 +40,7 @@ from tests.store.tree_fixtures import Log, contents, make_memory, slices_of
 
 pytestmark = pytest.mark.uncompiled
 ACL = (*(Acl(ALL, "digest", f"user-{n}:x") for n in range(8_000)), *OPEN)
+SECRET_ACL = tuple(Acl(ALL, "digest", f"user-{n}:hash") for n in range(8_000))
 INHERIT = (Acl(1, "inherit", "creators"),)
 
 
@@ -78,8 +82,9 @@ def in_slices(codec, data, measure):
         rq.Create("/a", b"", ACL, 0, 0),
         rq.Multi((put("/a", b""), rq.Create("/a", b"", ACL, 0, 0), rq.SetAcl("/a", ACL, -1))),
         rq.SetAcl("/a", (*ACL[:5], Acl(0, "digest", ""), *ACL), -1),
+        rq.Multi((rq.SetAcl("/a", ACL[:20], -1),) * 500),
     ],
-    ids=["set", "create", "multi", "invalid"],
+    ids=["set", "create", "multi", "invalid", "many"],
 )
 def test_a_long_native_acl_is_decoded_in_steps(monkeypatch, write):
     """Requests before and after it keep their places."""
@@ -417,19 +422,103 @@ def test_a_crowd_and_long_jobs_share_one_turn_and_raft_goes_first():
     assert ran == ["raft", *["crowd"] * share, *["long"] * share]
 
 
-def test_a_long_acl_is_decoded_indexed_and_sent_in_separate_iterations():
-    """Together they took 50 ms."""
+@pytest.fixture
+def cold_acls():
+    """A function that empties the caches of long ACLs."""
+    return lambda: (acls._large.clear(), acls._indexes.clear())
+
+
+def count_entries(monkeypatch, module, name):
+    """A function that returns the total length of the last arguments of ``module.name``."""
+    sizes, function = [], getattr(module, name)
+    monkeypatch.setattr(module, name, lambda *it: sizes.append(len(it[-1])) or function(*it))
+    return lambda: sum(sizes)
+
+
+@pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
+def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls, perms):
+    """Together they took 50 ms. The reply is the one that a single step would give."""
+    single = Single(feature_level=2)
+    peer, acl = single.client(), (*SECRET_ACL, Acl(perms, "world", "anyone"))
+    peer.call(rq.Create("/a", b"", acl, 0, 0))
+    cold_acls()
+    counts = (
+        count_calls(monkeypatch, acls, "_new"),
+        count_entries(monkeypatch, acls, "_add_to_index"),
+        count_entries(monkeypatch, queries, "redacted"),
+        count_entries(monkeypatch, authorization, "redacted"),
+    )
+    packed = count_entries(monkeypatch, native_server, "_pack")
+    xid, _ = peer.send(rq.GetAcl("/a", 1), get("/"))
+
+    steps = growth(single, lambda: sum(count() for count in counts))
+
+    assert max(steps) == acls.LOADED_AT_ONCE
+    assert sum(steps) == len(acl) * (2 if perms == ALL else 3)
+    assert packed() < 100 or perms == READ
+    entries, stat = peer.reply(xid).body
+    assert tuple(map(tuple, entries)) == (acl if perms == ALL else redacted(acl))
+    assert stat == single.store.reader().stat("/a")
+    assert [it.xid for it in peer.link.received[-2:]] == [xid, xid + 1]
+
+
+@pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
+def test_a_long_acl_reaches_a_zookeeper_client(perms):
+    """Its entries are not packed as msgpack."""
+    single = Single(feature_level=2)
+    acl = (*SECRET_ACL, Acl(perms, "world", "anyone"))
+    single.client().call(rq.Create("/a", b"", acl, 0, 0))
+
+    reply = zk.zoo(single).call(zk.get_acl("/a"))
+
+    assert packed_acl(acl if perms == ALL else redacted(acl)) in reply.body
+
+
+@pytest.mark.parametrize(
+    ("write", "code"),
+    [
+        (rq.SetAcl("/a", (*SECRET_ACL[1:], Acl(READ, "world", "anyone")), -1), 0),
+        (rq.SetAcl("/a", acls.READ_ONLY, -1), 0),
+        (rq.SetAcl("/a", SECRET_ACL[:1], -1), NoAuthError.code),
+        (rq.Delete("/a", -1), NoNodeError.code),
+    ],
+    ids=["long", "short", "denied", "deleted"],
+)
+def test_a_long_acl_that_changes_while_it_is_loaded_is_not_served(monkeypatch, write, code):
+    """The reply and the permission are those of the revision in the reply."""
+    single = Single(feature_level=2)
+    reader, writer = single.client(), single.client()
+    writer.call(rq.Create("/a", b"", (*SECRET_ACL, *OPEN), 0, 0))
+
+    def load_until_written(packed):
+        while writer.reply(written) is None:
+            yield
+        return (yield from acls.load_in_steps(packed))
+
+    monkeypatch.setattr(queries, "load_in_steps", load_until_written)
+    (xid,) = reader.send(rq.GetAcl("/a", 1))
+    (written,) = writer.send(write)
+    for _ in range(500):
+        iterate(single)
+
+    reply = reader.reply(xid)
+    assert (reply.code, reply.revision) == (code, writer.reply(written).revision)
+    assert code or tuple(map(tuple, reply.body[0])) == redacted(write.acl)
+
+
+def test_a_replaced_long_acl_is_loaded_in_steps(monkeypatch, cold_acls):
+    """Apply checks the write against it."""
     single = Single(feature_level=2)
     peer = single.client()
     peer.call(rq.Create("/a", b"", ACL, 0, 0))
-    acls._unpack_large.cache_clear()
-    acls._indexes.clear()
-    xid, _ = peer.send(rq.GetAcl("/a", 1), get("/"))
+    cold_acls()
+    loaded = count_entries(monkeypatch, acls, "_add_to_index")
+    monkeypatch.setattr(single.hands, "monotonic_ms", lambda: single.hands.now_ms + loaded() // 50)
+    (xid,) = peer.send(rq.SetAcl("/a", ACL[1:], -1))
 
-    def done():
-        decoded = acls._unpack_large.cache_info().currsize
-        return decoded + len(acls._indexes) + (peer.reply(xid) is not None)
+    steps = []
+    for _ in range(20):
+        steps += growth(single, loaded)
+        single.pass_ms(20)
 
-    assert growth(single, done)[:3] == [1, 1, 1]
-    assert list(map(tuple, peer.reply(xid).body[0])) == list(ACL)
-    assert [it.xid for it in peer.link.received[-2:]] == [xid, xid + 1]
+    assert (max(steps), peer.reply(xid).code) == (acls.LOADED_AT_ONCE, 0)
