@@ -20,6 +20,7 @@ from coord.server.http.api.writes import (
 )
 from coord.server.http.backend.parents import create_with_parents
 from coord.server.http.common.forms import acl_fields, acl_of, stat_fields, value_fields, value_of
+from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.params import SEQUENCE, media_type_of, member
 from coord.server.http.common.schemas import (
     ACL,
@@ -167,7 +168,7 @@ async def get_acl(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         reply = await caller.ask(rq.GetAcl(path, int(level)))
     entries, stat = reply.body
-    told = await call.run(acl_fields(entries))
+    told = list(acl_fields(entries)) if isinstance(entries, list) else Items(acl_fields(entries))
     return answer({
         "path": path, "revision": reply.revision, "acl": told, "stat": stat_fields(stat)
     })  # fmt: skip

@@ -10,9 +10,11 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import lru_cache
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
+from coord.model.copying import unpacker_of
 from coord.model.errors import (
     ConnectionLostError,
     CoordError,
@@ -43,18 +45,38 @@ ANSWER_S: Final = 10.0
 Push = StreamPush | CancelledPush
 SHARED_BYTES_MAX: Final = 2 * KIB
 SHARED_MAX: Final = 256
+LAZY_ACL_BYTES: Final = 2 * KIB
+"""In a longer reply to a getACL, the entries are an iterator instead of a list."""
 _PUSHED: Final = b"\xff"
 """Second byte of a push to a stream: its kind, −1."""
 
 _decode_push: Final = lru_cache(SHARED_MAX)(decode_message)
 
 
-def _decoded(payload: bytes) -> Incoming:
+def _decoded(payload: bytes, acl_reads: set[int]) -> Incoming:
     """What many watches hear at the same time is decoded once: their frames are equal, because
     every watch is its caller's first stream."""
     if payload[1:2] == _PUSHED and len(payload) <= SHARED_BYTES_MAX:
         return _decode_push(payload)
+    if acl_reads and len(payload) > LAZY_ACL_BYTES:
+        return _lazy_acl_reply(payload, acl_reads) or decode_message(payload)
     return decode_message(payload)
+
+
+def _lazy_acl_reply(payload: bytes, acl_reads: set[int]) -> Reply | None:
+    """The reply to one of these getACLs, or None for any other frame.
+
+    Its entries are decoded while they are iterated, so they never exist all at once.
+    """
+    unpacker = unpacker_of(payload)
+    unpacker.read_array_header()
+    xid, code, revision = islice(unpacker, 3)
+    if xid not in acl_reads or code:
+        return None
+    entries = unpacker_of(payload, unpacker.tell())
+    count = entries.read_array_header()
+    unpacker.skip()
+    return Reply(xid, code, revision, (islice(entries, count), unpacker.unpack()))
 
 
 class Caller:
@@ -83,6 +105,8 @@ class Caller:
         self._timeout_ms = timeout_ms
         self._lease = lease
         self._answers: dict[int, asyncio.Future[Reply]] = {}
+        self._acl_reads: set[int] = set()
+        """The xids of the getACLs among them."""
         self._xid = 0
         self.identities = identities
         self._ended: CoordError | None = None
@@ -106,7 +130,7 @@ class Caller:
     def write(self, data: bytes) -> None:
         """Frames from the gateway, which is not called back from within."""
         for payload in self._frames.feed(data):
-            message = _decoded(payload)
+            message = _decoded(payload, self._acl_reads)
             if isinstance(message, Reply):
                 answer = self._answers.pop(message.xid, None)
                 if answer is not None and not answer.done():
@@ -253,6 +277,8 @@ class Caller:
         xid = self._xid
         answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         self._answers[xid] = answer
+        if isinstance(request, rq.GetAcl):
+            self._acl_reads.add(xid)
         try:
             self._gateway.receive(self.conn, [(xid, request, seq, acked)])
             async with asyncio.timeout(ANSWER_S):
@@ -263,6 +289,7 @@ class Caller:
             ) from None
         finally:
             self._answers.pop(xid, None)
+            self._acl_reads.discard(xid)
         if reply.code:
             raise reply.error()
         return reply

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from coord.model import acl as acls
@@ -103,27 +103,40 @@ def stat_or_none(packed: bytes | None) -> dict[str, int] | None:
     return None if packed is None else stat_fields(packed)
 
 
-def acl_fields(acl: Sequence[Sequence[Any]]) -> Steps[list[dict[str, Any]]]:
-    """The JSON form of an ACL, whose entries are (perms, scheme, id)."""
-    fields = []
+def acl_fields(acl: Iterable[Sequence[Any]]) -> Iterator[dict[str, Any]]:
+    """The JSON form of each entry (perms, scheme, id) of an ACL."""
     for perms, scheme, who in acl:
         names = [name for name, bit in _PERMISSIONS.items() if perms & bit]
-        fields.append({"permissions": names, "scheme": scheme, "id": who})
-        yield ENTRY_WORK
-    return fields
+        yield {"permissions": names, "scheme": scheme, "id": who}
 
 
 def acl_of(entries: list[Any] | None) -> Steps[tuple[Acl, ...] | None]:
-    """The validated form of a JSON ACL. Raises InvalidAclError."""
+    """The validated form of a JSON ACL. Raises InvalidAclError.
+
+    Empties ``entries``, valid or not: freeing a long list at once would block the event loop.
+    """
     if entries is None:
         return None
     if len(entries) <= ENTRIES_AT_ONCE:
         yield ENTRY_WORK * len(entries)
-        return decode_acl([_acl_entry(entry) for entry in entries])
+        converted = [_acl_entry(entry) for entry in entries]
+        entries.clear()
+        return decode_acl(converted)
     acl: list[Acl] = []
-    for at in range(0, len(entries), ENTRIES_AT_ONCE):
-        acl += (yield from acl_of(entries[at : at + ENTRIES_AT_ONCE])) or ()
+    try:
+        while entries:
+            acl += (yield from acl_of(_take(entries))) or ()
+    except InvalidAclError:
+        while entries:
+            yield len(_take(entries))
+        raise
     return tuple(acl)
+
+
+def _take(entries: list[Any]) -> list[Any]:
+    taken = entries[:ENTRIES_AT_ONCE]
+    del entries[:ENTRIES_AT_ONCE]
+    return taken
 
 
 def _acl_entry(entry: Any) -> list[Any]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from coord.model.limits import KIB
@@ -25,6 +25,15 @@ class Base64:
 
     def __init__(self, data: bytes) -> None:
         self.data = data
+
+
+class Items:
+    """A long array whose items are made while it is encoded, so that they are freed one by one."""
+
+    __slots__ = ("items",)
+
+    def __init__(self, items: Iterable[Any]) -> None:
+        self.items = items
 
 
 def _text_of(value: Base64) -> str:
@@ -47,7 +56,7 @@ def room_after(value: Any, room: int) -> int:
             if room < 0:
                 break
             room = room_after(item, room)
-    return room
+    return -1 if isinstance(value, Items) else room
 
 
 def chunks_of(value: Any) -> Iterator[bytes]:
@@ -76,8 +85,10 @@ def _pieces(value: Any) -> Iterator[tuple[str, int]]:
             yield from _pieces(item)
         yield "}", 0
     else:
-        for number, item in enumerate(value):
-            yield ", " if number else "[", 0
+        yield "[", 0
+        for number, item in enumerate(value.items if isinstance(value, Items) else value):
+            if number:
+                yield ", ", 0
             yield from _pieces(item)
         yield "]", 0
 

@@ -8,6 +8,8 @@ import itertools
 import json
 import os
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -15,11 +17,12 @@ from aiohttp import web
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
+from coord.model.errors import InvalidAclError
 from coord.model.recipes import CONTENDER, MARKS
 from coord.node.access import NodeAccess
-from coord.server.http.api import listings, recipes
+from coord.server.http.api import listings, nodes, recipes
 from coord.server.http.backend import as_of
-from coord.server.http.common import forms, paced_input, waiting
+from coord.server.http.common import forms, json_chunks, paced_input, waiting
 from coord.server.http.common.waiting import CHUNK_BYTES, STEPS_WORK
 from coord.server.http.context import calls
 from coord.server.http.context.answers import JSON
@@ -103,6 +106,37 @@ async def test_a_long_acl_is_converted_in_turns(api, monkeypatch):
     assert (await api.get("/v1/acl/a"))["acl"] == acl
     refused = await api.refused("PUT", "/v1/acl/a", {"acl": [*acl, {**acl[0], "scheme": "x"}]})
     assert refused.json["code"] == "invalid-acl"
+
+
+@pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
+async def test_a_long_acl_is_decoded_while_its_response_is_encoded(api, monkeypatch):
+    """Neither the reply's entries nor their JSON forms exist all at once."""
+    acl = (*(Acl(ALL, "ip", f"::{n}") for n in range(9_000)), *OPEN)
+    api.single.client().call(rq.Create("/a", b"", acl, 0, 0))
+    counts = _calls_per_turn(api, monkeypatch, json_chunks, "dumps")
+    made = []
+    monkeypatch.setattr(nodes, "acl_fields", lambda it: made.append(it) or forms.acl_fields(it))
+
+    found = await api.get("/v1/acl/a")
+
+    assert found["acl"] == list(forms.acl_fields(acl))
+    assert found["stat"] == (await api.get("/v1/nodes/a"))["stat"]
+    assert isinstance(made[0], Iterator)
+    assert max(counts.values()) <= 500
+
+
+@pytest.mark.parametrize("first", ["world", "unknown"])
+def test_a_long_json_acl_is_freed_in_steps(first):
+    """Also after an invalid entry. Freeing 20,000 objects at once took 40 ms."""
+    schemes = [first, *["world"] * 2_000]
+    entries = [{"permissions": ["read"], "scheme": it, "id": "anyone"} for it in schemes]
+    left = [len(entries)]
+
+    with pytest.raises(InvalidAclError) if first == "unknown" else nullcontext():
+        left += (len(entries) for _ in forms.acl_of(entries))
+
+    assert not entries
+    assert max(a - b for a, b in itertools.pairwise([*left, 0])) == forms.ENTRIES_AT_ONCE
 
 
 @pytest.mark.parametrize("size", [9 * forms.BASE64_AT_ONCE + it for it in (-1, 0, 1)])

@@ -10,7 +10,6 @@ import socket
 import pytest
 
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, READ_ONLY
-from coord.model.copying import to_end
 from coord.model.errors import (
     BadArgumentsError,
     CoordError,
@@ -62,7 +61,7 @@ class Http:
 
     async def ask(self, method, url, acl=None, **body):
         if acl:
-            body["acl"] = to_end(acl_fields(acl))
+            body["acl"] = list(acl_fields(acl))
         answer = await self.api.ask(method, url, body or None, headers=self.headers)
         if answer.status >= 400:
             raise CoordError(answer.json["detail"])
