@@ -5,13 +5,12 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from coord.model.acl import OPEN
 from coord.model.errors import CoordError, ProtocolError
 from coord.model.limits import ACL_ENTRIES_MAX
 from coord.model.requests import CREATE, GET, MULTI, SET, SET_ACL
 from coord.protocol.framing import frame
 from coord.protocol.native.client import OPENING
-from coord.protocol.native.requests import ARRAY_ITEMS_MAX
+from coord.protocol.native.requests import ARRAY_ITEMS_MAX, decode_acl
 from coord.protocol.native.server import NativeCodec
 
 ACL = [[1, "digest", f"user-{n}:x"] for n in range(5_000)]
@@ -61,10 +60,12 @@ def test_requests_and_refusals_are_equal(fields):
 
 
 def test_the_open_acl_stays_recognizable():
-    """Later steps test for it by identity."""
+    """Later steps test for it by identity. Compiled code has an OPEN object of its own."""
     payload = msgpack.packb([2, MULTI, 1, 0, [[CREATE, "/a", bytes(100), [WORLD]]] * 1_000])
 
-    assert all(it.acl is OPEN for it in decoded(payload, in_slices=True)[1][1].operations)
+    operations = decoded(payload, in_slices=True)[1][1].operations
+
+    assert all(it.acl is decode_acl(None) for it in operations)
 
 
 BROKEN = {
