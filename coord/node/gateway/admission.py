@@ -135,10 +135,12 @@ class Admission:
 
     def is_full(self) -> bool:
         """No more user writes for now."""
-        return (
-            self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX
-            or self.bytes_in_flight >= NODE_BYTES_IN_FLIGHT_MAX
-        )
+        return self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX or self._has_too_many_bytes()
+
+    def _has_too_many_bytes(self) -> bool:
+        # A write in parts can reach the limit alone, but only two parts of it are ever queued.
+        excess = self.bytes_in_flight - NODE_BYTES_IN_FLIGHT_MAX
+        return excess >= 0 and excess >= self._parts.bytes_in_flight()
 
     def refusal(self, conn: Connection, request: Any, seq: int) -> CoordError | None:
         """Refusals that leave the seq unused: the client may send it again."""
@@ -148,9 +150,7 @@ class Admission:
             return self._close_refusal(conn, seq)
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
             return OverloadedError("this server has 20,000 writes in flight; retry later")
-        # A write in parts can reach the limit alone, but only two parts of it are ever queued.
-        excess = self.bytes_in_flight - NODE_BYTES_IN_FLIGHT_MAX
-        if excess >= 0 and excess >= self._parts.bytes_in_flight():
+        if self.bytes_in_flight >= NODE_BYTES_IN_FLIGHT_MAX and self._has_too_many_bytes():
             return OverloadedError("this server has 16 MiB of writes in flight; retry later")
         if seq - conn.acked > WRITES_IN_FLIGHT_MAX:
             return OverloadedError(

@@ -55,15 +55,18 @@ def test_a_small_write_passes_the_parts_of_a_large_one():
     assert single.node.forwarder.resends == 0
 
 
-def test_a_burst_of_small_writes_does_not_wait_for_all_parts():
+@pytest.mark.parametrize("size", [len(VALUE), VALUE_BYTES_MAX])
+@pytest.mark.parametrize("data", [b"", bytes(10_000)], ids=["small", "medium"])
+def test_a_burst_of_light_writes_does_not_wait_for_all_parts(size, data):
     """After eight writes, a client stayed in line until the large write had ended."""
     single = Single(feature_level=2)
     large, small = roomy_client(single), single.client()
     small.call(create("/a"))
-    (xid,) = large.send(zk.put("/a", VALUE))
+    (xid,) = large.send(zk.put("/a", bytes(size)))
     wait_proposed(large)
 
-    xids = small.send(*[create(f"/{n}") for n in range(3 * LIGHT_IN_FLIGHT_MAX)])
+    count = 2 if data else 3 * LIGHT_IN_FLIGHT_MAX
+    xids = small.send(*[create(f"/{n}", data) for n in range(count)])
     single.run()
 
     assert [small.reply(it).code for it in xids] == [0] * len(xids)
