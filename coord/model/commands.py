@@ -43,6 +43,7 @@ KIND_OF: Final = requests.KIND_OF
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
 ENCODED_AT_ONCE: Final = 4_000
 """Operations of a transaction in one step: about 3 ms."""
+ACL_ENTRIES_AT_ONCE: Final = 2_000
 _COPIED_BYTES_MAX: Final = 65_535
 """A longer value has the header ``_BIN32``."""
 _BIN32: Final = struct.Struct(">BI")
@@ -87,8 +88,23 @@ def encode_in_steps(
             pieces += _operation_pieces(operations[at : at + ENCODED_AT_ONCE])
             yield
     else:
-        pieces += _pieces((*head, *_fields(request)))
+        fields = (*head, *_fields(request))
+        pieces.append(_array_head(len(fields)))
+        for field in fields:
+            packed = yield from _field_in_steps(field)
+            pieces += packed
     return (yield from joined_in_steps(pieces))
+
+
+def _field_in_steps(field: Any) -> Generator[None, None, list[bytes]]:
+    if not isinstance(field, tuple) or len(field) <= ACL_ENTRIES_AT_ONCE:
+        return _field_pieces(field)
+    pieces = [_array_head(len(field))]
+    for at in range(0, len(field), ACL_ENTRIES_AT_ONCE):
+        entries = field[at : at + ACL_ENTRIES_AT_ONCE]
+        pieces.append(_pack(entries)[len(_array_head(len(entries))) :])
+        yield
+    return pieces
 
 
 def _operation_pieces(operations: tuple[Any, ...]) -> list[bytes]:
@@ -105,13 +121,11 @@ def _is_large(field: object) -> bool:
 def _pieces(fields: tuple[Any, ...]) -> list[bytes]:
     if not any([_is_large(field) for field in fields]):  # noqa: C419
         return [_pack(fields)]
-    pieces = [_array_head(len(fields))]
-    for field in fields:
-        if _is_large(field):
-            pieces += (_BIN32.pack(_BIN32_TYPE, len(field)), field)
-        else:
-            pieces.append(_pack(field))
-    return pieces
+    return [_array_head(len(fields)), *[it for field in fields for it in _field_pieces(field)]]
+
+
+def _field_pieces(field: Any) -> list[bytes]:
+    return [_BIN32.pack(_BIN32_TYPE, len(field)), field] if _is_large(field) else [_pack(field)]
 
 
 def _fields(operation: Any) -> Any:

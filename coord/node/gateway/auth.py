@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
 from coord.model.acl import OPEN
+from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.errors import TooLargeError
 from coord.model.limits import WRITE_BYTES_MAX
-from coord.node.gateway.identity import ACL_ENTRIES_AT_ONCE, resolve_acl_in_steps
+from coord.node.gateway.identity import resolve_acl_in_steps
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection

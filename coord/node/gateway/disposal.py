@@ -1,4 +1,4 @@
-"""Frees the objects of a large batch in slices.
+"""Frees the items of a long list in slices.
 
 Python frees a list's items in the same step as the list. For the changes and events of 20,000
 operations, that takes 10 to 50 ms.
@@ -30,7 +30,7 @@ class Disposal:
         """Keep many items alive until a later turn. ``items`` itself is not changed."""
         if FREED_AT_ONCE < len(items) <= KEPT_MAX - len(self._kept):
             if not self._kept:
-                self._slices.add(self._free_some, lambda: {"request": "free a large batch"})
+                self._slices.add(self._free_some, lambda: {"request": "free memory"})
             self._kept.extend(items)
 
     def _free_some(self) -> bool:

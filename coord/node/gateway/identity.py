@@ -13,13 +13,13 @@ from collections.abc import Generator, Sequence
 from typing import Final
 
 from coord.model.acl import OPEN, PERSONAL, PROOF, SCOPE, SUPER, Acl, Identity
+from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.errors import AuthFailedError
 from coord.model.limits import ACL_ENTRIES_MAX
 from coord.model.networks import is_network
 
 USER_BYTES_MAX: Final = 512
 """A proven identity travels with every write of its connection."""
-ACL_ENTRIES_AT_ONCE: Final = 2_000
 
 
 def digest_of(credential: str) -> str:
@@ -61,10 +61,16 @@ def resolve_acl_in_steps(
     if not acl:
         return "an ACL must have at least one entry"
     kept: list[Acl] = []
-    for number, entry in enumerate(dict.fromkeys(acl), 1):
+    seen: set[Acl] = set()
+    has_auth = False
+    for number, entry in enumerate(acl, 1):
         if not number % ACL_ENTRIES_AT_ONCE:
             yield
+        if entry in seen:
+            continue
+        seen.add(entry)
         if entry.scheme == "auth":
+            has_auth = True
             proven = [one for one in identities if one[0] in PERSONAL]
             if not proven:
                 return "ACL scheme auth requires an authenticated connection"
@@ -75,7 +81,7 @@ def resolve_acl_in_steps(
             return f"{entry.scheme[:32]}:{entry.id[:64]} is not a valid ACL identity"
         if len(kept) > ACL_ENTRIES_MAX:
             return f"an ACL can have at most {ACL_ENTRIES_MAX} entries after auth is expanded"
-    return tuple(kept if is_zookeeper else dict.fromkeys(kept))
+    return tuple(dict.fromkeys(kept) if has_auth and not is_zookeeper else kept)
 
 
 def _is_valid(entry: Acl) -> bool:

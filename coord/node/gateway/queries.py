@@ -19,13 +19,14 @@ from coord.model.errors import (
     TooLargeError,
 )
 from coord.node.gateway.connection import Pause, Phase
+from coord.node.gateway.disposal import Disposal
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import page_size
 from coord.node.gateway.time_slices import Found
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 from coord.protocol.native.server import PackedArray, packed_array, packed_items
-from coord.protocol.zookeeper.jute import INT, packed_string
+from coord.protocol.zookeeper.jute import INT, packed_acl, packed_strings
 from coord.protocol.zookeeper.replies import PackedNames
 from coord.store.tables.znode_record import STAT_AT, STAT_END, packed_acl_of
 
@@ -62,6 +63,7 @@ class Questions:
         self._reads = reads
         self._turns = turns
         self._listings = turns.listings
+        self._disposal = Disposal(turns.slices)
         self._large_reads: deque[tuple[Connection, int, rq.Get | rq.GetAcl]] = deque()
         """They are served one after another, so that only one large value or ACL is in memory."""
         reads.serve_in_turns = self._read
@@ -73,7 +75,8 @@ class Questions:
         if kind is rq.CountDescendants:
             self._turns.add(conn, self._counting(conn, xid, request.path), request)
         elif kind is rq.Ephemerals:
-            self._in_turns(conn, xid, request, self._ephemerals())
+            steps = self._ephemerals(conn, request.prefix)
+            self._in_turns(conn, xid, request, lambda _conn, _request: next(steps))
         else:
             self._answer(conn, xid, request, _who_am_i)
 
@@ -94,31 +97,34 @@ class Questions:
             self.gateway.send(conn, conn.codec.reply(xid, self._reads.reader.revision, body))
         return True
 
-    def _ephemerals(self) -> _Answer:
-        """Reads one page each time it is called. The paused session creates none meanwhile."""
-        found, cursor, is_read = Found(), b"", False
-
-        def read_on(conn: Connection, request: rq.Ephemerals) -> tuple[Any, ...] | None:
-            nonlocal cursor, is_read
-            if not is_read:
-                self._turns.found[conn] = found
-                page, cursor = self._reads.reader.owned_page(conn.session, cursor, OWNED_AT_ONCE)
-                found.paths.update(
-                    {it: packed_string(it) for it in sorted(page) if it.startswith(request.prefix)}
-                )
-                self._turns.slices.charge(2 * len(page))
-                is_read = not cursor
-                if cursor or len(found.paths) > OWNED_AT_ONCE:
-                    return None
-            self._turns.slices.charge(len(found.paths))
-            if not conn.is_zookeeper:
-                return (sorted(found.paths),)
-            packed = bytearray(INT.pack(len(found.paths)))
-            for path in sorted(found.paths):
-                packed += found.paths[path]
-            return (bytes(packed),)
-
-        return read_on
+    def _ephemerals(self, conn: Connection, prefix: str) -> Iterator[tuple[Any, ...] | None]:
+        """Yields None between steps, then the body. The paused session creates none meanwhile."""
+        slices, found, cursor = self._turns.slices, Found(), b""
+        self._turns.found[conn] = found
+        while True:
+            page, cursor = self._reads.reader.owned_page(conn.session, cursor, OWNED_AT_ONCE)
+            found.paths.update([it for it in page if it.startswith(prefix)])
+            slices.charge(2 * len(page))
+            if not cursor:
+                break
+            yield None
+        if len(found.paths) > OWNED_AT_ONCE:
+            yield None
+        paths = sorted(found.paths)
+        slices.charge(len(paths))
+        parts = [paths[at : at + OWNED_AT_ONCE] for at in range(0, len(paths), OWNED_AT_ONCE)]
+        pieces: list[bytes | bytearray] = []
+        for part in parts:
+            if len(parts) > 1:
+                yield None
+            pieces.append(packed_strings(part)[INT.size :])
+            slices.charge(len(part))
+        if len(found.paths) < len(paths):
+            for at, part in enumerate(parts):
+                if not found.paths.issuperset(part):
+                    pieces[at] = packed_strings(sorted(found.paths.intersection(part)))[INT.size :]
+        self._disposal.take(paths)
+        yield (PackedNames([INT.pack(len(found.paths)), *pieces]),)
 
     def _read(self, conn: Connection, xid: int, request: Any) -> None:
         if type(request) is rq.Children:
@@ -163,11 +169,11 @@ class Questions:
             acl = yield from load_in_steps(packed)
             if not packed or not allows(request.path, acl, READ | ADMIN, who):
                 break
-            entries: Any
-            if allows(request.path, acl, ADMIN, who):
-                entries = acl if conn.is_zookeeper else packed_array(len(acl), packed)
+            is_redacted = not allows(request.path, acl, ADMIN, who)
+            if is_redacted or conn.is_zookeeper:
+                entries = yield from _packed_in_steps(acl, is_redacted, conn.is_zookeeper)
             else:
-                entries = yield from _redacted_in_steps(acl, conn.is_zookeeper)
+                entries = packed_array(len(acl), packed)
             yield
             reader = self._reads.reader
             record = None if conn.phase is Phase.CLOSED else reader.record(request.path)
@@ -260,18 +266,19 @@ class Questions:
         return count
 
 
-def _redacted_in_steps(acl: tuple[Acl, ...], is_zookeeper: bool) -> Generator[None, None, Any]:
-    """``redacted``, packed already for the native protocol."""
-    entries: list[Acl] = []
+def _packed_in_steps(
+    acl: tuple[Acl, ...], is_redacted: bool, is_zookeeper: bool
+) -> Generator[None, None, Any]:
+    """The entries of a reply, in the encoding of its protocol."""
     pieces: list[bytes] = []
     for at in range(0, len(acl), LOADED_AT_ONCE):
         yield
-        part = redacted(acl[at : at + LOADED_AT_ONCE])
-        if is_zookeeper:
-            entries += part
-        else:
-            pieces.append(packed_items(part))
-    return entries if is_zookeeper else PackedArray(len(acl), pieces)
+        part = acl[at : at + LOADED_AT_ONCE]
+        part = redacted(part) if is_redacted else part
+        pieces.append(packed_acl(part)[INT.size :] if is_zookeeper else packed_items(part))
+    if is_zookeeper:
+        return PackedNames([INT.pack(len(acl)), *pieces])
+    return PackedArray(len(acl), pieces)
 
 
 def _who_am_i(conn: Connection, _request: rq.WhoAmI) -> tuple[Any, ...]:

@@ -22,14 +22,13 @@ class Found:
     """The znodes that a job has found so far, less those that were deleted between its slices."""
 
     def __init__(self) -> None:
-        self.paths: dict[str, bytes] = {}
-        """With each path in ZooKeeper's encoding."""
+        self.paths: set[str] = set()
 
     def update(self, changes: list[Change]) -> None:
         """Take note of applied changes."""
         for change in changes:
             if change.kind == ChangeKind.DELETED:
-                self.paths.pop(change.path, None)
+                self.paths.discard(change.path)
 
 
 class Turns:

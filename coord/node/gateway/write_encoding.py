@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import OPEN
+from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.copying import to_end
 from coord.model.errors import CoordError, TooLargeError
 from coord.model.inheritance import inherits_from, with_inherited_acl
 from coord.model.limits import COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.node.gateway.auth import has_only_open_acls, with_acls_resolved
-from coord.node.gateway.identity import ACL_ENTRIES_AT_ONCE
 from coord.node.gateway.quota_writes import affects_quota
 from coord.node.time_slices import TURN_WORK
 

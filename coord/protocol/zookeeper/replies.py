@@ -105,7 +105,7 @@ def _kinds_of(token: int) -> bytes:
 
 
 class PackedNames:
-    """A long vector of names, encoded in pieces, so that it is copied only into its frame."""
+    """A long vector of names or ACL entries, in pieces that are copied only into its frame."""
 
     __slots__ = ("pieces",)
 

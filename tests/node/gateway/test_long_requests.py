@@ -463,15 +463,19 @@ def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls,
 
 
 @pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
-def test_a_long_acl_reaches_a_zookeeper_client(perms):
-    """Its entries are not packed as msgpack."""
+def test_a_long_acl_reaches_a_zookeeper_client(monkeypatch, perms):
+    """Its entries are encoded in steps, and not as msgpack."""
     single = Single(feature_level=2)
     acl = (*SECRET_ACL, Acl(perms, "world", "anyone"))
     single.client().call(rq.Create("/a", b"", acl, 0, 0))
 
-    reply = zk.zoo(single).call(zk.get_acl("/a"))
+    peer, packed = zk.zoo(single), count_entries(monkeypatch, queries, "packed_acl")
 
-    assert packed_acl(acl if perms == ALL else redacted(acl)) in reply.body
+    (xid,) = peer.send(zk.get_acl("/a"))
+
+    assert max(growth(single, packed)) == acls.LOADED_AT_ONCE
+    expected = packed_acl(acl if perms == ALL else redacted(acl))
+    assert peer.reply(xid).body == expected + single.store.reader().stat("/a")
 
 
 @pytest.mark.parametrize(

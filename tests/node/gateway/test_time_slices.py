@@ -517,15 +517,16 @@ def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
     assert single.node.registry.counts() == (0, 0, 0)
 
 
-def test_ephemerals_are_listed_in_slices(monkeypatch):
-    """The reply leaves out those that another session deletes meanwhile."""
+@pytest.mark.parametrize("iterations", [8, 20, 30])
+def test_ephemerals_are_listed_in_slices(monkeypatch, iterations):
+    """The reply leaves out those that another session deletes while they are read or encoded."""
     monkeypatch.setattr(queries, "OWNED_AT_ONCE", 5)
     single = Single()
     owner, other = zk.zoo(single), zk.zoo(single)
     paths = [f"/{n:03}" for n in range(100)]
     owner.ok(zk.multi(*(zk.create(it, flags=1) for it in paths)))
     (xid,) = owner.send(zk.ephemerals("/"))
-    for _ in range(8):
+    for _ in range(iterations):
         iterate(single)
     other.send(zk.multi(*map(zk.delete, paths[::2])))
     while iterate(single):
