@@ -19,18 +19,21 @@ LONG_COMMAND_BYTES: Final = 64 * KIB
 _STEP_BYTES: Final = 32 * STEP_OPERATIONS
 """A transaction of this size can take more than one step."""
 DECODED_AT_ONCE: Final = 2_000
-"""Operations of a transaction in one step."""
+"""Operations of a transaction, or edits of the accounts, in one step."""
 _OPERATIONS_AT: Final = 6
+_EDITS_AT: Final = 8
 _VALUE_AT: Final = 7
 _BIN32: Final = b"\xc6"
 _NIL: Final = b"\xc0"
 _MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
 """The array header and the kind, without and with a history limit."""
+_ACCOUNTS_HEAD: Final = commands.edit_accounts(b"", 0, [])[:4]
+"""The array header and the kind."""
 
 
 def decode_in_steps(payload: bytes) -> Generator[None, None, tuple[int, int, list[Any]]]:
-    """``commands.decode``, with pauses in a long transaction."""
-    if len(payload) <= LONG_COMMAND_BYTES or not is_transaction(payload):
+    """``commands.decode``, with pauses in a long transaction or change of the accounts."""
+    if len(payload) <= LONG_COMMAND_BYTES or not has_list(payload):
         return decode(payload)
     wall_ms, log_ms = STAMP.unpack_from(payload)
     fields = yield from fields_in_steps(payload[STAMP.size :])
@@ -40,7 +43,8 @@ def decode_in_steps(payload: bytes) -> Generator[None, None, tuple[int, int, lis
 def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
     """The fields of a command without its stamp. Raises CorruptionError."""
     try:
-        if not command.startswith(_MULTI_HEADS):
+        is_accounts = command.startswith(_ACCOUNTS_HEAD)
+        if not is_accounts and not command.startswith(_MULTI_HEADS):
             fields = yield from _single_fields(command)
             yield
             return fields
@@ -50,7 +54,7 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
                 yield
             unpacker.feed(command[at : at + MIB])
         unpacker.read_array_header()
-        fields = list(islice(unpacker, _OPERATIONS_AT))
+        fields = list(islice(unpacker, _EDITS_AT if is_accounts else _OPERATIONS_AT))
         count = unpacker.read_array_header()
         operations: list[Any] = []
         for at in range(0, count, DECODED_AT_ONCE):
@@ -93,6 +97,11 @@ def takes_long(run: Run, payload: bytes) -> bool:
         row = run.sessions.get(session)
         return row is not None and row.ephemerals > STEP_OPERATIONS
     return bool(kind == commands.JOIN_PARTS)
+
+
+def has_list(payload: bytes) -> bool:
+    """Whether an entry is a transaction or a change of the accounts, found without decoding it."""
+    return is_transaction(payload) or payload.startswith(_ACCOUNTS_HEAD, STAMP.size)
 
 
 def is_transaction(payload: bytes) -> bool:

@@ -18,6 +18,7 @@ from coord.model.errors import OK, CorruptionError, RequestError
 from coord.raft.types import LogSlice
 from coord.store.apply.applied import Applied
 from coord.store.apply.batch import STEP_ACL_BYTES, Outcome, Run, obstacle
+from coord.store.apply.long_commands import LONG_COMMAND_BYTES, has_list
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
 from coord.store.tables.journal_rows import CHANGE_INLINE_BYTES_MAX, ROW_HEAD, pack_extra
@@ -56,11 +57,14 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
     for at in range(start, stop):
         payload = payloads[at]
         try:
-            fields = _unpackb(payload[16:])
-            kind, session, seq, acked, who = fields[0], fields[1], fields[3], fields[4], fields[5]
             if payload[:16] != stamp:
+                # Tested once per stamp, not per write: missing one only decodes it twice.
+                if len(payload) > LONG_COMMAND_BYTES and has_list(payload):
+                    return at
                 stamp = payload[:16]
                 kept_stamp = _enter_stamp(run, stamp)
+            fields = _unpackb(payload[16:])
+            kind, session, seq, acked, who = fields[0], fields[1], fields[3], fields[4], fields[5]
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
             message = f"committed entry {first + at} does not decode: {error}"
             raise CorruptionError(message) from error

@@ -14,6 +14,7 @@ from coord.model import commands, requests
 from coord.model.accounts import edit
 from coord.model.acl import OPEN
 from coord.model.commands import STAMP
+from coord.model.copying import to_end
 from coord.model.errors import (
     CorruptionError,
     MisuseError,
@@ -27,6 +28,7 @@ from coord.model.limits import (
 )
 from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind
+from coord.store.apply import long_commands, writes
 from coord.store.apply.account_edits import EDITS_PER_STEP
 from coord.store.apply.applied import ApplyLimits
 from coord.store.apply.batch import STEP_OPERATIONS
@@ -107,6 +109,25 @@ def test_a_long_account_change_pauses(log: Log) -> None:
     assert len(seen) >= 3
     assert all(accounts is before for accounts in seen)
     assert (len(log.machine.accounts.roles), log.machine.accounts.version) == (len(roles) + 1, 1)
+
+
+@pytest.mark.uncompiled
+def test_a_long_account_change_is_decoded_once_and_in_steps(
+    log: Log, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The steps yield the same fields as ``commands.decode``, and notice a truncated entry."""
+    count = 3 * long_commands.DECODED_AT_ONCE
+    roles = [edit("role", f"r{number}", {} if number % 2 else None) for number in range(count)]
+    command = entries(commands.edit_accounts(b"nonce", 0, roles))
+    payload = command[0][1]
+    monkeypatch.setattr(writes, "_unpackb", lambda _: pytest.fail("decoded whole"))
+
+    assert len(list(long_commands.decode_in_steps(payload))) == 3
+    assert to_end(long_commands.decode_in_steps(payload)) == commands.decode(payload)
+    with pytest.raises(CorruptionError):
+        to_end(long_commands.decode_in_steps(payload[:-5]))
+    list(log.machine.apply_steps(slices_of(1, command)))
+    assert len(log.machine.accounts.roles) == count // 2 + 1
 
 
 def test_entries_are_applied_between_the_steps_of_a_fold(log: Log) -> None:
