@@ -7,7 +7,8 @@ accounts are still at the version that they were computed from.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from coord.model import passwords
@@ -23,6 +24,11 @@ GRANTS_MAX: Final = 256
 ROLES_PER_USER_MAX: Final = 64
 TEXT_BYTES_MAX: Final = 1_024
 """A password, a granted path, a certificate subject or a description."""
+EDITS_AT_ONCE: Final = 1_000
+"""Deleting a user also deletes its tokens, and creating a token deletes the expired ones."""
+_RECORDS_PER_WORK: Final = 4
+"""A step yields its work in the units of ``coord.node.time_slices``: one for each edit, and one for
+this many records that it only looks at."""
 _TTL_MS_MAX: Final = 100 * 365 * 86_400_000
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
 _ATTRIBUTE: Final = r"(?:CN|C|DC|L|O|OU|ST|STREET|UID|[0-9.]+)=(?! )(?:\\.|[^,+=\\])*(?<![^\\] )"
@@ -44,24 +50,43 @@ class Change(NamedTuple):
         return "Change()"
 
 
-def edits_of(accounts: Accounts, change: Change) -> list[Edit]:
-    """Raises BadArgumentsError, NoNodeError, NodeExistsError or LimitError."""
+def edits_of(accounts: Accounts, change: Change) -> Generator[int, None, list[Edit]]:
+    """Yields the work of each step.
+
+    Raises BadArgumentsError, NoNodeError, NodeExistsError or LimitError.
+    """
     action = _ACTIONS.get(text_of(change.arguments, "action"))
     if action is None:
         raise BadArgumentsError(f"action must be one of {', '.join(_ACTIONS)}")
-    return action(accounts, change)
+    rest = iter(action(accounts, change))
+    yield _pass_work(accounts)
+    edits: list[Edit] = []
+    while some := list(islice(rest, EDITS_AT_ONCE)):
+        edits += some
+        yield len(some)
+    return edits
 
 
-def require_administrator(accounts: Accounts, edits: list[Edit], change: Change) -> None:
+def _pass_work(accounts: Accounts) -> int:
+    return (len(accounts.users) + len(accounts.roles) + len(accounts.tokens)) // _RECORDS_PER_WORK
+
+
+def require_administrator(accounts: Accounts, edits: list[Edit], change: Change) -> Iterator[int]:
     """Raise BadArgumentsError if ``edits`` remove the last administrator, or the last way to log in
-    as one, unless the request is forced."""
+    as one, unless the request is forced. Yields the work of each step."""
     force = change.arguments.get("force")
     if force is not None and type(force) is not bool:
         raise BadArgumentsError("force must be true or false")
-    before = _administrators(accounts, change.wall_ms)
-    if force or not before:
+    if force:
         return
-    after = _administrators(accounts.edited(edits), change.wall_ms)
+    before = yield from _administrators(accounts, change.wall_ms)
+    if not before:
+        return
+    for at in range(0, len(edits), EDITS_AT_ONCE):
+        some = edits[at : at + EDITS_AT_ONCE]
+        accounts = accounts.edited(some)
+        yield len(some) + _pass_work(accounts)
+    after = yield from _administrators(accounts, change.wall_ms)
     if not after or (any(before.values()) and not any(after.values())):
         raise BadArgumentsError(
             "this would leave no administrator who can log in, and no superuser is configured."
@@ -69,15 +94,18 @@ def require_administrator(accounts: Accounts, edits: list[Edit], change: Change)
         )
 
 
-def _administrators(accounts: Accounts, wall_ms: int) -> dict[str, bool]:
+def _administrators(accounts: Accounts, wall_ms: int) -> Generator[int, None, dict[str, bool]]:
     """The users with admin access to the root, and whether each can log in."""
     roles = {name for name, grants in accounts.roles.items() if grants.get(ROOT) == ALL}
     with_token = {it.user for it in accounts.tokens.values() if not 0 < it.expires_ms <= wall_ms}
-    return {
+    yield (len(accounts.roles) + len(accounts.tokens)) // _RECORDS_PER_WORK
+    found = {
         name: bool(user.password or user.certificate) or name in with_token
         for name, user in accounts.users.items()
         if not roles.isdisjoint(user.roles)
     }
+    yield len(accounts.users) // _RECORDS_PER_WORK
+    return found
 
 
 def text_of(arguments: Mapping[str, Any], key: str) -> str:
@@ -174,10 +202,10 @@ def _roles(accounts: Accounts, arguments: Mapping[str, Any], key: str) -> set[st
     return {_existing("role", accounts.roles, name) for name in names}
 
 
-def _delete_user(accounts: Accounts, change: Change) -> list[Edit]:
+def _delete_user(accounts: Accounts, change: Change) -> Iterable[Edit]:
     name = _existing("user", accounts.users, change.arguments.get("name"))
     tokens = [key for key, token in accounts.tokens.items() if token.user == name]
-    return [edit("user", name, None), *(edit("token", key, None) for key in tokens)]
+    return chain([edit("user", name, None)], (edit("token", key, None) for key in tokens))
 
 
 # --- roles --------------------------------------------------------------------------------------
@@ -236,7 +264,7 @@ def _delete_role(accounts: Accounts, change: Change) -> list[Edit]:
 # --- tokens -------------------------------------------------------------------------------------
 
 
-def _create_token(accounts: Accounts, change: Change) -> list[Edit]:
+def _create_token(accounts: Accounts, change: Change) -> Iterable[Edit]:
     arguments, now_ms = change.arguments, change.wall_ms
     name = _existing("user", accounts.users, arguments.get("name"))
     ttl_ms = arguments.get("ttl_ms") or 0
@@ -251,7 +279,7 @@ def _create_token(accounts: Accounts, change: Change) -> list[Edit]:
         name, passwords.token_hash(secret), now_ms, ttl_ms and now_ms + ttl_ms, description
     )
     created = edit("token", passwords.token_id(secret), token)
-    return [*(edit("token", key, None) for key in expired), created]
+    return chain((edit("token", key, None) for key in expired), [created])
 
 
 def _revoke_token(accounts: Accounts, change: Change) -> list[Edit]:
@@ -261,7 +289,7 @@ def _revoke_token(accounts: Accounts, change: Change) -> list[Edit]:
     return [edit("token", key, None)]
 
 
-_ACTIONS: Final[dict[str, Callable[[Accounts, Change], list[Edit]]]] = {
+_ACTIONS: Final[dict[str, Callable[[Accounts, Change], Iterable[Edit]]]] = {
     "add_user": _add_user,
     "update_user": _update_user,
     "delete_user": _delete_user,

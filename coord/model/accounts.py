@@ -135,13 +135,18 @@ class Accounts:
         return islice(keys, bisect_right(keys, after), None)
 
     def changes_since(self, old: Accounts) -> set[str]:
-        """The values of ``dependencies_of`` whose records differ from those in ``old``."""
+        """The values of ``dependencies_of`` whose records differ from those in ``old``.
+
+        The tokens of a user who is among them are left out: their logins depend on that user too.
+        """
         roles = {name for name, grants in self.roles.items() if grants != old.roles.get(name)}
-        changed = {f"token:{key}" for key in old.tokens.keys() - self.tokens.keys()}
-        changed.update(old.users.keys() - self.users.keys())
+        changed = old.users.keys() - self.users.keys()
         for name, user in self.users.items():
             if user != old.users.get(name) or not roles.isdisjoint(user.roles):
                 changed.update((name, user.certificate or name))
+        tokens = self.tokens
+        revoked = [k for k, it in old.tokens.items() if k not in tokens and it.user not in changed]
+        changed.update([f"token:{key}" for key in revoked])
         return changed
 
     def who(self, proven: tuple[Identity, ...]) -> Who:

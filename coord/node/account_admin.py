@@ -7,7 +7,7 @@ they are still at that version. After a conflict it is authorized and validated 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -35,12 +35,15 @@ if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.hashing import HashQueue
     from coord.node.ports import Clock
+    from coord.node.time_slices import TimeSlices
     from coord.store.apply.applied import Applied
     from coord.store.store import MemberStore
 
 QUEUED_MAX: Final = 1_000
 COMMIT_MS_MAX: Final = 8_000
 LISTED_MAX: Final = 50
+STEP_WORK: Final = 2_000
+"""Preparing changes continues in a later time slice after this much work."""
 _ACCESS_NAMES: Final = {perms: name for name, perms in ACCESS.items()}
 
 Done = Callable[[list[Any] | CoordError], None]
@@ -72,6 +75,7 @@ class AccountAdmin:
         random_bytes: Callable[[int], bytes],
         super_digest: str,
     ) -> None:
+        self.slices: TimeSlices
         self._store = store
         self._forwarder = forwarder
         self._barrier = barrier
@@ -80,6 +84,7 @@ class AccountAdmin:
         self._random_bytes = random_bytes
         self._super_digest = super_digest
         self._queue: deque[_Request] = deque()
+        self._is_preparing = False
         self._proposal: _Proposal | None = None
 
     def _authorize(self, conn: Connection, owner: str) -> None:
@@ -157,15 +162,39 @@ class AccountAdmin:
             self._propose()
 
     def _propose(self) -> None:
+        if not self._is_preparing:
+            job = partial(self._continue, self._prepare())
+            if not job():
+                self.slices.add(job, lambda: {"request": "change accounts"})
+
+    def _continue(self, steps: Iterator[int]) -> bool:
+        room = STEP_WORK
+        for work in steps:
+            self.slices.charge(work)
+            room -= work
+            if room <= 0:
+                return False
+        return True
+
+    def _prepare(self) -> Iterator[int]:
+        self._is_preparing = True
+        try:
+            yield from self._propose_first_valid()
+        finally:
+            self._is_preparing = False
+
+    def _propose_first_valid(self) -> Iterator[int]:
+        """Yields the work of each step. If the accounts change between the steps, apply refuses the
+        command, which names the version that it was authorized by."""
         while self._proposal is None and self._queue:
             request, accounts = self._queue.popleft(), self._store.machine.accounts
             if request.conn.phase is Phase.CLOSED:
                 continue
             try:
                 self._check(request)
-                edits = edits_of(accounts, request.change)
+                edits = yield from edits_of(accounts, request.change)
                 if not self._super_digest:
-                    require_administrator(accounts, edits, request.change)
+                    yield from require_administrator(accounts, edits, request.change)
             except CoordError as error:
                 request.done(error)
                 continue

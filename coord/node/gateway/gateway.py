@@ -10,6 +10,7 @@ delays later writes until it is served. A revision's events precede any reply th
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import commands
@@ -50,11 +51,12 @@ from coord.node.gateway.write_limits import WriteLimits
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
+    from coord.model.authorization import Who
     from coord.node.core.forwarding import Forwarder
     from coord.node.gateway.audit import Audit
     from coord.node.gateway.early_replies import EarlyReplies
     from coord.node.gateway.liveness import Liveness
-    from coord.node.gateway.logins import Affected, Logins
+    from coord.node.gateway.logins import Logins
     from coord.node.gateway.reads import ReadRounds, ReadServer
     from coord.node.gateway.streams import Streams
     from coord.node.gateway.time_slices import Turns
@@ -138,6 +140,7 @@ class Gateway(Dispatcher):
         self._forwarder = forwarder
         self._liveness = liveness
         self._admin = admin
+        admin.accounts.slices = turns.slices
         self._turns = turns
         self.slices = turns.slices
         self._outboxes = Outboxes(reads, traffic)
@@ -698,17 +701,18 @@ class Gateway(Dispatcher):
         if len(affected) > REVIEWED_AT_ONCE:
             self._delivery.publish(batch, self._end_revoked(affected))
             return []
-        revoked = self.logins.revoked(affected) if affected else []
+        revoked = self.logins.revoked(affected.items()) if affected else []
         if batch.changes:
             self._delivery.publish(batch)
         return revoked
 
-    def _end_revoked(self, affected: list[Affected]) -> Iterator[bool]:
+    def _end_revoked(self, affected: dict[Connection, Who]) -> Iterator[bool]:
         """The steps of an account change that affects many connections. Events wait for them: a
         connection without grants would miss some, and its client would resume after those."""
-        for at in range(0, len(affected), REVIEWED_AT_ONCE):
+        pairs = iter(affected.items())
+        for _ in range(0, len(affected), REVIEWED_AT_ONCE):
             yield False
-            for conn in self.logins.revoked(affected[at : at + REVIEWED_AT_ONCE]):
+            for conn in self.logins.revoked(list(islice(pairs, REVIEWED_AT_ONCE))):
                 self.end(conn, "revoked", _REVOKED)
 
     def answer(self, conn: Connection, applied: Applied) -> bool:

@@ -17,7 +17,7 @@ from coord.model.errors import AuthFailedError, CoordError, OverloadedError
 from coord.node.gateway.connection import Connection, Pause, Phase
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from coord.node.gateway.interfaces import Responder
     from coord.node.gateway.verifier import Proven, Verifier
@@ -56,6 +56,8 @@ class Logins:
         self._propose = propose
         self._accounts: Accounts | None = verifier.accounts()
         """The version that all connections are authorized by. None: they differ."""
+        self._outdated: Accounts | None = None
+        """The version before, which ``expire`` frees: 10,000 records take several milliseconds."""
         self._identified: dict[Connection, tuple[str, ...]] = {}
         """With the account records that each depends on."""
         self._anonymous: dict[Connection, int] = {}
@@ -146,23 +148,25 @@ class Logins:
 
     # --- revocation -----------------------------------------------------------------------------
 
-    def take_affected(self) -> list[Affected]:
+    def take_affected(self) -> dict[Connection, authorization.Who]:
         """The connections whose accounts have changed since the last call. From now on they are
         judged by the new ones. The caller must pass them to ``revoked`` before it sends events."""
         accounts = self.verifier.accounts()
         if accounts is self._accounts:
-            return []
+            return {}
         before, self._accounts, authorize = self._accounts, accounts, self._authorize
+        self._outdated = before
         changed = None if before is None else accounts.changes_since(before)
         if changed is not None and not changed:
-            return []
-        return [
-            (conn, conn.outdate_grants(authorize))
+            return {}
+        # Not a list of pairs, whose allocation would start the garbage collector.
+        return {
+            conn: conn.outdate_grants(authorize)
             for conn, names in self._identified.items()
             if changed is None or not changed.isdisjoint(names)
-        ]
+        }
 
-    def revoked(self, affected: list[Affected]) -> list[Connection]:
+    def revoked(self, affected: Iterable[Affected]) -> list[Connection]:
         """Those that have lost their credential or some of their grants."""
         accounts, wall_ms = self.verifier.accounts(), self._clock.wall_ms()
         return [
@@ -174,6 +178,7 @@ class Logins:
 
     def expire(self) -> None:
         """Called periodically: close connections with an expired token or an overdue login."""
+        self._outdated = None
         if self._expiries:
             wall_ms = self._clock.wall_ms()
             expired = [conn for conn, at_ms in self._expiries.items() if at_ms <= wall_ms]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from coord.model import passwords
+from coord.model import account_changes, commands, passwords
 from coord.model import requests as rq
-from coord.model.accounts import edit
+from coord.model.accounts import Accounts, Token, User, edit
 from coord.model.acl import READ
 from coord.model.authorization import role_allows
+from coord.model.errors import BadArgumentsError
 from coord.model.limits import TICK_MS
+from coord.node.account_admin import STEP_WORK
 from coord.node.gateway.gateway import REVIEWED_AT_ONCE
 from coord.node.gateway.mass_close import CLOSED_AT_ONCE
 from coord.node.gateway.verifier import LOGIN_WORK
@@ -186,3 +188,71 @@ def test_tokens_are_listed_in_pages_by_user(world):
     change(world.root, "create_token", name="bob")
     tokens = world.single.store.machine.accounts.tokens
     assert listed() == sorted(key for key in tokens if tokens[key].user == "bob")
+
+
+def _tokens(user, count):
+    return [edit("token", f"{user}{at}", Token(user, b"", 0, 0, "")) for at in range(count)]
+
+
+@pytest.fixture
+def made(world, monkeypatch):
+    """The user ann has 5,000 more tokens. Lists the edits that are made from now on."""
+    machine, seen = world.single.store.machine, []
+    machine.accounts = machine.accounts.edited(_tokens("ann", 5_000))
+    monkeypatch.setattr(account_changes, "edit", lambda *it: seen.append(it) or edit(*it))
+    return seen
+
+
+def test_the_edits_of_a_user_with_many_tokens_are_made_in_steps(world, made):
+    """A change that arrives in between waits for its turn."""
+    single = world.single
+    xids = world.root.send(request("delete_user", name="ann"), request("add_user", name="ann"))
+
+    assert max(growth(single, made.__len__)) <= STEP_WORK + account_changes.EDITS_AT_ONCE
+    assert len(made) == 5_003
+    assert [world.root.reply(xid).code for xid in xids] == [0, 0]
+    assert not single.store.machine.accounts.tokens
+    assert single.store.machine.accounts.users["ann"] == User()
+
+
+def test_a_change_is_authorized_again_if_the_accounts_change_between_its_steps(world, made):
+    """Its author loses the admin role through another server."""
+    single, machine = world.single, world.single.store.machine
+    change(world.root, "add_user", name="bob", add_roles=["admin"])
+    bob = logged_in(single, change(world.root, "create_token", name="bob"))
+    made.clear()
+    bob.send(request("delete_user", name="ann"))
+    while not made:
+        assert iterate(single)
+    assert not single.node.account_admin.unapplied()
+
+    edits = [edit("user", "bob", User())]
+    single.node.forwarder.forward(commands.edit_accounts(b"", machine.accounts.version, edits))
+    single.run()
+
+    assert bob.link.is_closed
+    assert "ann" in machine.accounts.users
+
+
+def test_the_last_administrator_is_found_in_steps():
+    """Only the last step's edit removes the administrator's last token."""
+    accounts = Accounts().edited([edit("user", "ann", User(("admin",))), *_tokens("ann", 2_500)])
+    edits = [edit("token", key, None) for key in accounts.tokens]
+    asked = account_changes.Change({})
+
+    work = list(account_changes.require_administrator(accounts, edits[:-1], asked))
+
+    assert max(work) <= STEP_WORK < sum(work)
+    with pytest.raises(BadArgumentsError):
+        list(account_changes.require_administrator(accounts, edits, asked))
+
+
+def test_a_deleted_user_stands_for_its_tokens():
+    """The revoked token of an unchanged user is still named."""
+    users = [edit("user", name, User()) for name in ("ann", "bob")]
+    old = Accounts().edited([*users, *_tokens("ann", 3), *_tokens("bob", 2)])
+    gone = [edit("token", key, None) for key in ("ann0", "ann1", "ann2", "bob1")]
+
+    new = old.edited([edit("user", "ann", None), *gone])
+
+    assert new.changes_since(old) == {"ann", "token:bob1"}
