@@ -12,7 +12,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.protocol.sniff import FOUR_LETTER_WORDS
-from coord.server.words import collect, machine
+from coord.server.words import admin_server, collect, machine
 from coord.server.words.collect import Collector
 from coord.server.words.desk import ALWAYS, WHILE_SERVING, WordDesk
 from tests.node.single import Peer, Single, create, get, put
@@ -256,6 +256,48 @@ def test_listings_stop_at_a_number_of_entries(
     monkeypatch.setattr(collect, "LISTED_MAX", 3)
     for word in ("stat", "cons", "wchc", "wchp", "dump"):
         assert "left out" not in office.ask(word)
+
+
+def test_stat_makes_one_pass_in_each_step(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The totals come first, and the clients second."""
+    office.single.client()
+    seen: list[Any] = []
+    facts_of = collect._facts_of
+    monkeypatch.setattr(collect, "_facts_of", lambda *it: seen.append(it) or facts_of(*it))
+
+    answer = office.desk.answer(b"stat")
+
+    assert callable(answer)
+    assert not seen
+    assert b" /198.51.100.7:4000[1](queued=0,recved=1,sent=1)\n" in answer()
+
+    seen.clear()
+    fields = admin_server.answer(admin_server.COMMANDS["stat"], office.collector)
+    assert [len(seen) for _ in admin_server.formatted_in_steps(fields)][:2] == [0, 1]
+
+
+def test_outstanding_counts_writes_in_flight_and_requests_that_wait(office: Office) -> None:
+    """Of all connections."""
+    first, second = office.single.client(), office.single.client()
+    first.send(create("/a"), get("/a"))
+    second.send(create("/b"))
+
+    assert office.row("outstanding_requests") == "3"
+
+
+@pytest.mark.uncompiled
+def test_wchc_lists_no_paths_of_connections_without_watches(
+    office: Office, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Their number is not bounded by LISTED_MAX."""
+    _, watcher = office.single.client(), office.single.client()
+    watcher.call(get("/", watch=True))
+    registry, seen = office.single.node.registry, []
+    paths_of = registry.paths_of
+    monkeypatch.setattr(registry, "paths_of", lambda it: seen.append(it) or paths_of(it))
+
+    assert office.ask("wchc") == f"{watcher.conn.session:#x}\n\t/\n\n"
+    assert seen == [watcher.conn]
 
 
 def test_resets_count_from_zero(office: Office) -> None:

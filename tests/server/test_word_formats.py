@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
+import pytest
+
 from coord.model.limits import MIB
 from coord.server.words import listings, render
 from coord.server.words.facts import (
@@ -328,3 +330,18 @@ def test_envi_and_dirs() -> None:
     assert render.dirs(DirectoryFacts(70_000, 4_000)) == (
         "datadir_size: 70000\nlogdir_size: 4000\n"
     )
+
+
+@pytest.mark.parametrize(
+    ("lines", "text"),
+    [
+        ([], ""),
+        (["ab", "\tcd"], "ab\n\tcd\n"),
+        (["ab", "\tcde"], "ab\n(1 left out)\n"),
+        (["ab", "\tcé"], "ab\n(1 left out)\n"),
+        (["a\nb"], "a\\nb\n"),
+    ],
+)
+def test_a_listing_is_escaped_and_limited_in_bytes(lines: list[str], text: str) -> None:
+    """Line ends count, and only a tab stays as it is."""
+    assert listings.bounded(iter(lines), 7) == text

@@ -26,7 +26,7 @@ class Command(NamedTuple):
 
 
 def answer(command: Command, collector: Collector) -> dict[str, Any]:
-    """The fields of the reply."""
+    """The fields of the reply. ``formatted_in_steps`` computes those that are generators."""
     if not collector.is_serving():
         return _not_serving(command)
     return {**command.run(collector), "command": command.name, "error": None}
@@ -48,7 +48,10 @@ def formatted(fields: Mapping[str, Any]) -> str:
 
 def formatted_in_steps(fields: Mapping[str, Any]) -> Generator[int, None, str]:
     """Yields the work of each step. Indented JSON is encoded by Python code, a token at a time."""
-    tokens, pieces = _ENCODER.iterencode(fields), []
+    values = {}
+    for name, value in fields.items():
+        values[name] = (yield from value) if isinstance(value, Generator) else value
+    tokens, pieces = _ENCODER.iterencode(values), []
     while piece := "".join(islice(tokens, TOKENS_AT_ONCE)):
         pieces.append(piece)
         yield TOKENS_AT_ONCE
@@ -81,8 +84,12 @@ def _server_stats(collector: Collector) -> dict[str, Any]:
     }
 
 
-def _stats(collector: Collector) -> dict[str, Any]:
-    connections = [
+def _connections(collector: Collector, count: int) -> Generator[int, None, list[dict[str, Any]]]:
+    """Yields the work of each step, first that of the totals' pass over ``count`` connections."""
+    yield count
+    clients = collector.clients(brief=True)
+    yield 2 * len(clients.connections)
+    rows = [
         {
             "remote_socket_address": facts.address,
             "interest_ops": render.interest_ops(facts),
@@ -90,10 +97,17 @@ def _stats(collector: Collector) -> dict[str, Any]:
             "packets_received": facts.received,
             "packets_sent": facts.sent,
         }
-        for facts in collector.clients().connections
+        for facts in clients.connections
     ]
+    yield len(rows)
+    return rows
+
+
+def _stats(collector: Collector) -> dict[str, Any]:
+    fields = _server_stats(collector)
+    connections = _connections(collector, fields["server_stats"]["num_alive_client_connections"])
     # ZooKeeper lists the clients of its second port separately. coord has one port.
-    return {**_server_stats(collector), "connections": connections, "secure_connections": []}
+    return {**fields, "connections": connections, "secure_connections": []}
 
 
 def _leader(collector: Collector) -> dict[str, Any]:

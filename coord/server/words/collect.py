@@ -16,6 +16,7 @@ from coord.node.access import NodeAccess
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server.words import machine, render
 from coord.server.words.facts import (
+    NO_XID,
     ClientsFacts,
     ConnectionFacts,
     Deadline,
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
     from coord.server.words.facts import SettingsFacts
 
 LISTED_MAX: Final = 2_000
-"""Connections, sessions, ephemeral nodes or watches in one answer: about 10 ms of work to collect,
+"""Connections, sessions, ephemeral nodes or watches in one answer: about 5 ms of work to collect,
 and as much to format."""
 
 
@@ -129,7 +130,13 @@ class Collector:
 
     def _server(self, nodes: int) -> ServerFacts:
         gateway = self._node.gateway
-        received, sent = gateway.traffic.totals(gateway.connections)
+        (received, sent), outstanding = gateway.traffic.totals(()), 0
+        for conn in gateway.connections:  # One pass without calls, because there can be 10,000.
+            traffic = conn.traffic
+            received += traffic.received
+            sent += traffic.sent
+            if conn.in_flight or conn.waiting:
+                outstanding += conn.backlog
         return ServerFacts(
             version=self._version,
             mode=self.mode(),
@@ -137,7 +144,7 @@ class Collector:
             received=received,
             sent=sent,
             connections=self._listener.connections,
-            outstanding=sum(conn.backlog for conn in gateway.connections),
+            outstanding=outstanding,
             zxid=self._node.reader.revision,
             nodes=nodes,
         )
@@ -151,7 +158,7 @@ class Collector:
             server=self._server(counts.nodes),
             ephemerals=counts.ephemerals,
             sessions=len(node.sessions),
-            watches=self._watches(),
+            watches=node.registry.total(),
             data_bytes=counts.data_bytes,
             open_descriptors=machine.open_descriptors(),
             max_descriptors=machine.descriptors_max(),
@@ -193,10 +200,10 @@ class Collector:
 
     # --- connections, sessions, watches ---------------------------------------------------------
 
-    def clients(self) -> ClientsFacts:
-        """For ``stat`` and ``cons``."""
+    def clients(self, *, brief: bool) -> ClientsFacts:
+        """For ``stat`` (brief: without the facts of the session) and ``cons``."""
         connections = self._node.gateway.connections
-        listed = tuple(_facts_of(conn) for conn in islice(connections, LISTED_MAX))
+        listed = tuple([_facts_of(conn, brief) for conn in islice(connections, LISTED_MAX)])
         return ClientsFacts(listed, len(connections) - len(listed))
 
     def sessions(self) -> SessionsFacts:
@@ -208,7 +215,7 @@ class Collector:
         return SessionsFacts(
             sessions=tuple(sorted((row.id, row.timeout_ms) for row in rows)),
             deadlines=self._deadlines(),
-            ephemerals=tuple(self._ephemerals(row.id for row in rows if row.ephemerals)),
+            ephemerals=self._ephemerals(row.id for row in rows if row.ephemerals),
             connections=tuple(
                 Deadline(
                     now_ms + conn.timeout_ms,
@@ -230,14 +237,17 @@ class Collector:
             Deadline(at_ms + skew_ms, f"{session:#x}") for session, at_ms in islice(due, LISTED_MAX)
         )
 
-    def _ephemerals(self, sessions: Iterator[int]) -> Iterator[tuple[int, tuple[str, ...]]]:
-        room = LISTED_MAX
+    def _ephemerals(self, sessions: Iterator[int]) -> tuple[tuple[int, tuple[str, ...]], ...]:
+        room, owned = LISTED_MAX, []
         for session in sessions:
             paths = self._node.reader.owners(session, room)
             room -= len(paths)
-            yield session, tuple(self._visible(paths))
+            owned.append((session, paths))
             if not room:
-                return
+                break
+        # One call for all sessions, so that a shared parent's ACL is checked once.
+        is_visible = set(self._visible([path for _, paths in owned for path in paths])).__contains__
+        return tuple([(session, tuple(filter(is_visible, paths))) for session, paths in owned])
 
     def watch_counts(self) -> WatchCounts:
         """For ``wchs``."""
@@ -245,20 +255,17 @@ class Collector:
 
     def watching(self) -> WatchFacts:
         """For ``wchc`` and ``wchp``."""
-        paths_of = self._node.registry.paths_of
+        registry = self._node.registry
         pairs = (
             Watching(conn.session, path)
-            for conn in self._node.gateway.connections
-            for path in paths_of(conn)
+            for conn in filter(registry.count_of, self._node.gateway.connections)
+            for path in registry.paths_of(conn)
         )
         listed = tuple(islice(pairs, LISTED_MAX))
         more = len(listed) == LISTED_MAX
-        visible = set(self._visible([it.path for it in listed]))
+        visible = set(self._visible(list(dict.fromkeys([it.path for it in listed]))))
         shown = tuple(it for it in listed if it.path in visible)
-        return WatchFacts(shown, max(0, (self._watches() if more else len(listed)) - len(shown)))
-
-    def _watches(self) -> int:
-        return sum(map(self._node.registry.count_of, self._node.gateway.connections))
+        return WatchFacts(shown, max(0, (registry.total() if more else len(listed)) - len(shown)))
 
     # --- resets ---------------------------------------------------------------------------------
 
@@ -277,21 +284,22 @@ def _latency(measured: Latencies) -> Latency:
     return Latency(measured.min, measured.average, measured.max)
 
 
-def _facts_of(conn: Connection) -> ConnectionFacts:
+def _facts_of(conn: Connection, brief: bool) -> ConnectionFacts:
+    """Positional arguments, because keywords are slower and a listing has thousands of these."""
     traffic = conn.traffic
+    is_congested = conn.pause_reasons != 0 and conn.is_congested
+    head = conn.address, not conn.paused, is_congested, conn.backlog, traffic.received, traffic.sent
+    if brief:
+        return ConnectionFacts(*head)
     return ConnectionFacts(
-        address=conn.address,
-        is_read=not conn.paused,
-        is_congested=conn.is_congested,
-        queued=conn.backlog,
-        received=traffic.received,
-        sent=traffic.sent,
-        session=conn.session,
-        last_operation=name_of(traffic.last_request),
-        established_ms=traffic.opened_wall_ms,
-        timeout_ms=conn.timeout_ms,
-        last_zxid=traffic.last_revision,
-        last_response_ms=traffic.last_sent_ms,
-        last_latency_ms=traffic.latencies.last,
-        latency=_latency(traffic.latencies),
+        *head,
+        conn.session,
+        name_of(traffic.last_request),
+        traffic.opened_wall_ms,
+        conn.timeout_ms,
+        NO_XID,
+        traffic.last_revision,
+        traffic.last_sent_ms,
+        traffic.latencies.last,
+        _latency(traffic.latencies),
     )

@@ -84,8 +84,9 @@ def _cons(clients: ClientsFacts) -> str:
     return listings.cons(_lines(clients, brief=False))
 
 
-def _stat(server: ServerFacts, clients: ClientsFacts) -> str:
-    return render.stat(server, _lines(clients, brief=True))
+def _stat(server: ServerFacts, collector: Collector) -> str:
+    """Collects the clients too, because the first step has passed over all connections."""
+    return render.stat(server, _lines(collector.clients(brief=True), brief=True))
 
 
 def _lines(clients: ClientsFacts, *, brief: bool) -> list[str]:
@@ -100,14 +101,14 @@ ALWAYS: Final[Mapping[str, Answer]] = {
 }
 WHILE_SERVING: Final[Mapping[str, Answer]] = {
     "conf": lambda it: render.conf(it.settings(), it.directories()),
-    "cons": lambda it: partial(_cons, it.clients()),
+    "cons": lambda it: partial(_cons, it.clients(brief=False)),
     "crst": _crst,
     "dirs": lambda it: render.dirs(it.directories()),
     "dump": lambda it: partial(listings.dump, it.sessions()),
     "mntr": lambda it: render.mntr(it.monitor()),
     "srst": _srst,
     "srvr": lambda it: render.srvr(it.server()),
-    "stat": lambda it: partial(_stat, it.server(), it.clients()),
+    "stat": lambda it: partial(_stat, it.server(), it),
     "wchc": lambda it: partial(listings.wchc, it.watching()),
     "wchp": lambda it: partial(listings.wchp, it.watching()),
     "wchs": lambda it: listings.wchs(it.watch_counts()),

@@ -15,6 +15,7 @@ class Latency(NamedTuple):
 
 
 NO_LATENCY: Final = Latency()
+NO_XID: Final = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +87,7 @@ class ConnectionFacts(NamedTuple):
     established_ms: int = 0
     """Unix time."""
     timeout_ms: int = 0
-    last_xid: int = -1
+    last_xid: int = NO_XID
     last_zxid: int = 0
     last_response_ms: int = 0
     """On the node's own clock."""

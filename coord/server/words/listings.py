@@ -25,6 +25,11 @@ DEADLINE_STEP_MS: Final = 2_000
 
 def bounded(lines: Iterable[str], bytes_max: int = LISTING_BYTES_MAX) -> str:
     """The lines, escaped and ended; those that do not fit are counted in their place."""
+    lines = list(lines)
+    if sum(map(len, lines)) <= bytes_max and "".join(lines).replace("\t", "").isprintable():
+        whole = "\n".join([*lines, ""])  # The usual listing needs no work for each line.
+        if len(whole.encode()) <= bytes_max:
+            return whole
     kept: list[str] = []
     room, left_out = bytes_max, 0
     for line in lines:

@@ -85,14 +85,15 @@ def connection(facts: ConnectionFacts, *, brief: bool) -> str:
         f"(queued={facts.queued},recved={facts.received},sent={facts.sent}"
     )
     if not brief and facts.session:
-        text += f",sid={facts.session:#x},lop={facts.last_operation}"
-        text += f",est={facts.established_ms},to={facts.timeout_ms}"
-        if facts.last_xid >= 0:
-            text += f",lcxid={facts.last_xid:#x}"
+        xid = f",lcxid={facts.last_xid:#x}" if facts.last_xid >= 0 else ""
         latency = facts.latency
-        text += f",lzxid={facts.last_zxid:#x},lresp={facts.last_response_ms}"
-        text += f",llat={facts.last_latency_ms},minlat={latency.min}"
-        text += f",avglat={int(latency.avg)},maxlat={latency.max}"
+        return (
+            f"{text},sid={facts.session:#x},lop={facts.last_operation}"
+            f",est={facts.established_ms},to={facts.timeout_ms}{xid}"
+            f",lzxid={facts.last_zxid:#x},lresp={facts.last_response_ms}"
+            f",llat={facts.last_latency_ms},minlat={latency.min}"
+            f",avglat={int(latency.avg)},maxlat={latency.max})"
+        )
     return text + ")"
 
 
