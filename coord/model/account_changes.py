@@ -12,7 +12,16 @@ from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from coord.model import passwords
-from coord.model.accounts import ADMIN_ROLE, Accounts, Edit, Grants, Token, User, edit
+from coord.model.accounts import (
+    ADMIN_ROLE,
+    EDITS_PER_STEP,
+    Accounts,
+    Edit,
+    Grants,
+    Token,
+    User,
+    edit,
+)
 from coord.model.acl import ALL, CREATE, DELETE, READ, WRITE
 from coord.model.errors import BadArgumentsError, LimitError, NodeExistsError, NoNodeError
 from coord.model.paths import ROOT, check_path
@@ -24,8 +33,6 @@ GRANTS_MAX: Final = 256
 ROLES_PER_USER_MAX: Final = 64
 TEXT_BYTES_MAX: Final = 1_024
 """A password, a granted path, a certificate subject or a description."""
-EDITS_AT_ONCE: Final = 1_000
-"""Deleting a user also deletes its tokens, and creating a token deletes the expired ones."""
 _RECORDS_PER_WORK: Final = 4
 """A step yields its work in the units of ``coord.node.time_slices``: one for each edit, and one for
 this many records that it only looks at."""
@@ -61,7 +68,7 @@ def edits_of(accounts: Accounts, change: Change) -> Generator[int, None, list[Ed
     rest = iter(action(accounts, change))
     yield _pass_work(accounts)
     edits: list[Edit] = []
-    while some := list(islice(rest, EDITS_AT_ONCE)):
+    while some := list(islice(rest, EDITS_PER_STEP)):
         edits += some
         yield len(some)
     return edits
@@ -82,16 +89,25 @@ def require_administrator(accounts: Accounts, edits: list[Edit], change: Change)
     before = yield from _administrators(accounts, change.wall_ms)
     if not before:
         return
-    for at in range(0, len(edits), EDITS_AT_ONCE):
-        some = edits[at : at + EDITS_AT_ONCE]
-        accounts = accounts.edited(some)
-        yield len(some) + _pass_work(accounts)
-    after = yield from _administrators(accounts, change.wall_ms)
+    edited = yield from _edited(accounts, edits)
+    after = yield from _administrators(edited, change.wall_ms)
     if not after or (any(before.values()) and not any(after.values())):
         raise BadArgumentsError(
             "this would leave no administrator who can log in, and no superuser is configured."
             " Give another user the admin role first, or force the change (coord: --force)"
         )
+
+
+def _edited(accounts: Accounts, edits: list[Edit]) -> Generator[int, None, Accounts]:
+    steps = accounts.edited_in_steps(edits)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            edited: Accounts = end.value
+            yield _pass_work(accounts)
+            return edited
+        yield EDITS_PER_STEP
 
 
 def _administrators(accounts: Accounts, wall_ms: int) -> Generator[int, None, dict[str, bool]]:

@@ -8,7 +8,7 @@ revoking a credential or a grant takes effect wherever ``who`` is evaluated agai
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -16,6 +16,7 @@ import msgpack
 
 from coord.model.acl import ALL, PROOF, ROLE, SCOPE, SUPER, USER, X509, Identity
 from coord.model.authorization import Who, is_superuser, scope_identity
+from coord.model.copying import to_end
 from coord.model.passwords import PasswordHash
 from coord.model.paths import ROOT
 
@@ -24,6 +25,8 @@ KEY_PREFIX: Final = b"accounts/"
 VERSION_KEY: Final = KEY_PREFIX + b"version"
 ADMIN_ROLE: Final = "admin"
 """Built in: grants admin on the root."""
+EDITS_PER_STEP: Final = 1_000
+"""Deleting a user also deletes its tokens, of which there can be 10,000."""
 _WHO_CACHED_MAX: Final = 4_096
 
 Edit = tuple[bytes, "bytes | None"]
@@ -108,6 +111,10 @@ class Accounts:
 
     def edited(self, edits: Iterable[Edit]) -> Accounts:
         """A copy with these records replaced."""
+        return to_end(self.edited_in_steps(edits))
+
+    def edited_in_steps(self, edits: Iterable[Edit]) -> Generator[None, None, Accounts]:
+        """``edited``, with a pause after every EDITS_PER_STEP edits."""
         new = Accounts()
         new.version = self.version
         new.users, new.roles, new.tokens = dict(self.users), dict(self.roles), dict(self.tokens)
@@ -116,7 +123,9 @@ class Accounts:
             "role": new.roles,
             "token": new.tokens,
         }
-        for key, body in edits:
+        for at, (key, body) in enumerate(edits):
+            if at and not at % EDITS_PER_STEP:
+                yield
             kind, _, name = key.removeprefix(KEY_PREFIX).decode().partition("/")
             if body is None:
                 tables[kind].pop(name, None)

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgpack
 
 from coord.model import commands
-from coord.model.accounts import VERSION_KEY, Edit
+from coord.model.accounts import EDITS_PER_STEP, VERSION_KEY, Edit
 from coord.model.errors import OK, BadVersionError
 from coord.store.apply.batch import Run, Steps
-
-EDITS_PER_STEP: Final = 1_000
-"""Deleting a user also deletes its tokens, of which there can be 10,000."""
 
 
 def edit_accounts(run: Run, nonce: bytes, version: int, edits: list[Edit]) -> Steps:
@@ -28,6 +23,7 @@ def edit_accounts(run: Run, nonce: bytes, version: int, edits: list[Edit]) -> St
             if at:
                 yield
             _store(run, edits[at : at + EDITS_PER_STEP])
+        run.tree.accounts = yield from run.tree.accounts.edited_in_steps(edits)
     run.answer(commands.EDIT_ACCOUNTS, 0, 0, 0, code, (nonce,))
 
 
@@ -37,4 +33,3 @@ def _store(run: Run, edits: list[Edit]) -> None:
             run.drop("facts", key)
         else:
             run.put("facts", key, body)
-    run.tree.accounts = run.tree.accounts.edited(edits)

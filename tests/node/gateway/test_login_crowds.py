@@ -6,7 +6,7 @@ import pytest
 
 from coord.model import account_changes, commands, passwords
 from coord.model import requests as rq
-from coord.model.accounts import Accounts, Token, User, edit
+from coord.model.accounts import EDITS_PER_STEP, Accounts, Token, User, edit
 from coord.model.acl import READ
 from coord.model.authorization import role_allows
 from coord.model.errors import BadArgumentsError
@@ -208,7 +208,7 @@ def test_the_edits_of_a_user_with_many_tokens_are_made_in_steps(world, made):
     single = world.single
     xids = world.root.send(request("delete_user", name="ann"), request("add_user", name="ann"))
 
-    assert max(growth(single, made.__len__)) <= STEP_WORK + account_changes.EDITS_AT_ONCE
+    assert max(growth(single, made.__len__)) <= STEP_WORK + EDITS_PER_STEP
     assert len(made) == 5_003
     assert [world.root.reply(xid).code for xid in xids] == [0, 0]
     assert not single.store.machine.accounts.tokens

@@ -11,7 +11,7 @@ import msgpack
 import pytest
 
 from coord.model import commands, requests
-from coord.model.accounts import edit
+from coord.model.accounts import EDITS_PER_STEP, edit
 from coord.model.acl import OPEN
 from coord.model.commands import STAMP
 from coord.model.copying import to_end
@@ -29,7 +29,6 @@ from coord.model.limits import (
 from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind
 from coord.store.apply import long_commands, writes
-from coord.store.apply.account_edits import EDITS_PER_STEP
 from coord.store.apply.applied import ApplyLimits
 from coord.store.apply.batch import STEP_OPERATIONS
 from coord.store.apply.state_machine import StateMachine
