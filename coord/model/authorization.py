@@ -184,6 +184,16 @@ def visible_acl(tree: TreeView, path: str, acl: tuple[Acl, ...], who: Who) -> tu
     return redacted(acl)
 
 
+def visible_parts(
+    path: str, acl: tuple[Acl, ...], who: Who, entries: int
+) -> Iterator[tuple[Acl, ...]]:
+    """``visible_acl`` of a znode's current ACL, so many entries at a time."""
+    is_whole = allows(path, acl, ADMIN, who)
+    for at in range(0, len(acl), entries):
+        part = acl[at : at + entries]
+        yield part if is_whole else redacted(part)
+
+
 def redacted(acl: tuple[Acl, ...]) -> tuple[Acl, ...]:
     """The ACL without password hashes."""
     return tuple(

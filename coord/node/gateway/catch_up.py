@@ -61,7 +61,7 @@ class CatchUp:
         self._reader = reader
         self._turns = turns
         self._slices = turns.slices
-        self._past = Past()
+        self._past = Past(turns.disposal.take)
         self._access: tuple[TreeReader, int, HistoryAccess] | None = None
         self._running = 0
         self._loader: Connection | None = None
@@ -120,7 +120,8 @@ class CatchUp:
                 yield from self._send(conn, stream, events[:1], missed.unread)
                 return
             yield from self._send(conn, stream, events, missed.unread)
-            revision = missed.end
+            self._turns.disposal.take(events)
+            revision, events = missed.end, []
             is_done = revision == self._reader().revision
             if is_done:
                 self._registry.add_stream(

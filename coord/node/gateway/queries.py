@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, LOADED_AT_ONCE, READ, Acl, load_in_steps
-from coord.model.authorization import allows, redacted
+from coord.model.authorization import allows, visible_parts
 from coord.model.errors import (
     CoordError,
     NoAuthError,
@@ -19,7 +19,6 @@ from coord.model.errors import (
     TooLargeError,
 )
 from coord.node.gateway.connection import Pause, Phase
-from coord.node.gateway.disposal import Disposal
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import page_size
@@ -63,7 +62,6 @@ class Questions:
         self._reads = reads
         self._turns = turns
         self._listings = turns.listings
-        self._disposal = Disposal(turns.slices)
         self._large_reads: deque[tuple[Connection, int, rq.Get | rq.GetAcl]] = deque()
         """They are served one after another, so that only one large value or ACL is in memory."""
         reads.serve_in_turns = self._read
@@ -112,6 +110,9 @@ class Questions:
             yield None
         paths = sorted(found.paths)
         slices.charge(len(paths))
+        if not conn.is_zookeeper:  # The HTTP backend asks for a session's locks.
+            yield (paths,)
+            return
         parts = [paths[at : at + OWNED_AT_ONCE] for at in range(0, len(paths), OWNED_AT_ONCE)]
         pieces: list[bytes | bytearray] = []
         for part in parts:
@@ -123,7 +124,7 @@ class Questions:
             for at, part in enumerate(parts):
                 if not found.paths.issuperset(part):
                     pieces[at] = packed_strings(sorted(found.paths.intersection(part)))[INT.size :]
-        self._disposal.take(paths)
+        self._turns.disposal.take(paths)
         yield (PackedNames([INT.pack(len(found.paths)), *pieces]),)
 
     def _read(self, conn: Connection, xid: int, request: Any) -> None:
@@ -169,9 +170,9 @@ class Questions:
             acl = yield from load_in_steps(packed)
             if not packed or not allows(request.path, acl, READ | ADMIN, who):
                 break
-            is_redacted = not allows(request.path, acl, ADMIN, who)
-            if is_redacted or conn.is_zookeeper:
-                entries = yield from _packed_in_steps(acl, is_redacted, conn.is_zookeeper)
+            if conn.is_zookeeper or not allows(request.path, acl, ADMIN, who):
+                parts = visible_parts(request.path, acl, who, LOADED_AT_ONCE)
+                entries = yield from _packed_in_steps(parts, len(acl), conn.is_zookeeper)
             else:
                 entries = packed_array(len(acl), packed)
             yield
@@ -267,18 +268,17 @@ class Questions:
 
 
 def _packed_in_steps(
-    acl: tuple[Acl, ...], is_redacted: bool, is_zookeeper: bool
+    parts: Iterator[tuple[Acl, ...]], count: int, is_zookeeper: bool
 ) -> Generator[None, None, Any]:
     """The entries of a reply, in the encoding of its protocol."""
     pieces: list[bytes] = []
-    for at in range(0, len(acl), LOADED_AT_ONCE):
-        yield
-        part = acl[at : at + LOADED_AT_ONCE]
-        part = redacted(part) if is_redacted else part
+    yield
+    for part in parts:
         pieces.append(packed_acl(part)[INT.size :] if is_zookeeper else packed_items(part))
+        yield
     if is_zookeeper:
-        return PackedNames([INT.pack(len(acl)), *pieces])
-    return PackedArray(len(acl), pieces)
+        return PackedNames([INT.pack(count), *pieces])
+    return PackedArray(count, pieces)
 
 
 def _who_am_i(conn: Connection, _request: rq.WhoAmI) -> tuple[Any, ...]:

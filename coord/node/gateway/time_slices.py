@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.events import ChangeKind
 from coord.node.gateway.connection import Pause, Phase, Waiting
+from coord.node.gateway.disposal import Disposal
 from coord.node.gateway.listings import Listings
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class Turns:
     def __init__(self, slices: TimeSlices) -> None:
         self.gateway: Responder
         self.slices = slices
+        self.disposal = Disposal(slices)
         self.listings = Listings()
         """The child lists that jobs share."""
         self.found: dict[Connection, Found] = {}

@@ -14,7 +14,7 @@ from coord.model.limits import KIB, MIB
 from coord.model.paths import parent_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from coord.model.events import Change
     from coord.store.query.history import Unread
@@ -63,7 +63,9 @@ class Past:
     Invariant: they are in order and do not overlap.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, discard: Callable[[list[Change]], None]) -> None:
+        """``discard`` is given the changes of each slice that is dropped."""
+        self._discard = discard
         self._kept: list[_Slice] = []
         self._size = 0
         self._long: tuple[_Slice, Iterator[Change]] | None = None
@@ -91,7 +93,8 @@ class Past:
     def forget(self) -> None:
         """Nobody resumes."""
         self._long = None
-        self._kept.clear()
+        while self._kept:
+            self._discard(self._kept.pop().changes)
         self._size = 0
 
     def _read(self, reader: TreeReader, revision: int, at: int) -> int:
@@ -142,7 +145,9 @@ class Past:
         self._kept.insert(at, piece)
         self._size += piece.size
         while self._size > PAST_BYTES_KEPT and len(self._kept) > 1:
-            self._size -= self._kept.pop(int(self._kept[0] is piece)).size
+            dropped = self._kept.pop(int(self._kept[0] is piece))
+            self._size -= dropped.size
+            self._discard(dropped.changes)
 
 
 def _concerned(changes: list[Change]) -> set[str]:

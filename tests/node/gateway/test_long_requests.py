@@ -445,7 +445,6 @@ def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls,
     counts = (
         count_calls(monkeypatch, acls, "_new"),
         count_entries(monkeypatch, acls, "_add_to_index"),
-        count_entries(monkeypatch, queries, "redacted"),
         count_entries(monkeypatch, authorization, "redacted"),
     )
     packed = count_entries(monkeypatch, native_server, "_pack")
