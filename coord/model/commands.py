@@ -41,8 +41,8 @@ COUNT_SUBTREE: Final = 320
 
 KIND_OF: Final = requests.KIND_OF
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
-ENCODED_AT_ONCE: Final = 4_000
-"""Operations of a transaction in one step: about 3 ms."""
+ENCODED_AT_ONCE: Final = 2_000
+"""Operations of a transaction in one step: about 2 ms."""
 ACL_ENTRIES_AT_ONCE: Final = 2_000
 _COPIED_BYTES_MAX: Final = 65_535
 """A longer value has the header ``_BIN32``."""

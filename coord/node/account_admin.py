@@ -74,8 +74,9 @@ class AccountAdmin:
         clock: Clock,
         random_bytes: Callable[[int], bytes],
         super_digest: str,
+        slices: TimeSlices,
     ) -> None:
-        self.slices: TimeSlices
+        self._slices = slices
         self._store = store
         self._forwarder = forwarder
         self._barrier = barrier
@@ -165,12 +166,12 @@ class AccountAdmin:
         if not self._is_preparing:
             job = partial(self._continue, self._prepare())
             if not job():
-                self.slices.add(job, lambda: {"request": "change accounts"})
+                self._slices.add(job, lambda: {"request": "change accounts"})
 
     def _continue(self, steps: Iterator[int]) -> bool:
         room = STEP_WORK
         for work in steps:
-            self.slices.charge(work)
+            self._slices.charge(work)
             room -= work
             if room <= 0:
                 return False

@@ -175,7 +175,14 @@ class Node:
             is_required=settings.auth_required,
         )
         self.account_admin = AccountAdmin(
-            store, forwarder, barrier, hashing, clock, random_bytes, settings.super_digest
+            store,
+            forwarder,
+            barrier,
+            hashing,
+            clock,
+            random_bytes,
+            settings.super_digest,
+            self.slices,
         )
 
     def _make_admin(self) -> Admin:

@@ -33,6 +33,8 @@ Heard = list[tuple[Stream | None, Feed]]
 STEP_ITEMS: int = 4_000
 """Watches handled in one step; a change counts as ``CHANGE_ITEMS``. The simulator lowers it."""
 CHANGE_ITEMS: Final = 2
+ONE_SHOT_ITEMS: Final = 2
+"""A one-shot watch is also removed from its owner's tables."""
 
 _CREATED: Final = int(ChangeKind.CREATED)
 _DELETED: Final = int(ChangeKind.DELETED)
@@ -149,7 +151,7 @@ class Matching:
                     self.heard[owner] = [(None, [position])]
                 elif heard[0][1][-1] != position:
                     heard[0][1].append(position)
-                if self._is_spent(1):
+                if self._is_spent(ONE_SHOT_ITEMS):
                     yield
             holders.clear()
 

@@ -140,7 +140,6 @@ class Gateway(Dispatcher):
         self._forwarder = forwarder
         self._liveness = liveness
         self._admin = admin
-        admin.accounts.slices = turns.slices
         self._turns = turns
         self.slices = turns.slices
         self._outboxes = Outboxes(reads, traffic)

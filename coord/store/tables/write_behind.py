@@ -364,6 +364,8 @@ class WriteBehind:
             self._is_urgent = False
 
     def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
+        if self._frozen_changes > 2 * FOLD_CHANGES:
+            yield  # Listing so many records has taken a step by itself.
         steps = self._write(frozen, finish)
         is_dense = self._frozen_bytes >= DENSE_BYTES * self._frozen_changes
         if hasattr(self._engine, "in_thread"):
