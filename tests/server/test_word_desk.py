@@ -238,6 +238,7 @@ def test_dump_stops_at_a_number_of_nodes(office: Office, monkeypatch: pytest.Mon
         "/a2",
         "/b1",
     ]
+    assert text.endswith("(3 left out)\n")
 
 
 def test_listings_stop_at_a_number_of_entries(

@@ -212,6 +212,7 @@ class Collector:
         rows = list(islice(sessions.values(), LISTED_MAX))
         connections = list(islice(open_now, LISTED_MAX))
         now_ms = self._node.clock.wall_ms()
+        unread = max(0, sum([row.ephemerals for row in rows]) - LISTED_MAX)
         return SessionsFacts(
             sessions=tuple(sorted((row.id, row.timeout_ms) for row in rows)),
             deadlines=self._deadlines(),
@@ -223,7 +224,7 @@ class Collector:
                 )
                 for conn in connections
             ),
-            left_out=len(sessions) - len(rows) + len(open_now) - len(connections),
+            left_out=len(sessions) - len(rows) + len(open_now) - len(connections) + unread,
         )
 
     def _deadlines(self) -> tuple[Deadline, ...] | None:
