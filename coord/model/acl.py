@@ -66,6 +66,8 @@ _SCANNED_MAX: Final = 64
 """An ACL with more entries is indexed."""
 LOADED_AT_ONCE: Final = 500
 """Indexing so many IP networks takes about 2 ms."""
+STEP_BYTES: Final = 8 * 1_024
+"""Stored ACLs that are decoded and indexed in one step: about 2 ms at most."""
 
 
 def unpack(packed: bytes) -> tuple[Acl, ...]:
@@ -80,6 +82,23 @@ def unpack(packed: bytes) -> tuple[Acl, ...]:
     acl = _large.get(packed) or _unpack(packed)
     _keep(_large, packed, acl)
     return acl
+
+
+class UnloadedAclError(Exception):
+    """An operation has stopped, without any effect, at an ACL that ``needs_steps``. The argument is
+    the stored ACL. The caller loads it and repeats the operation."""
+
+
+def loading_bytes(packed: bytes) -> int:
+    """How much of a stored ACL the next check must decode or scan: all of it, or nothing."""
+    acl = _large.get(packed)
+    is_loaded = acl is not None and (len(acl) <= _SCANNED_MAX or id(acl) in _indexes)
+    return 0 if is_loaded else len(packed)
+
+
+def needs_steps(packed: bytes) -> bool:
+    """Whether a check would take long unless ``load_in_steps`` precedes it."""
+    return len(packed) > STEP_BYTES and loading_bytes(packed) > 0
 
 
 def load_in_steps(packed: bytes) -> Generator[None, None, tuple[Acl, ...]]:
@@ -152,6 +171,7 @@ def permits(acl: tuple[Acl, ...], wanted: int, identities: tuple[Identity, ...])
 def _index(acl: tuple[Acl, ...]) -> _Index:
     known = _indexes.get(id(acl))
     if known is not None:
+        _keep(_indexes, id(acl), known)
         return known[1]
     index: _Index = {}
     _add_to_index(index, acl)

@@ -20,6 +20,7 @@ from coord.model.acl import (
     ADMIN,
     ALL,
     CREATE,
+    LOADED_AT_ONCE,
     OPEN,
     READ,
     SCOPE,
@@ -326,6 +327,10 @@ class HistoryAccess:
         self._tree = tree
         self._acls: dict[str, tuple[Acl, ...] | None] = {}
 
+    def knows(self, path: str) -> bool:
+        """Whether the latest ACL of a path is cached."""
+        return path in self._acls
+
     def may_read(self, path: str, who: Who) -> bool:
         """READ under the latest ACL: deleting a protected znode does not publish its history."""
         acl = self._latest(path)
@@ -352,9 +357,12 @@ class HistoryAccess:
         return self.may_receive(event, who) and self.may_read(event.path, who)
 
     def _latest(self, path: str) -> tuple[Acl, ...] | None:
-        if path not in self._acls:
-            self._acls[path] = self._tree.last_acl(path)
-        return self._acls[path]
+        if path in self._acls:
+            return self._acls[path]
+        acl = self._tree.last_acl(path)
+        if acl is None or len(acl) <= LOADED_AT_ONCE:  # A long one can take 20 MB.
+            self._acls[path] = acl
+        return acl
 
 
 # --- error messages -----------------------------------------------------------------------------

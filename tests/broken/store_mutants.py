@@ -120,7 +120,7 @@ TREES: Final = (
         (0,),
         "a node's ACL decides who may write it",
         _TREE,
-        "        authorization.require_acl(path, acl_of(record), wanted, who)",
+        "        authorization.require_acl(path, acls.unpack(packed), wanted, who)",
         "        pass",
     ),
     one(
@@ -128,11 +128,12 @@ TREES: Final = (
         (43,),
         "an ACL decides as the entry before has left it, on every node alike",
         _TREE,
-        "        authorization.require_acl(path, acl_of(record), wanted, who)",
+        "        authorization.require_acl(path, acls.unpack(packed), wanted, who)",
         "        folded = self.txn.env.engine_get(\n"
         "            self.keys.key(path.encode()), None, self.tables.nodes.base\n"
         "        )\n"
-        "        authorization.require_acl(path, acl_of(folded or record), wanted, who)",
+        "        packed = packed_acl_of(folded or record)\n"
+        "        authorization.require_acl(path, acls.unpack(packed), wanted, who)",
         "restricted",
     ),
 )

@@ -28,6 +28,7 @@ from aiohttp import ClientError
 from coord_client.errors import CoordError
 from tests.stress import (  # noqa: F401 (importing them registers their cases)
     account_cases,
+    acl_cases,
     crowd_cases,
     http_cases,
     operator_cases,

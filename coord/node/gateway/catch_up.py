@@ -139,11 +139,14 @@ class CatchUp:
         for at in range(0, len(missed.changes), CHECKED_AT_ONCE):
             if at:
                 yield
-            access = self._history_access()
             for change in missed.changes[at : at + CHECKED_AT_ONCE]:
                 for event in events_for(request.path, request.mode, change):
+                    yield from self._reader().acl_loader.load(change.acl)
+                    if not self._history_access().knows(event.path):
+                        yield from self._reader().load_last_acl(event.path)
+                    access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
-                        readable.append(event)  # noqa: PERF401
+                        readable.append(event)
         return readable
 
     def _send(

@@ -105,6 +105,7 @@ class MultiReads:
         for read in request.reads:
             if self._work >= SLICE_WORK:
                 yield
+            yield from reader.load_acl(read.path)
             result = self._look_up(reader, conn, read)
             if result[0] == OK:
                 if type(read) is rq.Children:

@@ -10,13 +10,13 @@ from coord.model.errors import CompactedError
 from coord.model.events import ChangeKind
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
 from coord.protocol.native.server import push_in_pieces
+from coord.store.query.acl_loader import UNPACED_BYTES_MAX
 from coord.watch.matching import in_order
 from coord.watch.notify import Encodings, pushes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from coord.model.acl import Acl
     from coord.model.events import Change, WatchEvent
     from coord.node.gateway.connection import Connection
     from coord.node.time_slices import TimeSlices
@@ -51,7 +51,8 @@ class Publication:
         """Connections that have yet to receive their events."""
         self._slices = slices
         self._access = HistoryAccess(reader())
-        self._parent_acls: dict[str, tuple[Acl, ...]] = {}
+        self._parent_acls: dict[str, bytes | None] = {}
+        self._acl_loader = reader().acl_loader
         self._values = _OldValues(batch.unread, reader, slices)
         self._encodings = Encodings(self._values.added, push_in_pieces, self._values.preload)
         self._one_shots: tuple[dict[int, bytes], dict[int, bytes]] = ({}, {})
@@ -65,12 +66,24 @@ class Publication:
             self.size += CHANGE_BYTES + len(it.path) + len(it.acl) + values
 
     def note_parent(self, reader: TreeReader, path: str, deletion: Change | None) -> int:
-        """Record the ACL that decides on a path's CHILDREN events, and return its length."""
-        found = reader.acl(path)
-        last = () if deletion is None else unpack(deletion.acl)
-        acl = last if found is None else found[0]
-        self._parent_acls[path] = acl
-        return len(acl)
+        """Record the ACL that decides on a path's CHILDREN events, and return the work."""
+        packed = reader.packed_acl(path)
+        if packed is None and deletion is not None:
+            packed = deletion.acl
+        self._parent_acls[path] = packed
+        return 1 + (len(packed or b"") >> 5)
+
+    def has_long_acl(self, position: int) -> bool:
+        """Whether the check of an event may need pauses, so that only ``frames`` can make it."""
+        return len(self._acl_of(self.events[position]) or b"") > UNPACED_BYTES_MAX
+
+    def _acl_of(self, event: WatchEvent) -> bytes | None:
+        return self._parent_acls[event.path] if event.kind == _CHILDREN else event.change.acl
+
+    def _load_acl(self, position: int) -> Iterator[None]:
+        for _ in self._acl_loader.load(self._acl_of(self.events[position]) or b""):
+            self._slices.left = 0
+            yield
 
     def keep_values(self, heard: Heard) -> None:
         """Read old values now, because history has already dropped the batch."""
@@ -95,6 +108,9 @@ class Publication:
                 )
                 continue
             for position in run:
+                if self.has_long_acl(position):
+                    for _ in self._load_acl(position):
+                        yield _PAUSE
                 yield self.events[position].revision, self.one_shot(conn, position)
             self._slices.left -= 1
             if self._slices.left <= 0:
@@ -115,12 +131,15 @@ class Publication:
         for position in run:
             if self._slices.left <= 0:
                 yield None
+            if self.has_long_acl(position):
+                yield from self._load_acl(position)
             if self._may_receive(conn, self.events[position]):
                 yield self.events[position]
 
     def _may_receive(self, conn: Connection, event: WatchEvent) -> bool:
         if event.kind == _CHILDREN:
-            acl = self._parent_acls[event.path]
+            packed = self._parent_acls[event.path]
+            acl = () if packed is None else unpack(packed)
             self._slices.left -= EVENT_WORK + (len(acl) >> 2)
             return allows(event.path, acl, READ, conn.identities_here)
         self._slices.left -= EVENT_WORK + (len(event.change.acl) >> 5)

@@ -6,6 +6,7 @@ Long requests run in time slices.
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
@@ -71,15 +72,18 @@ class Questions:
         """Answer now, or in a while what takes long; nothing overtakes the answer."""
         kind = type(request)
         if kind is rq.CountDescendants:
-            self._turns.add(conn, self._counting(conn, xid, request.path), request)
+            self._after_acl(conn, request, self._counting(conn, xid, request.path))
         elif kind is rq.Ephemerals:
             steps = self._ephemerals(conn, request.prefix)
-            self._in_turns(conn, xid, request, lambda _conn, _request: next(steps))
+            job = partial(self._answer, conn, xid, request, lambda _conn, _request: next(steps))
+            self._turns.add(conn, job, request)
         else:
             self._answer(conn, xid, request, _who_am_i)
 
-    def _in_turns(self, conn: Connection, xid: int, request: Any, answer: _Answer) -> None:
-        self._turns.add(conn, lambda: self._answer(conn, xid, request, answer), request)
+    def _after_acl(self, conn: Connection, request: Any, job: Job) -> None:
+        """Run a job that checks the ACL of the request's znode."""
+        loading = self._reads.reader.load_acl(request.path)
+        self._turns.add(conn, lambda: next(loading, True) is True and job(), request)
 
     def _answer(self, conn: Connection, xid: int, request: Any, answer: _Answer) -> bool:
         """False: there is none yet."""
@@ -128,8 +132,9 @@ class Questions:
         yield (PackedNames([INT.pack(len(found.paths)), *pieces]),)
 
     def _read(self, conn: Connection, xid: int, request: Any) -> None:
-        if type(request) is rq.Children:
-            self._in_turns(conn, xid, request, self._listing())
+        if type(request) in (rq.Children, rq.Exists):
+            answer = self._listing() if type(request) is rq.Children else self._reads.exists
+            self._after_acl(conn, request, partial(self._answer, conn, xid, request, answer))
             return
         conn.pause(Pause.TIME_SLICES)
         if not self._large_reads:
@@ -149,6 +154,8 @@ class Questions:
             if isinstance(request, rq.GetAcl):
                 yield from self._get_acl(conn, xid, request)
             else:
+                if conn.phase is not Phase.CLOSED:
+                    yield from self._reads.reader.load_acl(request.path)
                 if conn.phase is not Phase.CLOSED:
                     key = self._reads.reader.large_blob_key(request.path)
                     if key and key != loaded[0]:
@@ -197,7 +204,10 @@ class Questions:
         except CoordError as error:
             self.gateway.refuse(conn, xid, error)
         else:
-            self.gateway.send_pieces(conn, conn.codec.value_reply(xid, reader.revision, body))
+            if body[0]:
+                self.gateway.send_pieces(conn, conn.codec.value_reply(xid, reader.revision, body))
+            else:
+                self.gateway.send(conn, conn.codec.reply(xid, reader.revision, body))
         finally:
             reader.loaded = (b"", b"")
 
@@ -256,10 +266,11 @@ class Questions:
             except (NoNodeError, NoAuthError) as error:
                 self.gateway.refuse(conn, xid, error)
                 return True
-            last, found = reader.count(path, last, COUNTED_AT_ONCE)
-            counted += found
-            self._turns.slices.charge(8 * found)
-            if found == COUNTED_AT_ONCE:
+            page, more = reader.look(path, last, COUNTED_AT_ONCE)
+            counted += len(page)
+            self._turns.slices.charge(8 * len(page))
+            if more:
+                last = page[-1][0]
                 return False
             self.gateway.send(conn, conn.codec.reply(xid, reader.revision, (counted,)))
             return True

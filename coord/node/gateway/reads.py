@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, READ
+from coord.model.acl import ADMIN, READ, UnloadedAclError, needs_steps, unpack
 from coord.model.errors import (
     CoordError,
     ListingExpiredError,
@@ -142,10 +142,12 @@ class ReadServer:
         """Queues a request that found the budget spent."""
         self.hold: Callable[[Connection, int, Any], bool] | None = None
         """Set while replies are sent ahead of apply. Returns True if it has queued the read."""
+        self._is_inline = False
+        """Set during ``serve``, which leaves a long ACL to ``serve_in_turns``."""
         self._watches = watches
         self._short = ShortListings()
         self._table: dict[type, Callable[[Connection, Any], tuple[Any, ...]]] = {
-            rq.Exists: self._exists,
+            rq.Exists: self.exists,
             rq.GetAcl: self._get_acl,
             rq.Sync: self._sync,
         }
@@ -174,6 +176,7 @@ class ReadServer:
         if self.hold is not None and self.hold(conn, xid, request):
             return None
         kind = type(request)
+        self._is_inline = True
         try:
             if kind is rq.Get:
                 body = self.get(conn, request, True)
@@ -181,11 +184,15 @@ class ReadServer:
                 body = self._list_at_once(conn, request)
             else:
                 body = self._table[kind](conn, request)
+        except UnloadedAclError:
+            body = ()
         except StorageError:
             raise
         except CoordError as error:
             self.limit_hits.refused(conn, error)
             return conn.codec.error(xid, self.reader.revision, error)
+        finally:
+            self._is_inline = False
         if not body:
             self.serve_in_turns(conn, xid, request)
             return None
@@ -229,7 +236,8 @@ class ReadServer:
         self.slices.left -= len(found[0]) >> 8
         return found
 
-    def _exists(self, conn: Connection, request: rq.Exists) -> tuple[Any, ...]:
+    def exists(self, conn: Connection, request: rq.Exists) -> tuple[Any, ...]:
+        """The body of the reply to an exists. Raises CoordError."""
         stat = self.reader.stat(request.path)
         if stat is not None:
             self.check(conn, self.reader, request.path, READ)
@@ -305,10 +313,14 @@ class ReadServer:
     def check(self, conn: Connection, reader: TreeReader, path: str, wanted: int) -> None:
         """Check the ACL of ``path``, right after ``reader`` found it. Raises NoAuthError."""
         if reader.is_restricted:
-            found = reader.acl(path)
-            assert found is not None, "the znode was found in the same transaction"
-            self.slices.left -= ACL_ENTRY_WORK * len(found[0])
-            authorization.require(path, found[0], wanted, conn.identities_here)
+            packed = reader.packed_acl(path)
+            assert packed is not None, "the znode was found in the same transaction"
+            if self._is_inline and needs_steps(packed):
+                self.slices.left -= len(packed) >> 8
+                raise UnloadedAclError(packed)
+            acl = unpack(packed)
+            self.slices.left -= ACL_ENTRY_WORK * len(acl)
+            authorization.require(path, acl, wanted, conn.identities_here)
 
 
 def page_size(request: rq.Children) -> int:

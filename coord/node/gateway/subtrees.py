@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
-from coord.model.acl import READ
+from coord.model.acl import READ, unpack
 from coord.model.authorization import allows, may_read
 from coord.model.errors import NoAuthError, NoNodeError, TooLargeError
 from coord.model.limits import MIB
@@ -110,7 +110,11 @@ class Subtree:
             for path, stat in page:
                 if self._work > ENTRY_WORK * ENTRIES_AT_ONCE:
                     yield False
-                size += self._add(path, stat)
+                packed = self._reader.packed_acl(path)
+                assert packed is not None, "the znode was listed at this revision"
+                for _ in self._reader.acl_loader.load(packed):
+                    yield False
+                size += self._add(path, stat, unpack(packed))
             room -= len(page)
             if room < 0 or size > LIST_BYTES_MAX:
                 self.is_too_large = True
@@ -119,11 +123,8 @@ class Subtree:
         if request.with_values:
             yield from self._read_values()
 
-    def _add(self, path: str, stat: bytes) -> int:
+    def _add(self, path: str, stat: bytes, acl: tuple[Acl, ...]) -> int:
         """Add a znode if it is readable, and return its size in the reply."""
-        found = self._reader.acl(path)
-        assert found is not None, "the znode was listed at this revision"
-        acl = found[0]
         self._work += ENTRY_WORK + ACL_ENTRY_WORK * (len(acl) - 1)
         # Filter first: the size limit must not reveal the size of a protected value.
         is_readable = allows(path, acl, READ, self._who)
@@ -171,6 +172,8 @@ class Subtrees:
         """
         unsuitable = None
         while True:
+            for _ in reader.load_acl(request.path):
+                yield False
             self._follow(reader)
             who = conn.identities_here
             _check_root(reader, request.path, who)

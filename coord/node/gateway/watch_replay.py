@@ -120,7 +120,7 @@ class Past:
                     return LONG_REVISION_CHANGES
                 break
             changes.append(change)
-            size += len(change.data or b"") + len(change.prev_data or b"")
+            size += len(change.data or b"") + len(change.prev_data or b"") + len(change.acl)
         else:
             if len(changes) >= REPLAY_CHANGES:
                 end = changes[-1].revision

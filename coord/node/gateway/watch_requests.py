@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import chain, islice
+from itertools import chain
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 REARMED_AT_ONCE: Final = 1_000
 """Watches set again before others have a turn: about 3 ms."""
+SLICE_WORK: Final = 30
+WATCH_WORK: Final = 6
 _ONE_SHOTS: Final = ("data", "exist", "child")
 NO_REVISION: Final = -1
 """Of events that say what has changed meanwhile, not by what."""
@@ -55,8 +57,8 @@ class WatchRequests:
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
         """Answer; a list of watches in a while, and nothing overtakes the answer."""
         if type(request) is rq.SetWatches:
-            watches = _armed_in(request)
-            self._turns.add(conn, lambda: self._set(conn, xid, request.revision, watches), request)
+            steps = self._set(conn, xid, request)
+            self._turns.add(conn, lambda: self._step(steps), request)
             return
         try:
             if type(request) is rq.AddWatch:
@@ -75,32 +77,35 @@ class WatchRequests:
 
     # --- re-arming ------------------------------------------------------------------------------
 
-    def _set(
-        self, conn: Connection, xid: int, revision: int, watches: Iterator[tuple[str, str]]
-    ) -> bool:
-        """A slice: each watch either fires for what came after ``revision`` or is armed. What
-        changes before the next is heard by those armed already and found by the others."""
-        count = 0
+    def _step(self, steps: Iterator[None]) -> bool:
+        self._turns.slices.charge(SLICE_WORK)
+        if next(steps, True):
+            return True
+        self.gateway.flush()
+        return False
+
+    def _set(self, conn: Connection, xid: int, request: rq.SetWatches) -> Iterator[None]:
+        """Each watch either fires for what came after the request's revision or is armed. A change
+        between two steps triggers the watches armed already, and is found by the others."""
         try:
-            for kind, path in islice(watches, REARMED_AT_ONCE):
-                count += 1
-                # Restoring a one-shot watch reports whether its znode exists.
-                if kind in _ONE_SHOTS and not role_allows(path, READ, conn.identities_here):
-                    continue
-                event = self._rearm[kind](conn, path, revision)
+            for count, (kind, path) in enumerate(_armed_in(request)):
+                if count and not count % REARMED_AT_ONCE:
+                    yield
+                self._turns.slices.charge(WATCH_WORK)
+                if kind in _ONE_SHOTS:
+                    yield from self._reads.reader.load_acl(path)
+                    # Restoring a one-shot watch reports whether its znode exists.
+                    if not role_allows(path, READ, conn.identities_here):
+                        continue
+                event = self._rearm[kind](conn, path, request.revision)
                 if event is not None:
                     self._tell(conn, event, path)
         except StorageError:
             raise
         except CoordError as error:
             self.gateway.refuse(conn, xid, error)
-            return True
-        self._turns.slices.charge(30 + 6 * count)
-        if count == REARMED_AT_ONCE:
-            self.gateway.flush()
-            return False
-        self._reply(conn, xid)
-        return True
+        else:
+            self._reply(conn, xid)
 
     def _tell(self, conn: Connection, kind: int, path: str) -> None:
         if kind != ChangeKind.DELETED and not self._reads.may_read(conn, path):

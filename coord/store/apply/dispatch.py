@@ -1,7 +1,8 @@
-"""Dispatches all commands other than single writes."""
+"""Dispatches all commands other than the single writes that take one step."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -12,7 +13,7 @@ from coord.model.features import ACCOUNTS_LEVEL, bounds_at
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, Steps, obstacle
-from coord.store.apply.long_acls import load_acl, may_have_long_acl, split_off_acl
+from coord.store.apply.long_acls import may_have_long_acl, split_off_acl, with_acl_loaded
 from coord.store.apply.long_commands import decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
 from coord.store.apply.quotas import STATS_SUFFIX
@@ -43,7 +44,7 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
     match kind:
         case requests.MULTI:
             yield from _transaction(run, fields, is_short=len(payload) <= SHORT_BYTES)
-        case requests.CREATE | requests.SET_ACL:
+        case requests.CREATE | requests.DELETE | requests.SET | requests.SET_ACL:
             yield from _single_write(run, fields, payload, packed_acl)
         case commands.OPEN_SESSION:
             open_session(run, *arguments)
@@ -77,10 +78,9 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
 def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes) -> Steps:
     if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
         yield from run.counts.measure(run.tree, fields[6])
-    if fields[0] == requests.SET_ACL and packed_acl:
-        yield from load_acl(run.tree, fields[6])
     run.tree.packed_acl = packed_acl
-    apply_writes(run, LogSlice(Index(run.index), Term(0), EntryKind.NORMAL, [payload]), 0, 1)
+    piece = LogSlice(Index(run.index), Term(0), EntryKind.NORMAL, [payload])
+    yield from with_acl_loaded(partial(apply_writes, run, piece, 0, 1))
     run.tree.measured, run.tree.packed_acl = None, b""
 
 
@@ -92,7 +92,7 @@ def _joined_write(run: Run, session: int, generation: int, seq: int, count: int)
     if kind == requests.MULTI:
         yield from _transaction(run, fields, is_short=False)
     else:
-        apply_write(run, fields, operations_of(run.tree)[kind])
+        yield from with_acl_loaded(partial(apply_write, run, fields, operations_of(run.tree)[kind]))
         yield
 
 

@@ -1,24 +1,21 @@
-"""Checks and packs the long ACL of a create or setACL in steps, ahead of the write itself."""
+"""Handles long ACLs in steps: the one that a write stores, and the one that it must pass."""
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgpack
 
 from coord.model import requests
-from coord.model.acl import load_in_steps
+from coord.model.acl import UnloadedAclError, load_in_steps
 from coord.model.commands import STAMP
 from coord.model.copying import unpacker_of
-from coord.model.errors import InvalidAclError, NoNodeError
+from coord.model.errors import InvalidAclError
 from coord.model.features import Bounds
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES
-from coord.store.tables.znode_record import pack_acl, packed_acl_of
-
-if TYPE_CHECKING:
-    from coord.store.apply.tree import Tree
+from coord.store.tables.znode_record import pack_acl
 
 ENTRIES_AT_ONCE: Final = 500
 _ACL_AT: Final = {
@@ -34,14 +31,16 @@ def may_have_long_acl(payload: bytes) -> bool:
     return len(payload) > LONG_COMMAND_BYTES and payload[STAMP.size : STAMP.size + 2] in _ACL_AT
 
 
-def load_acl(tree: Tree, path: str) -> Generator[None, None, None]:
-    """Decode and index the ACL that a long one replaces, so that the write finds it cached."""
-    try:
-        packed = packed_acl_of(tree.find(path)[1])
-    except NoNodeError:
-        return
-    if len((yield from load_in_steps(packed))) > ENTRIES_AT_ONCE:
-        yield
+def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, None]:
+    """Apply a single write. If it meets a long ACL, load that and try again."""
+    while True:
+        try:
+            write()
+        except UnloadedAclError as error:
+            packed = error.args[0]
+        else:
+            return
+        yield from load_in_steps(packed)
 
 
 def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple[bytes, bytes]]:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, cast
 
 from coord.model import requests
+from coord.model.acl import UnloadedAclError, load_in_steps
 from coord.model.errors import (
     OK,
     BadArgumentsError,
@@ -53,7 +54,7 @@ _LIGHT_STEP: Final = 10 * STEP_OPERATIONS
 """Operations measured in one step."""
 
 
-def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
+def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
     run: Run, operations: list[list[Any]], history_bytes: int = 0, *, is_short: bool = False
 ) -> Generator[None, None, Outcome]:
     """Run a transaction against the tree of ``run``; on failure the tree is as it was.
@@ -77,7 +78,9 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     failure: RequestError | None = None
     row, kept = tree.row, 0
     kept_max = history_bytes or tree.bounds.txn_history_bytes
-    for operation in operations:
+    count = len(operations)
+    while len(results) < count:
+        operation, unloaded = operations[len(results)], b""
         kind = operation[0]
         if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
             yield from run.counts.measure(tree, operation[1])
@@ -99,8 +102,13 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             results.append(result)
         except RequestError as error:
             failure = error
+        except UnloadedAclError as stop:
+            unloaded = stop.args[0]
         finally:
             tree.measured = None
+        if unloaded:
+            yield from load_in_steps(unloaded)
+            continue
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
         is_heavy = tree.acl_bytes > STEP_ACL_BYTES or (kind == _COMPARE and _orders(operation))

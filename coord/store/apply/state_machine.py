@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 import msgpack
 
 from coord.model.accounts import KEY_PREFIX, Accounts
+from coord.model.acl import UnloadedAclError
 from coord.model.copying import to_end
 from coord.model.errors import MisuseError
 from coord.model.features import bounds_at
@@ -392,13 +393,17 @@ class StateMachine:
                 run.work = 0
                 yield
             start, stop = at, min(count, block_end(block_of(first + at)) - first + 1)
-            payload = piece.payloads[at]
+            payload, is_long = piece.payloads[at], False
             if not is_transaction(payload) and not may_have_long_acl(payload):  # Decoded in steps.
-                at = apply_writes(run, piece, at, stop)
+                try:
+                    at = apply_writes(run, piece, at, stop)
+                except UnloadedAclError:
+                    at, is_long = run.index - first, True
+                    run.index -= 1
             run.work += at - start
             if at < stop and run.tree.acl_bytes <= STEP_ACL_BYTES:
                 payload, changed = piece.payloads[at], len(run.tree.changes)
-                if changes_max and run.batch.results and takes_long(run, payload):
+                if changes_max and run.batch.results and (is_long or takes_long(run, payload)):
                     return True
                 yield from apply_command(run, first + at, payload)
                 run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple, cast
 
+from coord.model import acl as acls
 from coord.model import authorization, requests
 from coord.model.accounts import Accounts
 from coord.model.acl import ADMIN, CREATE, DELETE, PROOF, READ, WRITE, identities_of_address
@@ -60,7 +61,6 @@ from coord.store.tables.znode_record import (
     TTL_FIELDS,
     WRITTEN,
     Node,
-    acl_of,
     children_created,
     is_at,
     offsets_of,
@@ -106,6 +106,8 @@ _MODES: Final = {
 
 OLD_VALUE_BYTES: Final = 256 * KIB
 """Replaced and deleted blobs that one batch reads before it knows whether anyone watches them."""
+_LOADING_WEIGHT: Final = 16
+"""In ``acl_bytes``, of an ACL that must be decoded as well as copied."""
 _ROLE_NEEDS: Final = {
     requests.CREATE: CREATE,
     requests.DELETE: DELETE,
@@ -422,15 +424,24 @@ class Tree:
         """Raises NoAuthError unless the caller holds one of the ``wanted`` permissions.
 
         The command names what the caller has proven; its address is that of its session.
+        It can also raise UnloadedAclError, so an operation must call it before changing anything.
         """
         if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
             return  # The open ACL is stored with length 0.
         who = self._caller()
+        if authorization.is_superuser(who):  # Includes the server's own writes, which cannot pause.
+            self.acl_bytes += len(record)
+            return
+        packed = packed_acl_of(record)
+        if acls.needs_steps(packed):
+            raise acls.UnloadedAclError(packed)
         row = self.sessions.get(self.session)
         if row is not None:
             who += identities_of_address(row.address)
         self.acl_bytes += len(record)
-        authorization.require_acl(path, acl_of(record), wanted, who)
+        if len(packed) > KIB:
+            self.acl_bytes += _LOADING_WEIGHT * acls.loading_bytes(packed)
+        authorization.require_acl(path, acls.unpack(packed), wanted, who)
 
     def require_role(self, kind: int, arguments: list[Any]) -> None:
         """Raise NoAuthError unless the caller's roles allow an operation. It precedes the

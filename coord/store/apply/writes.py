@@ -45,7 +45,8 @@ def operations_of(tree: Tree) -> dict[int, Callable[..., tuple[Any, ...]]]:
 def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
     """Apply payloads start … stop − 1 of a slice; returns where it stopped: at ``stop``, after
     large ACLs, or at the first payload that is no simple write. All of them belong to one block of
-    the journal. Raises CorruptionError for one that does not decode."""
+    the journal. Raises CorruptionError for one that does not decode, and UnloadedAclError with
+    ``run.index`` at the entry that was not applied."""
     tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
     kinds = operations_of(tree)
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get

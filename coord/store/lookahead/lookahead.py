@@ -15,6 +15,7 @@ from collections.abc import Generator, Iterator
 from typing import Final, cast
 
 from coord.model import commands, requests
+from coord.model.acl import STEP_BYTES
 from coord.model.commands import STAMP
 from coord.model.copying import joined_in_steps
 from coord.model.errors import CorruptionError, StorageError
@@ -179,6 +180,8 @@ class Lookahead:
         if record is None:
             return True
         node = Node.of(record)
+        if node.acl_length > STEP_BYTES:  # A write could raise UnloadedAclError.
+            return False
         return len(record) + node.data_length <= ZNODE_BYTES_MAX and not self._is_ending(path, node)
 
     def is_unchanged(self, path: str, *, recursive: bool) -> bool:

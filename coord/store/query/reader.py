@@ -19,6 +19,7 @@ from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
 from coord.store.apply.retention import floor_of
 from coord.store.engine.kv import Environment, ReadTxn, Table
+from coord.store.query.acl_loader import UNPACED_BYTES_MAX, AclLoader
 from coord.store.query.history import (
     JournalReader,
     LastAcls,
@@ -60,6 +61,7 @@ from coord.store.tables.znode_record import (
     acl_of,
     is_at,
     offsets_of,
+    packed_acl_of,
     raw_path_of,
 )
 
@@ -100,6 +102,7 @@ class TreeReader:
         "_source",
         "_tables",
         "_txn",
+        "acl_loader",
         "decoded_rows",
         "floor",
         "is_restricted",
@@ -113,6 +116,7 @@ class TreeReader:
         self._tables = open_tables(env)
         self._nodes: Any = self._tables.nodes
         self.is_restricted = False
+        self.acl_loader = AclLoader()
         self._keys = PathKeys()
         self._prefixes = self._keys.cache
         self._left: LastAcls | None = None
@@ -129,7 +133,9 @@ class TreeReader:
     def pin(self) -> TreeReader:
         """Another reader that stays at the newest committed state; to be closed soon."""
         assert isinstance(self._env, WriteBehind), "only a reader of the live tree can pin"
-        return TreeReader(self._env, self._env.pinned())
+        pinned = TreeReader(self._env, self._env.pinned())
+        pinned.acl_loader = self.acl_loader
+        return pinned
 
     def close(self) -> None:
         """Let go of the transaction. Idempotent."""
@@ -183,6 +189,21 @@ class TreeReader:
         record = self._find(path)
         return None if record is None else (acl_of(record), record[STAT_AT:STAT_END])
 
+    def packed_acl(self, path: str) -> bytes | None:
+        """The ACL of a znode as it is stored, or None."""
+        record = self._find(path)
+        if record is None:
+            return None
+        return packed_acl_of(record) if self.is_restricted else b""
+
+    def load_acl(self, path: str) -> Iterator[None]:
+        """``AclLoader.load`` for a znode, if it exists. The steps do not use this reader."""
+        return self.acl_loader.load(self.packed_acl(path) or b"")
+
+    def load_last_acl(self, path: str) -> Iterator[None]:
+        """The same for ``last_acl``."""
+        return self.acl_loader.load(self._last_packed_acl(path) or b"")
+
     def children(
         self, path: str, after: str = "", limit: int = 0, bytes_max: int = 0
     ) -> Listing | None:
@@ -225,23 +246,23 @@ class TreeReader:
     ) -> tuple[list[tuple[str, bytes]], bool]:
         """As ``subtree``, without the data: (path, packed Stat) of at most ``limit`` nodes.
 
-        A page of unusually large records ends early.
+        A page of unusually large records ends early. So does one with long ACLs, before ``enter``
+        is asked about the last, which the caller can then load. The next page may be empty.
         The descendants of a znode for which ``enter`` is false are skipped.
         """
         found: list[tuple[str, bytes]] = []
-        room = MIB + limit * _USUAL_RECORD_BYTES
+        room, acl_room = MIB + limit * _USUAL_RECORD_BYTES, acls.STEP_BYTES
         for below, record in self._walk(path, after, enter):
             if len(found) == limit or room < 0:
                 return found, True
             found.append((below, record[STAT_AT:STAT_END]))
             room -= len(record)
+            acl_length = _shape_of(record, FLAGS_AT)[1]
+            if acl_length > UNPACED_BYTES_MAX:
+                acl_room -= acl_length
+                if acl_room < 0:
+                    return found, True
         return found, False
-
-    def count(self, path: str, after: str, limit: int) -> tuple[str, int]:
-        """(path of the last one, how many) of a node and all below it behind ``after``, of which
-        at most ``limit`` are looked at; fewer: there are no more."""
-        found = [below for below, _ in islice(self._walk(path, after), limit)]
-        return (found[-1] if found else after), len(found)
 
     def owners(self, session: int, limit: int = EPHEMERALS_LISTED_MAX) -> list[str]:
         """Paths of up to ``limit`` of a session's ephemeral znodes, sorted."""
@@ -292,15 +313,18 @@ class TreeReader:
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """Today's; of a node that is gone, what it had at last; None if nothing of it is kept."""
-        found = self.acl(path)
-        if found is not None:
-            return found[0]
+        packed = self._last_packed_acl(path)
+        return None if packed is None else acls.unpack(packed)
+
+    def _last_packed_acl(self, path: str) -> bytes | None:
+        packed = self.packed_acl(path)
+        if packed is not None:
+            return packed
         # Whoever asks for one that a large transaction has deleted asks for the others too.
         revision = self.last_revision(path)
         if self._left is None or self._left.revision != revision:
             self._left = LastAcls(self.journal(), revision)
-        packed = self._left.get(path)
-        return None if packed is None else acls.unpack(packed)
+        return self._left.get(path)
 
     def changes_after(
         self, revision: int, limit: int = 0, unread: Unread | None = None

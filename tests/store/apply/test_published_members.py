@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from coord.model import errors, requests
-from coord.model.acl import READ_ONLY, SUPER
+from coord.model.acl import READ, READ_ONLY, SUPER, Acl
 from coord.model.errors import CorruptionError
 from coord.raft.types import EntryKind, Incarnation, Member, MemberRole, Membership, NodeId
 from coord.store.engine.memory_kv import MemoryEnvironment
@@ -131,6 +131,16 @@ def test_clients_read_it_and_only_super_writes_it(log: Log) -> None:
     assert log.write(requests.Set(PATH, b"mine", -1), who=(SUPER,)).code == 0
     configure(log, member(1, "a:1"))
     assert published(log).endswith("version=4")
+
+
+def test_a_long_acl_does_not_stop_a_change_of_members(log: Log) -> None:
+    """The server's own write cannot pause to load it."""
+    acl = tuple(Acl(READ, "digest", f"reader-{n}:{'x' * 400}") for n in range(30))
+    assert log.write(requests.SetAcl(PATH, acl, -1), who=(SUPER,)).code == 0
+
+    configure(log, member(1, "a:1"))
+
+    assert published(log).startswith("server.1=")
 
 
 def test_batches_do_not_matter() -> None:

@@ -1,0 +1,42 @@
+"""Paces the ACL checks of reads, whose cost depends on stored ACLs and not on the request."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Final
+
+from coord.model.acl import STEP_BYTES, load_in_steps, loading_bytes, needs_steps
+
+UNPACED_BYTES_MAX: Final = 256
+"""Checking so short an ACL costs about as much as finding its znode."""
+
+
+class AclLoader:
+    """Shared by all readers of one tree.
+
+    Long ACLs are decoded one at a time, and every request that waits advances the oldest. A crowd
+    therefore decodes an ACL once, and only one is partly decoded.
+    """
+
+    def __init__(self) -> None:
+        self._bytes = 0
+        """Checked since the last pause."""
+        self._loads: dict[bytes, Generator[None, None, object]] = {}
+
+    def load(self, packed: bytes) -> Iterator[None]:
+        """The pauses that must precede a check of a stored ACL. The check is then quick."""
+        if len(packed) <= UNPACED_BYTES_MAX:
+            return
+        self._bytes += max(loading_bytes(packed), len(packed) >> 5)
+        if self._bytes > STEP_BYTES:
+            self._bytes = 0
+            yield
+        while needs_steps(packed):
+            if packed not in self._loads:
+                self._loads[packed] = load_in_steps(packed)
+            oldest = next(iter(self._loads))
+            if next(self._loads[oldest], True):
+                del self._loads[oldest]
+                if oldest == packed:
+                    return
+            yield

@@ -1,0 +1,141 @@
+"""Short requests on znodes with more long ACLs than the server caches do little work per step."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import acl as acls
+from coord.model import requests as rq
+from coord.model.acl import ALL, OPEN, Acl
+from coord.model.errors import NoAuthError, TransactionError
+from tests.node import zookeeper as zk
+from tests.node.gateway.test_long_requests import count_entries
+from tests.node.gateway.test_time_slices import changes, growth
+from tests.node.single import Single, create, put
+
+pytestmark = pytest.mark.uncompiled
+ENTRIES = 3_000
+PATHS = [f"/d/{n}" for n in range(10)]
+DENIED = "/d/denied"
+
+
+class World:
+    """A server with PATHS, which anyone may use, and DENIED. Each has a child."""
+
+    def __init__(self, monkeypatch):
+        self.single = single = Single(feature_level=2)
+        self.native, self.zoo = single.client(), zk.zoo(single)
+        self.native.call(create("/d"))
+        for path in (*PATHS, DENIED):
+            acl = tuple(Acl(ALL, "digest", f"{path}-{n}:x") for n in range(ENTRIES))
+            self.native.call(rq.Multi((create(path), create(f"{path}/child"))))
+            self.native.call(rq.SetAcl(path, acl if path == DENIED else acl + OPEN, -1))
+        acls._large.clear()
+        self.loaded = count_entries(monkeypatch, acls, "_add_to_index")
+        self._monkeypatch, self._before = monkeypatch, 0
+
+    def settle(self):
+        """Finish all requests, and check that no iteration has loaded a whole ACL."""
+        hands, steps = self.single.hands, [self.loaded() - self._before]
+        # Apply ends its slice by the clock, which here advances with the work.
+        self._monkeypatch.setattr(
+            hands, "monotonic_ms", lambda: hands.now_ms + self.loaded() // 500
+        )
+        steps += growth(self.single, self.loaded)
+        self._before = self.loaded()
+        assert 0 < max(steps) < ENTRIES
+
+
+@pytest.fixture
+def world(monkeypatch):
+    """None of its ACLs is cached."""
+    return World(monkeypatch)
+
+
+@pytest.mark.parametrize("read", [zk.get, zk.exists, zk.children, zk.count])
+def test_single_reads(world, read):
+    """They are answered in order, and the ACL still decides."""
+    xids = world.zoo.send(*map(read, (*PATHS, DENIED, "/d")))
+    world.settle()
+    assert [it.xid for it in world.zoo.replies()] == xids
+    assert [it.err for it in world.zoo.replies()] == [0] * 10 + [NoAuthError.code, 0]
+
+
+def test_a_count_continues_after_a_page_that_a_long_acl_has_ended(world):
+    """Such a page is shorter than its limit."""
+    assert int.from_bytes(world.zoo.ok(zk.count("/d")).body) == 22
+
+
+def test_a_crowd_loads_an_acl_once(world):
+    """A copy for each client would take gigabytes."""
+    peers = [zk.zoo(world.single) for _ in range(20)]
+    for peer in peers:
+        peer.send(zk.exists(PATHS[0]))
+    world.settle()
+    assert [it.replies()[-1].err for it in peers] == [0] * 20
+    assert world.loaded() == ENTRIES + 1
+
+
+def test_multi_read(world):
+    """It continues on a pinned tree."""
+    (xid,) = world.zoo.send(zk.multi_read(*map(zk.children, (*PATHS, DENIED))))
+    world.settle()
+    assert world.zoo.reply(xid).body.count(b"child") == 10
+
+
+def test_restored_watches(world):
+    """One request for ten such znodes caused an election."""
+    world.zoo.send(zk.set_watches(0, data=[*PATHS, DENIED]))
+    world.settle()
+    assert [it.path for it in world.zoo.events()] == PATHS
+
+
+def test_a_recursive_listing(world):
+    """It does not enter the denied znode, although a page ends there."""
+    (xid,) = world.native.send(rq.ListWatch("/d", True, False))
+    world.settle()
+    listed = [it[0] for it in world.native.reply(xid).body[2]]
+    assert listed == ["/d", *(path + below for path in PATHS for below in ("", "/child"))]
+
+
+def test_single_writes_are_applied_once_and_in_order(world):
+    """Each is abandoned at its check and repeated."""
+    writes = [it for path in PATHS for it in (put("/d", b""), put(path, b"x"))]
+    writes += [create(f"{path}/new") for path in PATHS]
+    writes += [rq.Delete(f"{path}/child", -1) for path in (*PATHS, DENIED)]
+    first = world.single.node.reader.revision + 1
+    xids = world.native.send(*writes)
+    world.settle()
+    replies = list(map(world.native.reply, xids))
+    assert [it.code for it in replies] == [0] * 40 + [NoAuthError.code]
+    assert [it.revision for it in replies] == list(range(first, first + 41))
+    stats = [world.zoo.ok(zk.exists(path)).stat() for path in PATHS]
+    assert {(it["version"], it["cversion"]) for it in stats} == {(1, 3)}
+
+
+@pytest.mark.parametrize(("last", "code"), [("/d", 0), (DENIED, TransactionError.code)])
+def test_a_multi_stays_atomic(world, last, code):
+    """It pauses between its operations."""
+    (xid,) = world.native.send(rq.Multi(tuple(put(path, b"x") for path in (*PATHS, last))))
+    world.settle()
+    assert world.native.reply(xid).code == code
+    assert {world.zoo.ok(zk.exists(it)).stat()["version"] for it in PATHS} == {0 if code else 1}
+
+
+def test_live_events(world):
+    """A data event needs the znode's ACL, and a children event the parent's."""
+    for path in PATHS:
+        world.zoo.ok(zk.add_watch(path, 0))
+    world.native.call(rq.Watch("/d", 2, False, None))
+    writes = [put(it, b"x") for it in PATHS] + [create(f"{it}/new") for it in PATHS]
+    world.native.send(rq.Multi(tuple(writes)))
+    world.settle()
+    assert [it.path for it in world.zoo.events()] == PATHS * 2
+    assert [it.path for it in changes(world.native)] == [it.path for it in writes]
+
+
+def test_replayed_events(world):
+    """The latest ACL also hides the changes that preceded it."""
+    world.native.send(rq.Watch("/d", 2, False, (world.single.store.machine.history_id, 1)))
+    world.settle()
+    assert {it.path for it in changes(world.native)} & {*PATHS, DENIED} == set(PATHS)

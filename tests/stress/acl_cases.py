@@ -1,0 +1,49 @@
+"""Loads on znodes whose ACLs all differ, so that the server's cache cannot hold them."""
+
+from __future__ import annotations
+
+from asyncio import gather
+
+from coord.model import limits
+from coord.model.acl import ALL
+from tests.node import zookeeper as zk
+from tests.stress.cases import _paths, _receive, case
+
+ZNODES = 10
+NETWORKS_MAX = limits.ACL_BYTES_MAX // 19
+
+
+async def protected(session, root, size):
+    """Create ``root`` and ZNODES children, each with a child and an ACL of SIZE IP addresses."""
+    paths = _paths(root, ZNODES)
+    await session.call(zk.create(root))
+    for number, path in enumerate(paths):
+        acl = [(ALL, "ip", f"10.{number}.{n >> 8}.{n & 255}") for n in range(size - 1)]
+        acl.append((ALL, "ip", "127.0.0.0/8"))
+        await session.call(zk.create(path, acl=acl), zk.create(f"{path}/child"))
+    return paths
+
+
+@case(100, NETWORKS_MAX)
+async def acl_reads(world, root, size):
+    """Ten znodes with different ACLs of SIZE IP addresses are read, listed and watched again."""
+    (session,), client = await world.sessions(1), await world.client()
+    paths = await protected(session, root, size)
+    async with world.measured():
+        for kind in (zk.get, zk.exists, zk.children, zk.count):
+            await session.call(*map(kind, paths))
+        await session.call(zk.multi_read(*map(zk.get, paths)), zk.set_watches(0, data=paths))
+        await session.wait_events(len(paths))
+        await client.list_and_watch(root, recursive=True, timeout_s=120)
+
+
+@case(100, NETWORKS_MAX)
+async def acl_writes(world, root, size):
+    """The same znodes are written singly and in a multi, under watches of both protocols."""
+    (session, watcher), client = await world.sessions(2), await world.client()
+    paths = await protected(session, root, size)
+    await watcher.call(*(zk.add_watch(path, 0) for path in paths))
+    sets = [zk.put(path, b"x") for path in paths]
+    async with client.watch(root, recursive=True) as stream, world.measured():
+        await session.call(*sets, zk.multi(*(zk.delete(f"{path}/child") for path in paths)))
+        await gather(watcher.wait_events(2 * len(paths)), _receive(stream, 2 * len(paths)))
