@@ -29,7 +29,6 @@ from coord.protocol.zookeeper.operations import foreign_prefix
 from coord.store.lookahead.lookahead import Lookahead
 
 if TYPE_CHECKING:
-    from coord.model.acl import Acl
     from coord.node.core.applier import Applier
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Dispatcher
@@ -118,7 +117,7 @@ class EarlyReplies:
             return not paths.isascii() and bool(foreign_prefix(paths))
         return any(
             not lookahead.is_readable(path, with_children=False)
-            or _acl(lookahead.reader, path) != _acl(tree, path)
+            or lookahead.reader.packed_acl(path) != tree.packed_acl(path)
             for path in inherits_from(write)
         )
 
@@ -355,11 +354,6 @@ class EarlyReplies:
         self._pause_until(conn, revision)
         self._due[conn] = None
         return True
-
-
-def _acl(reader: TreeReader, path: str) -> tuple[Acl, ...] | None:
-    found = reader.acl(path)
-    return None if found is None else found[0]
 
 
 def _put_back(conn: Connection, xid: int, request: Any) -> None:
