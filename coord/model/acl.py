@@ -68,6 +68,8 @@ LOADED_AT_ONCE: Final = 500
 """Indexing so many IP networks takes about 2 ms."""
 STEP_BYTES: Final = 8 * 1_024
 """Stored ACLs that are decoded and indexed in one step: about 2 ms at most."""
+UNPACED_BYTES_MAX: Final = 256
+"""Checking so short an ACL costs about as much as finding its znode."""
 
 
 def unpack(packed: bytes) -> tuple[Acl, ...]:

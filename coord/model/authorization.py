@@ -11,9 +11,9 @@ state, so neither may change for an existing log entry without a new feature lev
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from coord.model import requests as rq
 from coord.model.acl import (
@@ -25,11 +25,13 @@ from coord.model.acl import (
     READ,
     SCOPE,
     SUPER,
+    UNPACED_BYTES_MAX,
     Acl,
     Identity,
     permits,
     unpack,
 )
+from coord.model.copying import to_end
 from coord.model.errors import CoordError, NoAuthError
 from coord.model.events import ChangeKind, WatchEvent
 from coord.model.features import LEVEL_2
@@ -38,6 +40,7 @@ from coord.model.networks import is_loopback
 from coord.model.paths import QUOTA, ROOT, check_path, join, parent_of
 
 Who = tuple[Identity, ...]
+_Result = TypeVar("_Result")
 
 LOGIN_REQUIRED: Final = (
     "authentication required: log in with a password, a token or a client certificate"
@@ -60,6 +63,12 @@ class TreeView(Protocol):
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """The current ACL, or the final one of a deleted znode that history retains."""
+
+    def packed_acl(self, path: str) -> bytes | None:
+        """The ACL of an existing znode as it is stored; b"" if it is open."""
+
+    def load_last_acl(self, path: str) -> Iterator[None]:
+        """The pauses after which a check under ``last_acl`` is quick."""
 
     def look(self, path: str, after: str, limit: int) -> tuple[list[tuple[str, bytes]], bool]:
         """A page of (path, packed Stat) of a subtree, and whether more follow."""
@@ -271,7 +280,29 @@ def may_read(tree: TreeView, path: str, who: Who) -> bool:
     return may(tree, path, READ, who)
 
 
+def with_current_grants(
+    caller: Callable[[], Who], decide: Callable[[Who], Generator[None, None, _Result]]
+) -> Generator[None, None, _Result]:
+    """Decide in steps, and again if the caller's identities have changed meanwhile."""
+    while True:
+        who = caller()
+        result = yield from decide(who)
+        if caller() == who:
+            return result
+
+
+def _load_acl(tree: TreeView, path: str) -> Iterator[None]:
+    return tree.load_last_acl(path) if tree.packed_acl(path) else iter(())
+
+
 def visible_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
+    """``visible_paths_in_steps`` for a caller that cannot pause."""
+    return to_end(visible_paths_in_steps(lambda: tree, paths, who))
+
+
+def visible_paths_in_steps(
+    tree: Callable[[], TreeView], paths: Sequence[str], who: Who
+) -> Generator[None, None, list[str]]:
     """The paths that the caller could find by listing, starting from the root or from an ancestor
     whose READ permission is not public. At most DELETED_LOOKUPS_MAX deleted ancestors count."""
     if is_superuser(who):
@@ -282,9 +313,14 @@ def visible_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
         at = parent_of(path)
         chain: list[str] = []
         while at not in listable:
-            exists = tree.acl(at) is not None
-            deleted += not exists
-            acl = tree.last_acl(at) if exists or deleted <= DELETED_LOOKUPS_MAX else None
+            packed = tree().packed_acl(at)
+            deleted += packed is None
+            acl: tuple[Acl, ...] | None = None
+            if packed is not None and len(packed) <= UNPACED_BYTES_MAX:
+                acl = unpack(packed)
+            elif packed is not None or deleted <= DELETED_LOOKUPS_MAX:
+                yield from tree().load_last_acl(at)
+                acl = tree().last_acl(at)
             if acl is None or not allows(at, acl, READ, who):
                 listable[at] = False
             elif at == ROOT or not allows(at, acl, READ, ()) or _is_grant_root(at, who):
@@ -296,12 +332,18 @@ def visible_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
     return [path for path in paths if path == ROOT or listable[parent_of(path)]]
 
 
-def visible_requested_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
+def visible_requested_paths(
+    tree: Callable[[], TreeView], paths: Sequence[str], who: Who
+) -> Generator[None, None, list[str]]:
     """Of the paths in other clients' requests, those that the caller may both list and read."""
     if is_superuser(who):
         return list(paths)
-    readable = [path for path in paths if _is_valid(path) and may_read(tree, path, who)]
-    listable = set(visible_paths(tree, readable, who))
+    readable: list[str] = []
+    for requested in filter(_is_valid, paths):
+        yield from _load_acl(tree(), requested)
+        if may_read(tree(), requested, who):
+            readable.append(requested)
+    listable = yield from visible_paths_in_steps(tree, readable, who)
     return [path for path in readable if path in listable or _is_grant_root(path, who)]
 
 
@@ -335,10 +377,6 @@ class HistoryAccess:
         """READ under the latest ACL: deleting a protected znode does not publish its history."""
         acl = self._latest(path)
         return allows(path, OPEN if acl is None else acl, READ, who)
-
-    def may_read_former(self, path: str, acl: tuple[Acl, ...], who: Who) -> bool:
-        """A former state needs READ under ``acl``, which it had then, and under the latest ACL."""
-        return allows(path, acl, READ, who) and self.may_read(path, who)
 
     def may_receive(self, event: WatchEvent, who: Who) -> bool:
         """A live event needs READ on the changed znode; a CHILDREN event, on the parent."""
@@ -427,13 +465,21 @@ def check_quota_write(tree: Callable[[], TreeView], operation: object, who: Who)
     if root is None or is_superuser(who):
         return
     require_role(root, ADMIN, who)
-    nearest = _nearest_existing(tree(), root)
+    nearest, has_paused = _nearest_existing(tree(), root), False
+    for _ in _load_acl(tree(), nearest):
+        has_paused = True
+        yield
+    if has_paused:
+        nearest = _nearest_existing(tree(), root)
     is_allowed = may(tree(), nearest, ADMIN if nearest == root else ADMIN | CREATE, who)
     after, more = root, nearest == root and not isinstance(operation, rq.Delete)
     yield
     while is_allowed and more:
         page, more = tree().look(root, after, QUOTA_SLICE)
-        is_allowed = all(may(tree(), path, ADMIN, who) for path, _ in page)
+        is_allowed = all(may(tree(), entry[0], ADMIN, who) for entry in page[:-1])
+        if is_allowed and page:  # Only the last znode of a page can have a long ACL.
+            yield from _load_acl(tree(), page[-1][0])
+            is_allowed = may(tree(), page[-1][0], ADMIN, who)
         if more:
             after = page[-1][0]
             yield
@@ -444,7 +490,7 @@ def check_quota_write(tree: Callable[[], TreeView], operation: object, who: Who)
 def _nearest_existing(tree: TreeView, path: str) -> str:
     at = ROOT
     for name in path[1:].split("/"):
-        if tree.acl(join(at, name)) is None:
+        if tree.packed_acl(join(at, name)) is None:
             break
         at = join(at, name)
     return at

@@ -145,7 +145,7 @@ class NodeAccess:
 
     def history(
         self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
-    ) -> tuple[list[dict[str, Any]], int]:
+    ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
         """A znode's changes visible to ``who``, and the next ``before`` (0 at the end)."""
         return self._node.admin.history(path, before, limit, who)
 

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import authorization, commands
 from coord.model import requests as rq
-from coord.model.acl import READ, Identity
+from coord.model.acl import ADMIN, LOADED_AT_ONCE, READ, UNPACED_BYTES_MAX, Acl, Identity, unpack
+from coord.model.copying import to_end
 from coord.model.errors import (
     OK,
     UNFORESEEN,
@@ -43,7 +44,7 @@ from coord.node.core.replacement import Addresses, tolerance
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
-from coord.node.subtree_history import changed_since
+from coord.node.subtree_history import changed_since_in_steps
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
 from coord.store.query.history import JournalReader, page_start
@@ -67,7 +68,9 @@ HISTORY_LISTED_MAX: Final = 1_000
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
 """Of the large transactions that one page searches for the znode's changes."""
 HISTORY_BYTES_MAX: Final = 512 * KIB
-"""Of values; the change that goes beyond is the answer's last. A page is built in one step."""
+"""Of values; the change that goes beyond is the answer's last. A page is read in one step."""
+HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
+"""Of the stored ACLs that are read for one page, before the size of their ids is known."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
 (whether members that are not named stay), and optionally ``addresses``
@@ -81,6 +84,8 @@ FOR_OPERATORS: Final = frozenset(
 
 Done = Callable[[list[Any] | CoordError], None]
 """Takes the answer to a call."""
+Steps = Generator[None, None, list[Any]]
+"""Computes the answer to a call, with pauses."""
 
 
 class Admin:
@@ -120,9 +125,11 @@ class Admin:
             rq.TRANSFER: self._do_transfer,
             rq.LOG_TAIL: self._do_log_tail,
             rq.BACKUP_READ: self._do_backup_read,
+            rq.RESULT_OF: self._do_result_of,
+        }
+        self._stepped: dict[int, Callable[[Connection | None, dict[str, Any]], Steps]] = {
             rq.HISTORY: self._do_history,
             rq.WHY_SESSION: self._do_why_session,
-            rq.RESULT_OF: self._do_result_of,
             rq.SESSIONS: self._do_sessions,
         }
 
@@ -167,7 +174,7 @@ class Admin:
     def call_in_steps(
         self, conn: Connection, xid: int, request: rq.Admin
     ) -> Generator[None, None, None]:
-        """``call``, with pauses in the search for the start of a page of history."""
+        """``call``, with pauses for long ACLs and in the search for a page of history."""
         if request.op == rq.HISTORY and not conn.needs_login and _has_before(request.arguments):
             arguments = request.arguments
             try:
@@ -179,7 +186,17 @@ class Admin:
             request = request._replace(arguments={**arguments, "before": before})
             if len(path) > REMEMBERED_MAX:
                 yield  # Each change that was searched holds the path twice.
-        self.call(conn, xid, request)
+        if conn.needs_login or request.op not in self._stepped:
+            self.call(conn, xid, request)
+            return
+        try:
+            body = yield from authorization.with_current_grants(
+                lambda: conn.identities_here,
+                lambda _who: self._steps(conn, request.op, request.arguments),
+            )
+            self._reply(conn, xid, body)
+        except CoordError as error:
+            self._fail(conn, xid, error)
 
     def _answer(self, conn: Connection, xid: int, request: rq.Admin) -> None:
         try:
@@ -206,11 +223,15 @@ class Admin:
             self._reply(conn, xid, outcome)
 
     def _run(self, conn: Connection | None, op: int, arguments: dict[str, Any]) -> list[Any]:
-        handler = self._table.get(op)
-        if handler is None:
+        return to_end(self._steps(conn, op, arguments))
+
+    def _steps(self, conn: Connection | None, op: int, arguments: dict[str, Any]) -> Steps:
+        if op not in self._table and op not in self._stepped:
             raise BadArgumentsError(f"unknown admin operation {op}")
         try:
-            return handler(conn, arguments)
+            if op in self._stepped:
+                return (yield from self._stepped[op](conn, arguments))
+            return self._table[op](conn, arguments)
         except KeyError as error:
             raise BadArgumentsError(f"admin operation {op}: argument {error} is missing") from error
         except UNFORESEEN as error:
@@ -382,15 +403,17 @@ class Admin:
         ]
         return [int(log.first_index()), runs, applied]
 
-    def _do_history(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+    def _do_history(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps:
         path = _path(arguments)
         before = _integer(arguments, "before", 0) or None
         limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
         who = conn.identities_here if conn is not None else ()
         if arguments.get("since") is not None:
-            return [changed_since(self.reader, path, arguments, who)]
-        rows, following = self.history(path, before, limit, who)
-        return [[_shown(self.reader, row, who) for row in rows], self.reader.floor, following]
+            return [(yield from changed_since_in_steps(lambda: self.reader, path, arguments, who))]
+        rows, following = yield from self.history(path, before, limit, who, with_acls=True)
+        if any(len(row["acl"]) > LOADED_AT_ONCE for row in rows):
+            yield  # Encoding a long ACL needs a step of its own.
+        return [[_shown(row) for row in rows], self.reader.floor, following]
 
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
@@ -398,6 +421,7 @@ class Admin:
         """An equivalent ``before`` with which ``history`` is quick. Nothing is searched for a
         caller who may not read the znode. Raises BadArgumentsError, NoAuthError."""
         authorization.require_role(path, READ, who)
+        yield from self.reader.load_last_acl(path)
         if not authorization.HistoryAccess(self.reader).may_read(path, who):
             return before
         head = self.reader.last_revision(path)
@@ -408,12 +432,19 @@ class Admin:
         return self.reader.journal()
 
     def history(
-        self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
-    ) -> tuple[list[dict[str, Any]], int]:
+        self,
+        path: str,
+        before: int | None,
+        limit: int,
+        who: tuple[Identity, ...],
+        *,
+        with_acls: bool = False,
+    ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
         """(the rows that ``who`` may see of the newest ``limit`` before a revision, or of fewer if
         their values are large; the oldest revision looked at, 0: there are no more). Raises
         NoNodeError, NoAuthError."""
         authorization.require_role(path, READ, who)
+        yield from self.reader.load_last_acl(path)
         today = self.reader.acl(path)
         access = authorization.HistoryAccess(self.reader)
         if not access.may_read(path, who):
@@ -423,15 +454,30 @@ class Admin:
         found, following = _page(self.reader, path, before, limit)
         if not found and today is None:
             raise NoNodeError(f"{path} does not exist and has no retained history")
-        allowed = [row for row in found if access.may_read_former(path, row["acl"], who)]
+        # As in ``visible_acl``. Nothing after this depends on the tree, which pauses let change.
+        is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
+        allowed: list[dict[str, Any]] = []
+        size = revision = 0
+        for row in found:
+            if size > HISTORY_BYTES_MAX and row["revision"] != revision:
+                return allowed, revision
+            packed, revision = row.pop("acl"), row["revision"]
+            yield from self.reader.acl_loader.load(packed)
+            acl = unpack(packed)
+            size += len(row["data"] or b"") + _id_bytes(acl)
+            if authorization.allows(path, acl, READ, who):
+                allowed.append(row)
+                if with_acls:
+                    is_whole = is_admin and authorization.allows(path, acl, ADMIN, who)
+                    row["acl"] = acl if is_whole else (yield from _redacted(acl))
         return allowed, following
 
-    def _do_why_session(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+    def _do_why_session(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps:
         who = self._judged_by(conn)
         session = _integer(arguments, "session")
         row = self._store.machine.sessions.get(session)
         if row is not None:
-            return [{"state": "open", **self._open_session(session, who)}]
+            return [{"state": "open", **(yield from self._open_session(session, who))}]
         ended = self._store.machine.ended_session(session)
         if ended is None:
             raise NoNodeError(
@@ -439,18 +485,24 @@ class Admin:
             )
         public = {key: value for key, value in ended.items() if key not in _PRIVATE}
         paths = ended["ephemerals"]
-        return [{"state": "ended", **public, **self._owned(paths, len(paths), who)}]
+        return [{"state": "ended", **public, **(yield from self._owned(paths, len(paths), who))}]
 
     def _judged_by(self, conn: Connection | None) -> tuple[Identity, ...]:
         if conn is None:
             return ()
         return authorization.session_viewer(conn.identities_here, conn.address, self._super_digest)
 
-    def _owned(self, paths: list[str], count: int, who: tuple[Identity, ...]) -> dict[str, Any]:
-        shown = authorization.visible_paths(self.reader, paths[:EPHEMERALS_LISTED_MAX], who)
+    def _owned(
+        self, paths: list[str], count: int, who: tuple[Identity, ...]
+    ) -> Generator[None, None, dict[str, Any]]:
+        shown = yield from authorization.visible_paths_in_steps(
+            lambda: self.reader, paths[:EPHEMERALS_LISTED_MAX], who
+        )
         return {"ephemerals": shown, "ephemeral_count": count}
 
-    def _open_session(self, session: int, who: tuple[Identity, ...]) -> dict[str, Any]:
+    def _open_session(
+        self, session: int, who: tuple[Identity, ...]
+    ) -> Generator[None, None, dict[str, Any]]:
         row = self._store.machine.sessions.get(session)
         assert row is not None
         here = self.gateway.attached.get(session)
@@ -463,7 +515,7 @@ class Admin:
             "client": row.client,
             "last_seq": row.last_seq,
             "here": here is not None,
-            **self._owned(owned, row.ephemerals, who),
+            **(yield from self._owned(owned, row.ephemerals, who)),
         }
 
     def _do_result_of(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
@@ -486,18 +538,21 @@ class Admin:
             return ["not applied", 0, 0, []]
         return _outcome(self.reader, who, machine.result_of(session, seq))
 
-    def _do_sessions(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+    def _do_sessions(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps:
         who = self._judged_by(conn)
         after = _integer(arguments, "after", 0)
         ids = [session for session in sorted(self._store.machine.sessions.ids()) if session > after]
         page: list[dict[str, Any]] = []
         room = EPHEMERALS_LISTED_MAX
         for session in ids[:SESSIONS_LISTED_MAX]:
-            room -= self._store.machine.sessions.rows[session].ephemerals
+            row = self._store.machine.sessions.get(session)
+            if row is None:  # It ended during a pause.
+                continue
+            room -= row.ephemerals
             if page and room < 0:
-                break
-            page.append(self._open_session(session, who))
-        return [page, len(ids) > len(page)]
+                return [page, True]
+            page.append((yield from self._open_session(session, who)))
+        return [page, len(ids) > SESSIONS_LISTED_MAX]
 
 
 def _has_before(arguments: dict[str, Any]) -> bool:
@@ -508,23 +563,40 @@ def _page(
     reader: TreeReader, path: str, before: int | None, limit: int
 ) -> tuple[list[dict[str, Any]], int]:
     """(rows, the revision before which to go on; 0: there are no more). All changes that one
-    revision made to the path are on one page."""
+    revision made to the path are on one page. ACLs stay packed, and the ids of long ones are left
+    for the caller to count."""
     rows: list[dict[str, Any]] = []
-    size, journal = 0, reader.journal()
-    for row in reader.past(path, before, journal):
+    size, acl_bytes, journal = 0, 0, reader.journal()
+    for row in reader.packed_past(path, before, journal):
         is_costly = bool(rows) and journal.spilled_bytes > HISTORY_READ_BYTES_MAX
+        is_costly |= acl_bytes > HISTORY_ACL_BYTES_MAX
         is_full = len(rows) >= limit or size > HISTORY_BYTES_MAX or is_costly
         if is_full and row["revision"] != rows[-1]["revision"]:
             return rows, rows[-1]["revision"]
         rows.append(row)
-        size += len(row["data"] or b"") + sum(len(entry.id) for entry in row["acl"])
+        size += len(row["data"] or b"")
+        acl_bytes += len(row["acl"])
+        if len(row["acl"]) <= UNPACED_BYTES_MAX:
+            size += _id_bytes(unpack(row["acl"]))
     return rows, 0
 
 
-def _shown(reader: TreeReader, row: dict[str, Any], who: tuple[Identity, ...]) -> dict[str, Any]:
-    """A row without hashes of passwords: of who wrote it, or of an ACL that is not ``who``'s."""
-    shown = authorization.visible_acl(reader, row["path"], row["acl"], who)
-    return {**row, "who": row["who"] and user_names(row["who"]), "acl": shown}
+def _id_bytes(acl: tuple[Acl, ...]) -> int:
+    return sum(len(entry.id) for entry in acl)
+
+
+def _redacted(acl: tuple[Acl, ...]) -> Generator[None, None, tuple[Acl, ...]]:
+    entries: list[Acl] = []
+    for at in range(0, len(acl), LOADED_AT_ONCE):
+        if at:
+            yield
+        entries += authorization.redacted(acl[at : at + LOADED_AT_ONCE])
+    return tuple(entries)
+
+
+def _shown(row: dict[str, Any]) -> dict[str, Any]:
+    """A row without the password hashes of its writer."""
+    return {**row, "who": row["who"] and user_names(row["who"])}
 
 
 _PRIVATE: Final = frozenset({"secret_hash", "results"})

@@ -7,13 +7,17 @@ peer sends its full report, and the server that the client is connected to filte
 from __future__ import annotations
 
 from collections import Counter, deque
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.errors import ConnectionLostError, CoordError
+from coord.model.errors import ConnectionLostError, CoordError, LimitError
 from coord.model.histogram import Histogram
+from coord.node.admin import CALLS_MAX
 from coord.node.arguments import integer_in
+from coord.node.gateway import time_slices
+from coord.node.gateway.connection import Phase
 from coord.node.gateway.sampler import READS, WRITES, Sampler
 from coord.node.gateway.traffic import LATENCY_BOUNDS_MS
 from coord.node.status import StatusSource, describe
@@ -21,7 +25,7 @@ from coord.raft.types import NodeId
 from coord.store.log.log_writer import MeasuredLogWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator, Iterator
 
     from coord.node.admin import Admin, Done
     from coord.node.gateway.connection import Connection
@@ -59,6 +63,8 @@ class Inspector:
         """What only the process knows: settings, files and the client listener."""
         self.refused_connections: Callable[[], int] = int
         self._node = node
+        self._paused = 0
+        """Reports that wait for long ACLs."""
         writer = node.log_writer
         self._log_writes = (
             writer.durations if isinstance(writer, MeasuredLogWriter) else Histogram(())
@@ -77,7 +83,18 @@ class Inspector:
         node = self._node
 
         def answer(outcome: list[Any] | CoordError) -> None:
-            done(outcome if isinstance(outcome, CoordError) else [self._visible(conn, outcome[0])])
+            if isinstance(outcome, CoordError):
+                done(outcome)
+                return
+            steps = self._send(conn, outcome[0], done)
+            if next(steps, True):
+                return
+            if self._paused >= CALLS_MAX:
+                done(LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}"))
+                return
+            self._paused += 1
+            job = partial(self._step, conn, steps)
+            node.gateway.slices.add(job, partial(time_slices.describe, conn, request))
 
         server = NodeId(integer_in("server", request.arguments.get("server", node.id), 1, 2**32))
         interval_ms = _interval_ms(request.arguments)
@@ -89,14 +106,28 @@ class Inspector:
         else:
             raise ConnectionLostError(f"server {node.id} is not connected to server {server}")
 
-    def _visible(self, conn: Connection, report: dict[str, Any]) -> dict[str, Any]:
-        who = authorization.session_viewer(
-            conn.identities_here, conn.address, self._node.settings.super_digest
+    def _step(self, conn: Connection, steps: Iterator[None]) -> bool:
+        is_done = conn.phase is Phase.CLOSED or next(steps, True) is True
+        self._paused -= is_done
+        return is_done
+
+    def _send(self, conn: Connection, report: dict[str, Any], done: Done) -> Iterator[None]:
+        digest = self._node.settings.super_digest
+        visible = yield from authorization.with_current_grants(
+            lambda: authorization.session_viewer(conn.identities_here, conn.address, digest),
+            partial(self._visible, report),
         )
+        done([visible])
+
+    def _visible(
+        self, report: dict[str, Any], who: authorization.Who
+    ) -> Generator[None, None, dict[str, Any]]:
         if "paths" not in report:
             return report if authorization.is_superuser(who) else {**report, "security": None}
         paths = [row[0] for row in report["paths"]]
-        visible = authorization.visible_requested_paths(self._node.admin.reader, paths, who)
+        visible = yield from authorization.visible_requested_paths(
+            lambda: self._node.admin.reader, paths, who
+        )
         return {
             **report,
             "paths": [row for row in report["paths"] if row[0] in visible],

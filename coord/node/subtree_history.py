@@ -8,14 +8,25 @@ being decoded.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import authorization
-from coord.model.acl import ADMIN, CREATE, DELETE, READ, WRITE
+from coord.model.acl import (
+    ADMIN,
+    CREATE,
+    DELETE,
+    READ,
+    STEP_BYTES,
+    UNPACED_BYTES_MAX,
+    WRITE,
+    UnloadedAclError,
+    loading_bytes,
+    needs_steps,
+)
 from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
 from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
 from coord.model.paths import ROOT, parent_of
@@ -23,7 +34,7 @@ from coord.model.znode import CreateMode
 from coord.node.arguments import integer_in
 from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError
 from coord.store.tables import znode_record
-from coord.store.tables.znode_record import Node, acl_of, children_created
+from coord.store.tables.znode_record import Node, acl_of, children_created, packed_acl_of
 
 if TYPE_CHECKING:
     from coord.store.query.history import JournalReader
@@ -39,6 +50,10 @@ LISTED_MAX: Final = 100
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
 """The znode that goes beyond this is the page's last."""
+ACL_BYTES: Final = 8 * STEP_BYTES
+"""Of different ACLs that are decoded for one page."""
+_LOADS_MAX: Final = 4
+"""For the root's ACL, and a znode's former, latest and parent ACL."""
 ANCESTORS_MAX: Final = 100
 """Nested containers and TTL znodes reported above the root."""
 DELETE_PAUSE_MS_MAX: Final = 30_000
@@ -47,10 +62,34 @@ _SAMPLED: Final = 20
 """Changes of an entry that decide whether it is part of a recursive delete."""
 
 
+def changed_since_in_steps(
+    reader: Callable[[], TreeReader], root: str, arguments: dict[str, Any], who: authorization.Who
+) -> Generator[None, None, dict[str, Any]]:
+    """``changed_since``, after loading the long ACLs that the page starts with."""
+    loads = 0
+    while True:
+        try:
+            page = changed_since(reader(), root, arguments, who, can_load=loads < _LOADS_MAX)
+        except UnloadedAclError as stop:
+            packed = stop.args[0]
+        else:
+            if loads:
+                yield  # Encoding a long ACL needs a step of its own.
+            return page
+        loads += 1
+        yield from reader().acl_loader.load(packed)
+
+
 def changed_since(
-    reader: TreeReader, root: str, arguments: dict[str, Any], who: authorization.Who
+    reader: TreeReader,
+    root: str,
+    arguments: dict[str, Any],
+    who: authorization.Who,
+    *,
+    can_load: bool = False,
 ) -> dict[str, Any]:
-    """One page. Raises BadArgumentsError, CompactedError, NoAuthError."""
+    """One page. Raises BadArgumentsError, CompactedError, NoAuthError, and with ``can_load``
+    UnloadedAclError."""
     since, skip, until, time_ms = (
         _number(arguments, name) for name in ("since", "skip", "until", "time_ms")
     )
@@ -67,7 +106,7 @@ def changed_since(
     if since > until:
         raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
     history = BudgetedHistory(reader, DECODED_MAX)
-    page = _Page(reader, history, root, bool(arguments.get("recursive")), who)
+    page = _Page(reader, history, root, bool(arguments.get("recursive")), who, can_load)
     if first_delete := _number(arguments, "first_delete"):
         with suppress(BudgetSpentError):
             page.check_root()
@@ -187,6 +226,7 @@ class _Page:
         root: str,
         recursive: bool,
         who: authorization.Who,
+        can_load: bool,
     ) -> None:
         self.znodes: dict[str, dict[str, Any]] = {}
         self.parents: dict[str, dict[str, Any]] = {}
@@ -204,9 +244,25 @@ class _Page:
         self._access = authorization.HistoryAccess(history)
         self._examined = 0
         self._bytes = 0
+        self._can_load = can_load
+        self._acls: set[bytes] = set()
+        self._acl_bytes = 0
+
+    def _admit(self, packed: bytes | None) -> None:
+        """End the page before an ACL that takes too long, unless it would make no progress."""
+        if packed is None or len(packed) <= UNPACED_BYTES_MAX:
+            return
+        if self._can_load and not self._examined and needs_steps(packed):
+            raise UnloadedAclError(packed)
+        is_known = packed in self._acls
+        self._acls.add(packed)
+        self._acl_bytes += (len(packed) >> 7) + (0 if is_known else loading_bytes(packed))
+        if self._examined and (self._acl_bytes > ACL_BYTES or needs_steps(packed)):
+            raise BudgetSpentError
 
     def check_root(self) -> None:
         """Raises NoAuthError if the caller may not read the root's history."""
+        self._admit(self._history.last_packed_acl(self._root))
         if not self._access.may_read(self._root, self._who):
             raise NoAuthError(f"the ACL of {self._root} does not allow reading its history")
 
@@ -285,6 +341,10 @@ class _Page:
 
     def _is_readable(self, change: ChangeRow) -> bool:
         path, old = change.path, change.old
+        if not self._access.knows(path):
+            self._admit(self._history.last_packed_acl(path))
+        self._admit(old and packed_acl_of(old))
+        self._admit(self._reader.packed_acl(parent_of(path)))
         # The last ACL of a znode that was deleted later is in another entry, which may be large.
         is_costly = change.new is not None and self._reader.stat(path) is None
         self._examined += _COSTLY if is_costly else 1

@@ -6,11 +6,12 @@ A 0.1.0 client fails if its lock path vanishes, so the paths that it uses are ke
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from coord.model import commands
 from coord.model import requests as rq
-from coord.model.acl import CREATE, SUPER, Acl, Identity
+from coord.model.acl import CREATE, STEP_BYTES, SUPER, UNPACED_BYTES_MAX, Acl, Identity, unpack
 from coord.model.authorization import allows
 from coord.model.errors import BadArgumentsError
 from coord.model.inheritance import recipe_path_acl
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 IDLE_MS: Final = 30_000
 """The least time between scans."""
 SCAN_BATCH: Final = 500
+BATCH_ACL_BYTES: Final = 4 * STEP_BYTES
+"""A batch ends with the path at which its long ACLs reach this size."""
 _RESTORED_DEPTH_MAX: Final = 16
 """The parents of a nested lock are restored too. This bounds the commands for one request."""
 _CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
@@ -34,6 +37,7 @@ class LockPathSweeper:
 
     def __init__(self) -> None:
         self._cursor: bytes | None = None
+        self._unexamined: deque[str] = deque()
         self._next_scan_ms = 0
         self._scan_revision = 0
         self._previous_revision = 0
@@ -41,27 +45,39 @@ class LockPathSweeper:
     @property
     def is_scanning(self) -> bool:
         """Whether the current scan has more batches."""
-        return self._cursor is not None
+        return self._cursor is not None or bool(self._unexamined)
 
     def deletions(self, reader: TreeReader, log_ms: int) -> list[bytes]:
         """The commands to propose for the next batch."""
-        if self._cursor is None:
+        if not self.is_scanning:
             if log_ms < self._next_scan_ms:
                 return []
             self._next_scan_ms = log_ms + IDLE_MS
             self._previous_revision, self._scan_revision = self._scan_revision, reader.revision
-        paths, self._cursor = reader.childless_with_ttl(LOCK_PATH_TTL_MS, self._cursor, SCAN_BATCH)
-        return [command for path in paths if (command := self._deletion(reader, path))]
+        if not self._unexamined:
+            paths, self._cursor = reader.childless_with_ttl(
+                LOCK_PATH_TTL_MS, self._cursor, SCAN_BATCH
+            )
+            self._unexamined.extend(paths)
+        found, room = [], BATCH_ACL_BYTES
+        while self._unexamined and room > 0:
+            path = self._unexamined.popleft()
+            own, parent = reader.packed_acl(path), reader.packed_acl(parent_of(path))
+            if own is None or parent is None:
+                continue
+            room -= sum(len(it) for it in (own, parent) if len(it) > UNPACED_BYTES_MAX)
+            if command := self._deletion(reader, path, own, parent):
+                found.append(command)
+        return found
 
-    def _deletion(self, reader: TreeReader, path: str) -> bytes | None:
-        own, parent = reader.acl(path), reader.acl(parent_of(path))
-        if own is None or parent is None:
-            return None
-        acl, stat = own[0], Stat.unpack(own[1])
+    def _deletion(self, reader: TreeReader, path: str, own: bytes, parent: bytes) -> bytes | None:
+        stat = Stat.unpack(reader.stat(path) or b"")
+        # The pzxid also rules out a path that was used or replaced since it was listed.
         if stat.version or stat.aversion or stat.pzxid > self._previous_revision:
             return None
+        acl = unpack(own)
         # With another ACL, deleting the path would change who can take the lock.
-        if set(acl) != set(recipe_path_acl(parent_of(path), parent[0])):
+        if set(acl) != set(recipe_path_acl(parent_of(path), unpack(parent))):
             return None
         found = reader.get(path)
         if found is None or not is_lock_mark(found[0]):
@@ -111,11 +127,11 @@ def _deletable(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] |
 
 def _deleted(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] | None:
     """The data and ACL of a lock path that the leader deleted, while history retains them."""
-    last = None if reader.stat(path) else next(reader.past(path), None)
+    last = None if reader.stat(path) else next(reader.packed_past(path), None)
     if last is None or last["session"]:
         return None
     old = reader.node_before(path, last["revision"])
-    return (old[0], old[2]) if old and _is_unchanged_lock(old[0], old[1]) else None
+    return (old[0], unpack(old[2])) if old and _is_unchanged_lock(old[0], old[1]) else None
 
 
 def _is_unchanged_lock(data: bytes, packed_stat: bytes) -> bool:

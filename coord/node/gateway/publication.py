@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from coord.model.acl import READ, unpack
+from coord.model.acl import READ, UNPACED_BYTES_MAX, unpack
 from coord.model.authorization import HistoryAccess, allows
 from coord.model.errors import CompactedError
 from coord.model.events import ChangeKind
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
 from coord.protocol.native.server import push_in_pieces
-from coord.store.query.acl_loader import UNPACED_BYTES_MAX
 from coord.watch.matching import in_order
 from coord.watch.notify import Encodings, pushes
 

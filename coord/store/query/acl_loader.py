@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import Final
 
-from coord.model.acl import STEP_BYTES, load_in_steps, loading_bytes, needs_steps
-
-UNPACED_BYTES_MAX: Final = 256
-"""Checking so short an ACL costs about as much as finding its znode."""
+from coord.model.acl import STEP_BYTES, UNPACED_BYTES_MAX, load_in_steps, loading_bytes, needs_steps
 
 
 class AclLoader:

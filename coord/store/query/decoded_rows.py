@@ -80,11 +80,23 @@ class BudgetedHistory:
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """As ``TreeReader.last_acl``."""
-        if found := self._reader.acl(path):
-            return found[0]
-        row = self._journal.row_at(self._reader.last_revision(path))
-        packed = None if row is None else self._decoded(row).last_acls.get(path)
+        packed = self.last_packed_acl(path)
         return None if packed is None else acls.unpack(packed)
+
+    def packed_acl(self, path: str) -> bytes | None:
+        """As ``TreeReader.packed_acl``."""
+        return self._reader.packed_acl(path)
+
+    def last_packed_acl(self, path: str) -> bytes | None:
+        """As ``TreeReader.last_packed_acl``."""
+        if (packed := self.packed_acl(path)) is not None:
+            return packed
+        row = self._journal.row_at(self._reader.last_revision(path))
+        return None if row is None else self._decoded(row).last_acls.get(path)
+
+    def load_last_acl(self, path: str) -> Iterator[None]:
+        """As ``TreeReader.load_last_acl``."""
+        return self._reader.acl_loader.load(self.last_packed_acl(path) or b"")
 
     def _decoded(self, row: Row) -> DecodedRow:
         if not row.spilled:

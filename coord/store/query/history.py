@@ -7,7 +7,6 @@ from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from coord.model import requests
-from coord.model.acl import Acl
 from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError, CompactedError
 from coord.model.events import Change, ChangeKind
@@ -32,8 +31,8 @@ from coord.store.tables.znode_record import (
     STAT_AT,
     STAT_END,
     Node,
-    acl_of,
     offsets_of,
+    packed_acl_of,
 )
 
 _ACL: Final = int(ChangeKind.ACL)
@@ -238,9 +237,9 @@ def _touched(revision: int, change: ChangeRow) -> Touched:
 
 def node_before(
     journal: JournalReader, path: str, revision: int
-) -> tuple[bytes, bytes, tuple[Acl, ...]] | None:
-    """(data, packed Stat, ACL) of a node as the entry ``revision``, which changed it, found it;
-    None: there was none. Raises CompactedError."""
+) -> tuple[bytes, bytes, bytes] | None:
+    """(data, packed Stat, packed ACL) of a node as the entry ``revision``, which changed it, found
+    it; None: there was none. Raises CompactedError."""
     row = journal.row_at(revision)
     if row is None:
         raise CompactedError(f"history no longer goes back to revision {revision}")
@@ -248,7 +247,7 @@ def node_before(
     stat, data = _stat_of(old), journal.data_of(old)
     if old is None or stat is None or data is None:
         return None
-    return data, stat, acl_of(old)
+    return data, stat, packed_acl_of(old)
 
 
 def history_of(
@@ -368,5 +367,5 @@ def _describe(journal: JournalReader, row: Row, change: ChangeRow) -> dict[str, 
         "who": row.who,
         "stat": _stat_of(change.new),
         "data": journal.data_of(change.new),
-        "acl": acl_of(change.new or change.old or b""),
+        "acl": packed_acl_of(change.new or change.old or b""),
     }

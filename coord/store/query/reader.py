@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 from zlib import crc32
 
 from coord.model import acl as acls
-from coord.model.acl import Acl
+from coord.model.acl import UNPACED_BYTES_MAX, Acl
 from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
@@ -19,7 +19,7 @@ from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
 from coord.store.apply.retention import floor_of
 from coord.store.engine.kv import Environment, ReadTxn, Table
-from coord.store.query.acl_loader import UNPACED_BYTES_MAX, AclLoader
+from coord.store.query.acl_loader import AclLoader
 from coord.store.query.history import (
     JournalReader,
     LastAcls,
@@ -202,7 +202,7 @@ class TreeReader:
 
     def load_last_acl(self, path: str) -> Iterator[None]:
         """The same for ``last_acl``."""
-        return self.acl_loader.load(self._last_packed_acl(path) or b"")
+        return self.acl_loader.load(self.last_packed_acl(path) or b"")
 
     def children(
         self, path: str, after: str = "", limit: int = 0, bytes_max: int = 0
@@ -295,14 +295,19 @@ class TreeReader:
 
     # -- the past ---------------------------------------------------------------------------------
 
-    def past(
-        self, path: str, before_revision: int | None = None, journal: JournalReader | None = None
-    ) -> Iterator[dict[str, Any]]:
+    def past(self, path: str, before_revision: int | None = None) -> Iterator[dict[str, Any]]:
         """Changes of a path, newest first; those before a revision if one is given.
 
         Keys: revision, kind, path, wall_ms, session, address, who, stat, data, acl (the node's
         after the change; of a deleted node what it had).
         """
+        for row in self.packed_past(path, before_revision):
+            yield {**row, "acl": acls.unpack(row["acl"])}
+
+    def packed_past(
+        self, path: str, before_revision: int | None = None, journal: JournalReader | None = None
+    ) -> Iterator[dict[str, Any]]:
+        """``past``, with each ACL as it is stored."""
         key = self._keys.key(path.encode())
         head = head_of(self._txn, self._tables, key, self._find(path))
         return history_of(journal or self.journal(), path, head, before_revision)
@@ -313,10 +318,11 @@ class TreeReader:
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """Today's; of a node that is gone, what it had at last; None if nothing of it is kept."""
-        packed = self._last_packed_acl(path)
+        packed = self.last_packed_acl(path)
         return None if packed is None else acls.unpack(packed)
 
-    def _last_packed_acl(self, path: str) -> bytes | None:
+    def last_packed_acl(self, path: str) -> bytes | None:
+        """``last_acl`` as it is stored."""
         packed = self.packed_acl(path)
         if packed is not None:
             return packed
@@ -390,9 +396,9 @@ class TreeReader:
         commits."""
         return touched_page(self.journal(), revision)
 
-    def node_before(self, path: str, revision: int) -> tuple[bytes, bytes, tuple[Acl, ...]] | None:
-        """(data, packed Stat, ACL) of a node before the entry ``revision`` changed it; None: it did
-        not exist. Raises CompactedError."""
+    def node_before(self, path: str, revision: int) -> tuple[bytes, bytes, bytes] | None:
+        """(data, packed Stat, packed ACL) of a node before the entry ``revision`` changed it;
+        None: it did not exist. Raises CompactedError."""
         return node_before(self.journal(), path, revision)
 
     def journal(self) -> JournalReader:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
 from coord.model import requests as rq
+from coord.model.authorization import with_current_grants
 from coord.model.errors import NoNodeError
 from coord.model.limits import MIB
 from coord.model.types import ReadLevel
@@ -73,8 +75,9 @@ async def _rows(
         before = await pace.run(call.node.history_start(path, before, caller.conn.identities_here))
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
-        who = caller.conn.identities_here
-        found, before = call.node.history(path, before or None, wanted, who)
+        page = partial(call.node.history, path, before or None, wanted)
+        steps = with_current_grants(lambda: caller.conn.identities_here, page)
+        found, before = await call.check(steps)
         if not with_values:
             found = [{**row, "data": None} for row in found]
         rows += found

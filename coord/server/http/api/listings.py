@@ -60,11 +60,13 @@ async def children(call: Call) -> web.StreamResponse:
             return await _children_then(call, caller.conn, path, revision, (after, limit))
         await caller.ask(rq.Exists(path, False, int(level)))
         await call.take_turn(NAME_WORK * limit)
+        await call.load_acl(path)
         reads = call.node.reads
         reflects = reads.reader.revision
         names, stat, more = _listed(call, caller.conn, path, after, limit)
 
-        def look(name: str) -> bytes | None:
+        async def look(name: str) -> bytes | None:
+            await call.load_acl(join(path, name))
             return _readable_stat(call, caller.conn, join(path, name))
 
         entries = await _entries(names, look if wants_stats else None, call.take_turn)
@@ -101,23 +103,22 @@ async def _children_then(
 ) -> web.StreamResponse:
     async with call.services.long_work:
         past = await call.services.pasts.at(revision)
-        _, stat = past.read(path, conn.identities_here)
+        _, stat = await past.read(path, conn)
         names, more = await past.children(path, *page)
-        who = conn.identities_here
 
         async def pause() -> None:
             await call.take_turn()
             await past.caught_up()
 
         entries = await _entries(
-            names, lambda name: past.readable_stat(join(path, name), who), pause
+            names, lambda name: past.readable_stat(join(path, name), conn), pause
         )
     return _page(path, revision, stat, entries, more=more)
 
 
 async def _entries(
     names: list[str],
-    look: Callable[[str], bytes | None] | None,
+    look: Callable[[str], Awaitable[bytes | None]] | None,
     pause: Callable[[], Awaitable[None]],
 ) -> list[dict[str, Any]]:
     if look is None:
@@ -128,7 +129,7 @@ async def _entries(
         if perf_counter() - began_s >= STEP_S:
             await pause()
             began_s = perf_counter()
-        entries.append({"name": name, "stat": stat_or_none(look(name))})
+        entries.append({"name": name, "stat": stat_or_none(await look(name))})
     return entries
 
 
@@ -161,7 +162,11 @@ async def search(call: Call) -> web.StreamResponse:
     async with call.services.long_work, call.caller() as caller:
 
         async def pick(path: str, _: bytes) -> dict[str, Any] | None:
-            if word not in path.casefold() or not _is_listed(call, caller.conn, path):
+            if word not in path.casefold():
+                return None
+            await call.load_acl(parent_of(path))
+            await call.load_acl(path)
+            if not _is_listed(call, caller.conn, path):
                 return None
             return {"path": path, "stat": stat_or_none(_readable_stat(call, caller.conn, path))}
 

@@ -59,7 +59,7 @@ async def get(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         if revision:
             past = await call.services.pasts.at(revision)
-            data, stat = past.read(path, caller.conn.identities_here)
+            data, stat = await past.read(path, caller.conn)
         else:
             reply = await caller.ask(rq.Get(path, False, int(level)))
             (data, stat), revision = reply.body, reply.revision

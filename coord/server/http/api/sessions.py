@@ -116,11 +116,11 @@ async def explained(call: Call) -> web.StreamResponse:
     await call.take_turn()
     row = call.node.sessions.get(session)
     if row is not None:
-        return answer({"state": "open", **_open_in_full(call, row)})
+        return answer({"state": "open", **await _open_in_full(call, row)})
     found = call.node.ended_session(session)
     if found is None:
         raise NoNodeError(f"session {session:#x} not found (ended sessions are kept 10 minutes)")
-    return answer({"state": "ended", **_ended_in_full(call, found)})
+    return answer({"state": "ended", **await _ended_in_full(call, found)})
 
 
 def _session_of(call: Call) -> int:
@@ -134,24 +134,24 @@ def _session_of(call: Call) -> int:
     return session
 
 
-def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
+async def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
     conn = call.node.gateway.attached.get(row.id)
     return {
         **_open_fields(call, row),
         "attaches": [_attach(*each) for each in row.facts.details.attaches],
         "leaders": _leaders_since(call, row.facts.details.opened_wall_ms),
-        **_owned(call, call.node.reader.owners(row.id), row.ephemerals),
-        "watches": None if conn is None else _watched(call, conn),
+        **await _owned(call, call.node.reader.owners(row.id), row.ephemerals),
+        "watches": None if conn is None else await _watched(call, conn),
     }
 
 
-def _owned(call: Call, paths: list[str], count: int) -> dict[str, Any]:
-    shown = rights.listed(call, paths[:EPHEMERALS_LISTED_MAX])
+async def _owned(call: Call, paths: list[str], count: int) -> dict[str, Any]:
+    shown = await rights.listed(call, paths[:EPHEMERALS_LISTED_MAX])
     return {"ephemerals": shown, "ephemeral_count": count}
 
 
-def _watched(call: Call, conn: Connection) -> list[str]:
-    return rights.listed(call, call.node.registry.paths_of(conn)[:LISTED_MAX])
+async def _watched(call: Call, conn: Connection) -> list[str]:
+    return await rights.listed(call, call.node.registry.paths_of(conn)[:LISTED_MAX])
 
 
 def _leaders_since(call: Call, opened_ms: int, ended_ms: int | None = None) -> list[dict[str, Any]]:
@@ -168,7 +168,7 @@ def _attach(revision: int, wall_ms: int, address: str) -> dict[str, Any]:
     return {"revision": revision, "wall_ms": wall_ms, "address": address}
 
 
-def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
+async def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
     reason = found["reason"]
     return {
         "session": found["session"],
@@ -189,7 +189,7 @@ def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
         },
         "attaches": [_attach(*each) for each in found["attaches"]],
         "leaders": _leaders_since(call, found["opened_wall_ms"], found["ended_wall_ms"]),
-        **_owned(call, found["ephemerals"], len(found["ephemerals"])),
+        **await _owned(call, found["ephemerals"], len(found["ephemerals"])),
     }
 
 

@@ -7,17 +7,18 @@ from collections import Counter
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from coord.model.acl import Identity
-from coord.model.authorization import HistoryAccess
+from coord.model.acl import READ, Identity, UnloadedAclError, needs_steps, unpack
+from coord.model.authorization import allows
 from coord.model.errors import BadArgumentsError, CoordError, LimitError, NoAuthError, NoNodeError
 from coord.model.paths import name_of, parent_of
 from coord.model.znode import Stat
-from coord.server.http.common.waiting import Pace
+from coord.server.http.common.waiting import Pace, run_checks
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from coord.node.access import NodeAccess
+    from coord.node.gateway.connection import Connection
     from coord.store.query.history import Touched
 
 KEPT_MAX: Final = 4
@@ -135,26 +136,40 @@ class Past:
             pzxid=min(stat.pzxid, self.revision),
         ).pack()
 
-    def readable_stat(self, path: str, who: tuple[Identity, ...]) -> bytes | None:
+    async def readable_stat(self, path: str, conn: Connection) -> bytes | None:
         """The packed Stat, or None where ``read`` would refuse. Raises CompactedError."""
         try:
-            return self.read(path, who)[1]
+            return (await self.read(path, conn))[1]
         except (NoAuthError, NoNodeError):
             return None
 
-    def read(self, path: str, who: tuple[Identity, ...]) -> tuple[bytes, bytes]:
-        """(data, packed Stat), if its ACL then and today let ``who`` read it. Raises NoNodeError,
-        NoAuthError, CompactedError."""
+    async def read(self, path: str, conn: Connection) -> tuple[bytes, bytes]:
+        """(data, packed Stat), if its ACL then and today let the caller read it. Pauses only to
+        load those two. Raises NoNodeError, NoAuthError, CompactedError, LimitError."""
+        for _ in range(2):
+            try:
+                return self._read(path, conn.identities_here, can_load=True)
+            except UnloadedAclError as stop:
+                steps = self._node.reader.acl_loader.load(stop.args[0])
+            await run_checks(self._node.gateway.slices, steps)
+            await self.caught_up()
+        return self._read(path, conn.identities_here, can_load=False)
+
+    def _read(self, path: str, who: tuple[Identity, ...], *, can_load: bool) -> tuple[bytes, bytes]:
+        def may_read(packed: bytes) -> bool:
+            if can_load and needs_steps(packed):
+                raise UnloadedAclError(packed)
+            return allows(path, unpack(packed), READ, who)
+
         reader = self._node.reader
-        access = HistoryAccess(reader)
-        if not access.may_read(path, who):
+        if not may_read(reader.last_packed_acl(path) or b""):
             raise NoAuthError(f"the ACL of {path} does not allow reading")
         then = self._then.get(path)
         if then is None:
             found = reader.get(path)
         else:
             before = reader.node_before(path, then.changed)
-            if before is not None and not access.may_read_former(path, before[2], who):
+            if before is not None and not may_read(before[2]):
                 raise NoAuthError(f"the ACL of {path} did not allow reading at that revision")
             found = before and before[:2]
         stat = self.stat(path)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Generator
 from time import perf_counter
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from aiohttp import web
 
@@ -26,6 +26,8 @@ CHUNK_BYTES: Final = 256 * KIB
 SHORT_WORK: Final = TURN_WORK // 4
 STEPS_WORK: Final = TURN_WORK // 2
 PAUSE_S_MIN: Final = 0.005
+PAUSE_S_MAX: Final = 0.3
+"""A slice that seems to need a longer rest has waited for turns in between."""
 REST: Final = 6.0
 """Long work rests this many times as long as it worked: it takes a seventh of the loop's time."""
 
@@ -105,6 +107,17 @@ async def run_steps(slices: TimeSlices, steps: Steps[_Result]) -> _Result:
             work, has_waited = 0, True
 
 
+async def run_checks(slices: TimeSlices, steps: Iterator[None]) -> Any:
+    """Take a turn at each pause, and return a generator's result. No pause follows the last step,
+    so what it has loaded or decided is still valid."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value
+        await take_turn(slices, TURN_WORK)
+
+
 async def reported(
     slices: TimeSlices, request: web.Request, report: Callable[[], _Result]
 ) -> _Result:
@@ -132,7 +145,8 @@ class Pace:
 
     async def pause(self) -> None:
         """After a slice: let everybody else go first."""
-        await asyncio.sleep(max(PAUSE_S_MIN, REST * (perf_counter() - self._began_s)))
+        rest_s = REST * (perf_counter() - self._began_s)
+        await asyncio.sleep(min(PAUSE_S_MAX, max(PAUSE_S_MIN, rest_s)))
         await take_turn(self._slices, TURN_WORK)
         self._began_s = perf_counter()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -15,7 +15,7 @@ from coord.model.limits import KIB, MIB
 from coord.node.time_slices import TURN_WORK
 from coord.server.http.common.json_steps import TooComplexError, loads_in_steps
 from coord.server.http.common.params import Asked, Parameters, path_of
-from coord.server.http.common.waiting import Steps, run_steps, take_turn
+from coord.server.http.common.waiting import Steps, run_checks, run_steps, take_turn
 from coord.server.http.context.answers import JSON
 
 if TYPE_CHECKING:
@@ -106,6 +106,16 @@ class Call:
     async def run(self, steps: Steps[_Result]) -> _Result:
         """Take all steps, in turns with the server's other work."""
         return await run_steps(self.node.gateway.slices, steps)
+
+    async def check(self, steps: Generator[None, None, _Result]) -> _Result:
+        """Take the steps of an access check, which pauses only for long ACLs."""
+        result: _Result = await run_checks(self.node.gateway.slices, steps)
+        return result
+
+    async def load_acl(self, path: str) -> None:
+        """Make the next check of a znode's ACL quick. Anything may change meanwhile."""
+        for _ in self.node.reader.load_acl(path):
+            await self.take_turn()
 
     async def _read(self) -> bytes:
         chunks, size = [], 0

@@ -17,10 +17,16 @@ def require_operator(call: Call) -> None:
     authorization.require_operator(_who(call), _address(call), call.node.settings.super_digest)
 
 
-def listed(call: Call, paths: list[str]) -> list[str]:
+async def listed(call: Call, paths: list[str]) -> list[str]:
     """Those whose names the caller may know; the operator may know all."""
-    who = authorization.session_viewer(_who(call), _address(call), call.node.settings.super_digest)
-    return authorization.visible_paths(call.node.reader, paths, who)
+    node = call.node
+    steps = authorization.with_current_grants(
+        lambda: authorization.session_viewer(
+            _who(call), _address(call), node.settings.super_digest
+        ),
+        lambda who: authorization.visible_paths_in_steps(lambda: node.reader, paths, who),
+    )
+    return await call.check(steps)
 
 
 def _who(call: Call) -> authorization.Who:

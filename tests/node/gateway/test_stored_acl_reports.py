@@ -1,0 +1,114 @@
+"""Quota checks, history, reports and the lock path scan do little work per step on long ACLs."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import acl as acls
+from coord.model import requests as rq
+from coord.model.acl import OPEN, READ, Acl
+from coord.model.authorization import redacted, with_current_grants
+from coord.model.copying import to_end
+from coord.model.errors import NoAuthError
+from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS
+from coord.model.znode import CreateMode
+from coord.node import admin
+from coord.node.core.lock_paths import IDLE_MS, LockPathSweeper
+from tests.node.gateway.test_stored_acls import DENIED, ENTRIES, PATHS, World
+from tests.node.single import create, get
+
+pytestmark = pytest.mark.uncompiled
+
+
+@pytest.fixture
+def world(monkeypatch):
+    """See ``ask``."""
+    return World(monkeypatch)
+
+
+def ask(world, request):
+    """The reply to a request that finds no ACL cached, and must load them in steps."""
+    acls._large.clear()
+    world._before = world.loaded()
+    (xid,) = world.native.send(request)
+    world.settle()
+    return world.native.reply(xid)
+
+
+@pytest.mark.parametrize(("root", "code"), [("/d", NoAuthError.code), (PATHS[0], 0)])
+def test_a_quota_check(world, root, code):
+    """The denied znode is the last of its subtree."""
+    world.native.call(rq.Multi((create("/zookeeper/quota/d"), create("/zookeeper/quota/d/0"))))
+    assert ask(world, create(f"/zookeeper/quota{root}/zookeeper_limits", b"count=99")).code == code
+
+
+def test_a_session_report(world):
+    """A name needs READ on its parent."""
+    owned = [f"{path}/owned" for path in PATHS]
+    for path in owned:
+        world.native.call(rq.Create(path, b"", OPEN, int(CreateMode.EPHEMERAL), 0))
+    world.native.call(rq.SetAcl(PATHS[0], world.single.node.reader.acl(DENIED)[0], -1))
+    reply = ask(world, rq.Admin(rq.WHY_SESSION, {"session": world.native.conn.session}))
+    assert reply.body[0]["ephemerals"] == owned[1:]
+
+
+def test_an_activity_report(world):
+    """It hides the requests for the denied znode."""
+    world.native.call(rq.Admin(rq.ACTIVITY, {}))
+    for path in (*PATHS, DENIED):
+        world.native.call(get(path))
+    reply = ask(world, rq.Admin(rq.ACTIVITY, {"interval_ms": 5_000}))
+    assert sorted(row[0] for row in reply.body[0]["paths"]) == PATHS
+
+
+def test_a_page_of_history(world, monkeypatch):
+    """Ids still count toward its size, and hashes still need ADMIN under the latest ACL."""
+    former = [world.single.node.reader.acl(path)[0] for path in PATHS]
+    former.append((*former[0][:ENTRIES], Acl(READ, "world", "anyone")))
+    revisions = [world.native.call(rq.SetAcl("/d", acl, -1)).revision for acl in former]
+    monkeypatch.setattr(admin, "HISTORY_BYTES_MAX", 9 * sum(len(it.id) for it in former[0]))
+    rows, _, following = ask(world, rq.Admin(rq.HISTORY, {"path": "/d"})).body
+    shown = [tuple(Acl(*it) for it in row["acl"]) for row in rows]
+    assert shown == [redacted(acl) for acl in former[:0:-1]]
+    assert following == revisions[1]
+
+
+def test_the_history_of_a_subtree(world):
+    """Every page makes progress."""
+    until = world.single.node.reader.last_revision(PATHS[-1])
+    listed, cursor = set(), [world.single.node.reader.last_revision("/d"), 0]
+    while cursor:
+        position = {"since": cursor[0], "skip": cursor[1], "until": until}
+        (page,) = ask(
+            world, rq.Admin(rq.HISTORY, {"path": "/d", "recursive": True, **position})
+        ).body
+        assert page["znodes"]
+        listed |= {it["path"] for it in page["znodes"]}
+        cursor = page["next"]
+    assert listed == {path + below for path in PATHS for below in ("", "/child")}
+
+
+def test_the_lock_path_scan_takes_one_long_acl_per_batch(world):
+    """The rest of the batch is not skipped."""
+    reader, mode = world.single.node.reader, int(CreateMode.PERSISTENT_TTL)
+    for path in PATHS:
+        acl = reader.acl(path)[0]
+        world.native.call(rq.Create(f"{path}/lock", MARKS["lock"], acl, mode, LOCK_PATH_TTL_MS))
+    sweeper = LockPathSweeper()
+    for now_ms, deleted in ((0, 0), (IDLE_MS, 1)):
+        assert [len(sweeper.deletions(reader, now_ms)) for _ in PATHS] == [deleted] * len(PATHS)
+        assert not sweeper.is_scanning
+
+
+def test_a_decision_is_repeated_if_grants_change_during_a_pause():
+    """A revoked grant must not decide a later reply."""
+    identities = [("digest", "ann:x")]
+
+    def decide(who):
+        yield
+        return who
+
+    steps = with_current_grants(lambda: tuple(identities), decide)
+    next(steps)
+    identities.clear()
+    assert to_end(steps) == ()
