@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from coord.server.http.context.calls import Call
-    from coord.store.query.reader import TreeReader
 
 DELETED_MAX: Final = 10_000
 """Nodes that one request deletes."""
@@ -75,14 +74,16 @@ async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
     await call.take_turn()
     after, more, pace = "", True, Pace(call.node)
     while more:
-        reader: TreeReader = call.node.reader
-        page, more = reader.look(path, after, LISTED_AT_ONCE)
+        page, more = call.node.reader.look(path, after, LISTED_AT_ONCE)
         # Apply would refuse too, but its error names a znode that the caller may not list.
-        parents = {parent_of(below) for below, _ in page if below != path}
-        if not all(authorization.may(reader, parent, DELETE, who) for parent in parents):
-            error = TransactionError(f"an ACL at or below {path} does not allow deleting children")
-            error.results = (NoAuthError.code,)
-            raise error
+        for parent in dict.fromkeys(parent_of(below) for below, _ in page if below != path):
+            await call.load_acl(parent)
+            if not authorization.may(call.node.reader, parent, DELETE, who):
+                error = TransactionError(
+                    f"an ACL at or below {path} does not allow deleting children"
+                )
+                error.results = (NoAuthError.code,)
+                raise error
         found += [below for below, _ in page]
         if not found:
             raise NoNodeError(f"znode {path} does not exist")

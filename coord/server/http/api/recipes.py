@@ -11,10 +11,10 @@ from aiohttp import web
 
 from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import Acl
+from coord.model.acl import UNPACED_BYTES_MAX, Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.instances import WEIGHT_MAX, decode_instance
-from coord.model.limits import MIB
+from coord.model.limits import KIB, MIB
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import (
@@ -27,6 +27,7 @@ from coord.model.recipes import (
 )
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
+from coord.node.time_slices import TURN_WORK
 from coord.server.http.api.walk import FOUND_MAX, Walk
 from coord.server.http.backend.lock_queue import CallerChannel, Grant, Line
 from coord.server.http.backend.parents import PARENTS_MAX
@@ -62,6 +63,8 @@ STEP_BYTES: Final = 4 * MIB
 ENTRY_BYTES: Final = 400
 DECODED_BYTES: Final = 100 * ENTRY_BYTES
 """Of members in one turn."""
+USUAL_ACLS: Final = 8
+"""So many different ACLs of up to a KiB cause no pause, which keeps a recipe at one revision."""
 WAIT_MS_MAX: Final = 60_000
 _MARK_BYTES: Final = frozenset(map(len, MARKS.values()))
 _WORDS: Final = {"lock": "locks", "election": "elections", "group": "services"}
@@ -77,7 +80,10 @@ async def _listed(call: Call, kind: str) -> web.StreamResponse:
         look = _Look(call, caller.conn.identities_here)
 
         async def pick(path: str, stat: bytes) -> dict[str, Any] | None:
-            if not look.is_home(path, stat, kind):
+            if Stat.unpack(stat).data_length not in _MARK_BYTES:
+                return None
+            await call.load_acl(path)
+            if not look.is_marked(path, kind):
                 return None
             told = await call.run(look.told(path, kind))
             if look.size >= STEP_BYTES:
@@ -105,11 +111,12 @@ class _Look:
     def __init__(self, call: Call, who: tuple[tuple[str, str], ...]) -> None:
         self._node = call.node
         self._who = who
+        self._usual: set[bytes] = set()
         self.revision = 0
         """That at which the last recipe's holder or first members were read."""
         self.size = 0
         """About the bytes that the znodes read so far take in a response."""
-        self._services: list[tuple[dict[str, Any], Iterator[_Child]]] = []
+        self._services: list[tuple[dict[str, Any], Iterator[_Child | int]]] = []
         """Those told so far, each with the members that it lacks."""
 
     async def add_members(self, call: Call) -> None:
@@ -117,7 +124,11 @@ class _Look:
         room = 0
         for service, children in self._services:
             path, drained = service["path"], set(service["drained"])
-            for name, data, stat in children:
+            for child in children:
+                if isinstance(child, int):
+                    await call.take_turn(child)
+                    continue
+                name, data, stat = child
                 if room <= 0:
                     await call.take_turn()
                     room = DECODED_BYTES
@@ -130,9 +141,14 @@ class _Look:
         found = self._read(path)
         return found is not None and found[0] == MARKS[kind]
 
-    def is_home(self, path: str, stat: bytes, kind: str) -> bool:
-        """Whether a recipe of this kind lives there."""
-        return Stat.unpack(stat).data_length in _MARK_BYTES and self.is_marked(path, kind)
+    def _load(self, path: str) -> Steps[None]:
+        """The pauses that must precede ``_read``."""
+        packed = self._node.reader.packed_acl(path) or b""
+        if UNPACED_BYTES_MAX < len(packed) <= KIB and len(self._usual) < USUAL_ACLS:
+            self._usual.add(packed)
+        if len(packed) > UNPACED_BYTES_MAX and packed not in self._usual:
+            for _ in self._node.reader.acl_loader.load(packed):
+                yield TURN_WORK
 
     def _read(self, path: str) -> tuple[bytes, Stat] | None:
         reader = self._node.reader
@@ -144,12 +160,13 @@ class _Look:
 
     def told(self, path: str, kind: str) -> Steps[dict[str, Any] | None]:
         """One recipe; None if it is gone or no longer readable. Only one with more than
-        NAMES_AT_ONCE children is read in steps, and so at several revisions."""
+        NAMES_AT_ONCE children or long ACLs is read in steps, and so at several revisions."""
         names: list[str] = []
         stat, more = b"", True
         while more and len(names) < NAMES_MAX:
             if names:
                 yield NAME_WORK * NAMES_AT_ONCE
+                yield from self._load(path)
             after, limit = names[-1] if names else "", min(NAMES_AT_ONCE, NAMES_MAX - len(names))
             listed = self._node.reader.children(path, after, limit)
             if listed is None or (names and not self.is_marked(path, kind)):
@@ -158,10 +175,14 @@ class _Look:
             names += page
         self.revision = self._node.reader.revision
         if kind == "group":
-            return self._group(path, names, Stat.unpack(stat).num_children)
+            return (yield from self._group(path, names, Stat.unpack(stat).num_children))
         line = queue_of(names)
+        yield from self._load(join(path, HOLDER))
         holder = self._holder(path)
-        told = [_entry(*it) for it in self._children(path, line[: WAITERS_TOLD_MAX + 1])]
+        told = []
+        for name in line[: WAITERS_TOLD_MAX + 1]:
+            if child := (yield from self._child(path, name)):
+                told.append(_entry(*child))  # noqa: PERF401 - a comprehension cannot pause
         waiters = [it for it in told if holder is None or it["session"] != holder["session"]]
         return {
             "path": path,
@@ -170,22 +191,21 @@ class _Look:
             "waiting": len(line) - (len(told) - len(waiters)),
         }
 
-    def _group(self, path: str, names: list[str], children: int) -> dict[str, Any]:
-        drained = {
-            name: name.removeprefix(DRAIN_PREFIX)
-            for name in names
-            if name.startswith(DRAIN_PREFIX)
-            and (found := self._read(join(path, name)))
-            and is_drain_marker(name, found[1])
-        }
+    def _group(self, path: str, names: list[str], children: int) -> Steps[dict[str, Any]]:
+        drained = {}
+        for name in names:
+            child = (yield from self._child(path, name)) if name.startswith(DRAIN_PREFIX) else None
+            if child and is_drain_marker(name, child[2]):
+                drained[name] = name.removeprefix(DRAIN_PREFIX)
         unread = iter([name for name in names if name not in drained][:FOUND_MAX])
         read, end = [], self.size + STEP_BYTES
-        for child in self._children(path, unread):
-            read.append(child)
+        for name in unread:
+            if child := (yield from self._child(path, name)):
+                read.append(child)
             if self.size >= end:
                 break
         # All but very large services are thus read at one revision.
-        later = self._children(path, (name for name in unread if self.is_marked(path, "group")))
+        later = self._later(path, unread)
         service = {
             "path": path,
             "members": [],
@@ -195,8 +215,19 @@ class _Look:
         self._services.append((service, chain(read, later)))
         return service
 
-    def _children(self, path: str, names: Iterable[str]) -> Iterator[_Child]:
-        return ((name, *found) for name in names if (found := self._read(join(path, name))))
+    def _child(self, path: str, name: str) -> Steps[_Child | None]:
+        below = join(path, name)
+        yield from self._load(below)
+        found = self._read(below)
+        return found and (name, *found)
+
+    def _later(self, path: str, names: Iterable[str]) -> Iterator[_Child | int]:
+        """The members of a service while it stays readable, and the work of each pause."""
+        for name in names:
+            yield from self._load(path)
+            yield from self._load(join(path, name))
+            if self.is_marked(path, "group") and (found := self._read(join(path, name))):
+                yield name, *found
 
     def _holder(self, path: str) -> dict[str, Any] | None:
         found = self._read(join(path, HOLDER))
@@ -241,6 +272,7 @@ async def _one(call: Call, kind: str) -> web.StreamResponse:
     async with call.caller() as caller:
         await caller.ask(rq.Get(path, False, int(ReadLevel.LINEARIZABLE)))
         await call.take_turn()
+        await call.load_acl(path)
         look = _Look(call, caller.conn.identities_here)
         told = await call.run(look.told(path, kind)) if look.is_marked(path, kind) else None
         if told is None:
