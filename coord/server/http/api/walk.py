@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError
-from coord.model.paths import check_path
+from coord.model.paths import check_path, join
 from coord.model.types import ReadLevel
+from coord.server.http.backend.read_checks import ReadChecks
 from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
@@ -29,6 +30,22 @@ Pick = Callable[[str, bytes], Awaitable[dict[str, Any] | None]]
 
 def _is_within(path: str, root: str) -> bool:
     return path == root or path.startswith(root.rstrip("/") + "/")
+
+
+async def _prepare(
+    call: Call, checks: ReadChecks, root: str, after: str, who: authorization.Who
+) -> None:
+    """A page begins by checking every znode from the root down to the cursor."""
+    at = root
+    for name in [*filter(None, after[len(root) :].split("/")), ""]:
+        packed = call.node.reader.packed_acl(at)
+        if packed is None:
+            return
+        if packed:
+            await call.check(checks.prepare(at, who))
+            if not checks.may_read(at, who):
+                return
+        at = join(at, name)
 
 
 class Walk:
@@ -57,17 +74,18 @@ class Walk:
         """What ``pick`` tells, in the order of paths. Raises CoordError."""
         found: list[dict[str, Any]] = []
         await caller.ask(rq.Exists(self.under, False, int(ReadLevel.STALE)))
-        pace = Pace(call.node)
+        pace, checks = Pace(call.node), ReadChecks(call.node)
         # Above its grants, a user searches the granted subtrees one after the other.
         roots = authorization.grants_below(self.under, caller.conn.identities_here) or [self.under]
         begun = next((at for at, root in enumerate(roots) if _is_within(self._after, root)), 0)
         del roots[:begun]
         while self.more and self.looked < LOOKED_MAX and len(found) < self._limit:
-            # Skipping unreadable directories keeps their names out of the cursor too.
-            reader = call.node.reader
-            enter = partial(authorization.may_read, reader, who=caller.conn.identities_here)
             after = self._after if _is_within(self._after, roots[0]) else ""
-            page, self.more = reader.look(roots[0], after, LOOKED_AT_ONCE, enter)
+            if after:
+                await _prepare(call, checks, roots[0], after, caller.conn.identities_here)
+            # Skipping unreadable directories keeps their names out of the cursor too.
+            enter = partial(checks.may_read, who=caller.conn.identities_here)
+            page, self.more = call.node.reader.look(roots[0], after, LOOKED_AT_ONCE, enter)
             if not self.more:
                 del roots[0]
                 self.more = bool(roots)

@@ -13,11 +13,14 @@ import logging
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.model.acl import Identity
-from coord.model.authorization import HistoryAccess, may_read
+from coord.model.acl import UNPACED_BYTES_MAX, Identity
+from coord.model.copying import to_end
 from coord.model.errors import CompactedError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.znode import Stat
+from coord.node.time_slices import TURN_WORK
+from coord.server.http.backend.read_checks import ReadChecks
+from coord.server.http.common.waiting import take_turn
 from coord.server.http.monitoring.health import readiness
 
 if TYPE_CHECKING:
@@ -114,6 +117,7 @@ class Feed:
     def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._listeners: dict[Listener, None] = {}
+        self._joining = 0
         self._task: asyncio.Task[None] | None = None
         self._told = Token(0, 0)
         self._pulse = b""
@@ -122,7 +126,24 @@ class Feed:
     # --- pages ----------------------------------------------------------------------------------
 
     def join(self, listener: Listener, since: Token | None) -> None:
+        """``join_in_steps`` at once."""
+        to_end(self.join_in_steps(listener, since))
+
+    def join_in_steps(self, listener: Listener, since: Token | None) -> Steps:
         """Tell a page what it missed after ``since``, and from now on everything."""
+        checks, began = ReadChecks(self._node), self._now()
+        touched = self._missed(since)
+        self._joining += 1
+        try:
+            for path in listener.directories if touched else ():
+                yield from _prepare(self._node, checks, touched, path, listener.identities)
+        finally:
+            self._joining -= 1
+        if self._now() != began:
+            if not listener.is_current():
+                listener.end()
+                return
+            touched = self._missed(since)
         if not self._listeners:
             self._told = self._now()
             self._pulse = b""
@@ -131,7 +152,7 @@ class Feed:
         listener.put(_message("open", now, {"revision": now.revision}))
         listener.put(_message("pulse", None, pulse_of(self._node)))
         if since is not None and since != now:
-            self._catch_up(listener, since, now)
+            self._catch_up(listener, since, touched, checks)
         if self._task is None:
             self._start()
 
@@ -149,19 +170,25 @@ class Feed:
         self._listeners.clear()
 
     def __len__(self) -> int:
-        return len(self._listeners)
+        return len(self._listeners) + self._joining
 
     def _now(self) -> Token:
         return Token(self._node.event_history, self._node.reader.revision)
 
-    def _catch_up(self, listener: Listener, since: Token, now: Token) -> None:
-        touched = None
-        if since.history == now.history and since.revision <= now.revision:
-            touched = gather(self._node.reader, since.revision)
-        if touched is None or _acl_replaced(self._node.reader, listener, since.revision):
+    def _missed(self, since: Token | None) -> Touched | None:
+        now = self._now()
+        if since is None or since.history != now.history or since.revision > now.revision:
+            return None
+        return gather(self._node.reader, since.revision)
+
+    def _catch_up(
+        self, listener: Listener, since: Token, touched: Touched | None, checks: ReadChecks
+    ) -> None:
+        now = self._now()
+        if touched is None or _acl_replaced(self._node.reader, checks, listener, since.revision):
             listener.put(_reset(now))
         else:
-            message = _News(self._node.reader, touched, now).message(listener)
+            message = _News(self._node.reader, checks, touched, now).message(listener)
             if message:
                 listener.put(message)
 
@@ -187,8 +214,9 @@ class Feed:
         while self._listeners:
             await asyncio.sleep(self.tick_s)
             reader = self._node.reader
-            for _ in self.steps():
-                await asyncio.sleep(STEP_S)
+            for work in self.steps():
+                slices = self._node.gateway.slices
+                await (take_turn(slices, work) if work else asyncio.sleep(STEP_S))
                 if self._node.reader is not reader:
                     # A snapshot was installed: the tree that this tick looks at is closed.
                     self._start_over()
@@ -210,9 +238,10 @@ class Feed:
         for _ in self.steps():
             pass
 
-    def steps(self) -> Steps:
+    def steps(self) -> Iterator[int | None]:
         """Tell every page what has happened since the last tick. A page that comes meanwhile has
-        heard of it as it came."""
+        heard of it as it came. Loading an ACL yields its work: it has too many steps to sleep
+        after each."""
         told, now = self._told, self._now()
         listeners = tuple(self._listeners)
         news = None
@@ -221,11 +250,13 @@ class Feed:
             if now.history == told.history:
                 touched = yield from gather_steps(self._node.reader, told.revision, now.revision)
             self._told = now
-            news = _News(self._node.reader, touched, now)
+            news = _News(self._node.reader, ReadChecks(self._node), touched, now)
         pulse = self._next_pulse()
         for at, listener in enumerate(listeners):
             if at and not at % PAGES_A_STEP:
-                yield
+                yield None
+            for _ in news.prepare(self._node, listener) if news else ():
+                yield TURN_WORK
             if not listener.is_current():
                 listener.end()  # The page reconnects and is authorized again.
             elif listener in self._listeners:
@@ -247,17 +278,32 @@ class Feed:
             listener.put(_reset(self._now()))
 
 
-def _acl_replaced(reader: TreeReader, listener: Listener, since: int) -> bool:
+def _prepare(
+    node: NodeAccess,
+    checks: ReadChecks,
+    touched: Touched | None,
+    path: str,
+    who: tuple[Identity, ...],
+) -> Steps:
+    """Decide on the long ACLs of a directory and of its changed children."""
+    yield from checks.prepare(path, who)
+    names = (touched or {}).get(path, ())
+    if 0 < len(names) <= ENTRIES_MAX and checks.may_read(path, who):
+        for name in names:
+            if len(node.reader.packed_acl(join(path, name)) or b"") > UNPACED_BYTES_MAX:
+                yield from checks.prepare(join(path, name), who)
+
+
+def _acl_replaced(reader: TreeReader, checks: ReadChecks, listener: Listener, since: int) -> bool:
     """Whether a directory that the listener may read has had another ACL after ``since``: the
     names that it held then may have been protected."""
-    access, who = HistoryAccess(reader), listener.identities
     stats = {path: [reader.stat(path)] for path in listener.directories}
     for change in reader.touched_after(since, LOOK_MAX):
         if change.path in stats:
             stats[change.path].append(change.old)
     return any(
         len({(it.czxid, it.aversion) for it in map(_stat, seen) if it}) > 1
-        and access.may_read(path, who)
+        and checks.may_read(path, listener.identities)
         for path, seen in stats.items()
     )
 
@@ -323,14 +369,26 @@ class _News:
     """One tick's news, encoded once for all pages that may hear the same. ``touched`` None: of
     everything."""
 
-    def __init__(self, reader: TreeReader, touched: Touched | None, now: Token) -> None:
+    def __init__(
+        self, reader: TreeReader, checks: ReadChecks, touched: Touched | None, now: Token
+    ) -> None:
         self._reader = reader
+        self._checks = checks
+        self._prepared: set[tuple[str, tuple[Identity, ...]]] = set()
         self._touched = touched
         self._now = now
         self._encoded: dict[_View, str] = {}
         self._messages: dict[tuple[_View, ...], bytes] = {}
         self._views: dict[tuple[str, tuple[Identity, ...]], _View | None] = {}
         self._revision = reader.revision
+
+    def prepare(self, node: NodeAccess, listener: Listener) -> Steps:
+        """The pauses after which ``message`` is quick."""
+        who = listener.identities
+        for path in listener.directories:
+            if self._has(path) and (path, who) not in self._prepared:
+                self._prepared.add((path, who))
+                yield from _prepare(node, self._checks, self._touched, path, who)
 
     def message(self, listener: Listener) -> bytes:
         """What this page is told of the directories that it follows; b"": nothing."""
@@ -361,10 +419,10 @@ class _News:
     def _view(self, path: str, who: tuple[Identity, ...]) -> _View | None:
         """None: the caller may not list the directory."""
         if (path, who) not in self._views:
-            reader, names, view = self._reader, self._names(path), None
-            if HistoryAccess(reader).may_read(path, who):
+            checks, names, view = self._checks, self._names(path), None
+            if checks.may_read(path, who):
                 with_stat = () if len(names) > ENTRIES_MAX else names
-                protected = (it for it in with_stat if not may_read(reader, join(path, it), who))
+                protected = (it for it in with_stat if not checks.may_read_now(join(path, it), who))
                 view = _View(path, tuple(protected))
             self._views[path, who] = view
         return self._views[path, who]

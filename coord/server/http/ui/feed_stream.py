@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
@@ -11,7 +11,7 @@ from aiohttp import web
 from coord.model.errors import BadArgumentsError, CoordError
 from coord.model.paths import check_path
 from coord.server.http.common.errors import problem, refusal
-from coord.server.http.common.waiting import send
+from coord.server.http.common.waiting import run_checks, send
 from coord.server.http.ui.feed import Feed, Listener, Token
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def add_routes(app: web.Application, services: Services) -> None:
         except CoordError as error:
             return refusal(error)
         since = Token.parse(request.query.get("since", request.headers.get("Last-Event-ID", "")))
-        return await _serve(request, feed, listener, since)
+        return await _serve(request, services, feed, listener, since)
 
     async def close(_: web.Application) -> None:
         feed.close()
@@ -61,11 +61,12 @@ async def _listener(request: web.Request, services: Services) -> Listener:
 
 
 async def _serve(
-    request: web.Request, feed: Feed, listener: Listener, since: Token | None
+    request: web.Request, services: Services, feed: Feed, listener: Listener, since: Token | None
 ) -> web.StreamResponse:
     answer = web.StreamResponse(headers={"Content-Type": "text/event-stream; charset=utf-8"})
     await answer.prepare(request)
-    feed.join(listener, since)
+    with closing(feed.join_in_steps(listener, since)) as steps:
+        await run_checks(services.node.gateway.slices, steps)
     try:
         # The browser may go at any write.
         with suppress(TimeoutError, ConnectionError):
