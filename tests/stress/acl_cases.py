@@ -5,9 +5,12 @@ from __future__ import annotations
 from asyncio import gather
 
 from coord.model import limits
+from coord.model import requests as rq
 from coord.model.acl import ALL
+from coord.model.recipes import MARKS
 from tests.node import zookeeper as zk
 from tests.stress.cases import _paths, _receive, case
+from tests.stress.http_cases import _ask, _http, _until
 
 ZNODES = 10
 NETWORKS_MAX = limits.ACL_BYTES_MAX // 19
@@ -47,3 +50,38 @@ async def acl_writes(world, root, size):
     async with client.watch(root, recursive=True) as stream, world.measured():
         await session.call(*sets, zk.multi(*(zk.delete(f"{path}/child") for path in paths)))
         await gather(watcher.wait_events(2 * len(paths)), _receive(stream, 2 * len(paths)))
+
+
+@case(100, NETWORKS_MAX)
+async def acl_http(world, root, size):
+    """The same znodes are listed, searched, followed in the web UI and deleted over HTTP."""
+    (session,) = await world.sessions(1)
+    paths = await protected(session, root, size)
+    await session.call(zk.put(root, MARKS["group"]))
+    async with _http(world) as http, world.measured():
+        await _ask(http, f"/v1/children{root}")
+        await _ask(http, f"/v1/children{root}?revision={session.zxid}")
+        await _ask(http, f"/v1/search?q=child&under={root}")
+        await _ask(http, f"/v1/services{root}")
+        async with http.get(f"/page/feed?dir={root}") as feed:
+            await session.call(zk.multi(*(zk.delete(f"{path}/child") for path in paths)))
+            await _until(feed, b"event: changes")
+        await _ask(http, f"/v1/nodes{root}?recursive=true", "DELETE")
+
+
+@case(100, NETWORKS_MAX)
+async def acl_history(world, root, size):
+    """The same znodes get a quota, and their history is read singly and as a subtree."""
+    (session,), client = await world.sessions(1), await world.client()
+    await session.call(zk.create(f"/zookeeper/quota{root}"))
+    cursor = [session.zxid, 0]
+    paths = await protected(session, root, size)
+    async with _http(world) as http, world.measured():
+        await session.call(zk.create(f"/zookeeper/quota{root}/zookeeper_limits", b"count=99"))
+        for path in paths:
+            await client.history(path)
+        for path in paths:
+            await _ask(http, f"/v1/history{path}")
+        while cursor:
+            asked = {"path": root, "recursive": True, "since": cursor[0], "skip": cursor[1]}
+            cursor = (await client.admin._call(rq.HISTORY, asked))[0]["next"]
