@@ -2,8 +2,8 @@
 
 A collection cannot be divided, and takes time for every object that it visits. The young
 generations are therefore kept small. The oldest is collected regularly while that is cheap. Client
-connections leave no cycles, so a large one is collected only if a leak is likely: the heap has
-grown, and young collections find many cycles.
+and HTTP connections leave no cycles, so a large one is collected only if a leak is likely: the heap
+has grown, and young collections find many cycles.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ THRESHOLDS: Final = (2_000, 1, 2**31 - 1)
 """A young collection visits about 6,000 objects at most. A full one never starts by itself."""
 YOUNG_CHECK_S: Final = 0.04
 CHECK_S: Final = 60.0
-CHEAP_OBJECTS_MAX: Final = 100_000
-"""Objects in the oldest generation that a collection visits in about 20 ms."""
-CHEAP_BLOCKS_MAX: Final = 1_000_000
+CHEAP_OBJECTS_MAX: Final = 20_000
+"""Objects in the oldest generation that a collection visits in about 15 ms. They are seldom in
+the processor's cache."""
+CHEAP_BLOCKS_MAX: Final = 500_000
 """Above this many allocated blocks, even counting those objects may take too long."""
 LEAK_BLOCKS_MIN: Final = 4_000_000
 """Allocated blocks, about 250 MB, below which a costly collection is not worth it."""

@@ -79,6 +79,20 @@ def _lazy_acl_reply(payload: bytes, acl_reads: set[int]) -> Reply | None:
     return Reply(xid, code, revision, (islice(entries, count), unpacker.unpack()))
 
 
+class _ClosedLink:
+    """Replaces a closed caller in its connection. They would otherwise form a reference cycle."""
+
+    is_http = True
+
+    def write(self, data: bytes) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+    pause_reading = resume_reading = close
+
+
 class Caller:
     """One connection. Its session is opened by the first request that needs one.
 
@@ -144,6 +158,7 @@ class Caller:
 
     def close(self) -> None:
         """The gateway ends the connection."""
+        self.conn.link = _ClosedLink()
         self._ended = self._ended or ConnectionLostError("the server closed the connection")
         answers, self._answers = self._answers, {}
         for answer in answers.values():

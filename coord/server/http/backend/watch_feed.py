@@ -65,6 +65,8 @@ class Feed:
         """Nobody reads any more. The connection must not stay paused: its session has to end."""
         on_congested, self.on_congested = self.on_congested, lambda _is_congested: None
         on_congested(False)
+        if self._ended is not None:
+            self._ended.__traceback__ = None  # Its frames refer back to this object.
 
     async def next(self) -> list[Push]:
         """What has happened since the last call; [] after a while without anything.

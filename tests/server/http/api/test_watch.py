@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
@@ -228,6 +230,22 @@ async def test_a_watch_whose_client_has_gone_makes_room(api, monkeypatch):
 
     async with watching(api, "idle") as stream:
         assert (await stream.next()).event == "open"
+
+
+@pytest.mark.parametrize("is_ended_by_server", [False, True])
+async def test_an_ended_watch_is_freed_without_the_cycle_collector(api, is_ended_by_server):
+    """A server with thousands of connections seldom runs a full collection."""
+    gc.disable()
+    try:
+        async with watching(api, "") as stream:
+            await stream.next()
+            feed = weakref.ref(*api.door.services.feeds)
+            if is_ended_by_server:
+                feed().end(OverloadedError("too slow"))
+        await api.post("/v1/nodes/wake", {})
+        await until(lambda: feed() is None)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.uncompiled
