@@ -85,15 +85,25 @@ def encode_in_steps(
         operations = request.operations
         pieces += (_array_head(len(head) + 1), _pack(head)[1:], _array_head(len(operations)))
         for at in range(0, len(operations), ENCODED_AT_ONCE):
-            pieces += _operation_pieces(operations[at : at + ENCODED_AT_ONCE])
+            some = operations[at : at + ENCODED_AT_ONCE]
+            if sum([len(getattr(it, "acl", ())) for it in some]) <= 2 * ACL_ENTRIES_AT_ONCE:
+                pieces += _operation_pieces(some)
+            else:
+                for operation in some:
+                    yield from _add_in_steps(
+                        pieces, (KIND_OF[type(operation)], *_fields(operation))
+                    )
+                    yield
             yield
     else:
-        fields = (*head, *_fields(request))
-        pieces.append(_array_head(len(fields)))
-        for field in fields:
-            packed = yield from _field_in_steps(field)
-            pieces += packed
+        yield from _add_in_steps(pieces, (*head, *_fields(request)))
     return (yield from joined_in_steps(pieces))
+
+
+def _add_in_steps(pieces: list[bytes], fields: tuple[Any, ...]) -> Generator[None, None, None]:
+    pieces.append(_array_head(len(fields)))
+    for field in fields:
+        pieces.extend((yield from _field_in_steps(field)))
 
 
 def _field_in_steps(field: Any) -> Generator[None, None, list[bytes]]:

@@ -7,11 +7,25 @@ and the tree hold ordinary ACLs only.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, PERSONAL, READ, WRITE, Acl, Identity
+from coord.model.acl import (
+    ADMIN,
+    ALL,
+    CREATE,
+    DELETE,
+    LOADED_AT_ONCE,
+    OPEN,
+    PERSONAL,
+    READ,
+    WRITE,
+    Acl,
+    Identity,
+)
 from coord.model.authorization import TreeView, acl_allows, role_allows
+from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.limits import ACL_ID_BYTES_MAX
 from coord.model.paths import check_path, parent_of
@@ -27,17 +41,20 @@ RECIPE_PATH: Final = Acl(READ | CREATE | DELETE, SCHEME, CREATORS)
 
 def with_inherited_acl(
     request: Any,
-    tree: TreeView,
+    tree: Callable[[], TreeView],
     identities: tuple[Identity, ...],
-) -> Any:
+) -> Generator[None, None, Any]:
     """Resolve ``inherit`` in a single create, or in the last two operations of a transaction.
 
     That is two lookups per request at most. Any other use is left for ACL validation to refuse.
     """
     if type(request) is not rq.Multi:
-        return _resolved(request, tree, identities, in_multi=False)
+        return (yield from _resolved(request, tree(), identities, in_multi=False))
     last = request.operations[-2:]
-    resolved = tuple([_resolved(each, tree, identities, in_multi=True) for each in last])
+    resolved: tuple[Any, ...] = ()
+    for each in last:
+        operation = yield from _resolved(each, tree(), identities, in_multi=True)
+        resolved += (operation,)
     return request if resolved == last else rq.Multi((*request.operations[:-2], *resolved))
 
 
@@ -56,7 +73,7 @@ def _rule_of(request: Any) -> Acl | None:
 
 def _resolved(
     request: Any, tree: TreeView, identities: tuple[Identity, ...], *, in_multi: bool
-) -> Any:
+) -> Generator[None, None, Any]:
     rule = _rule_of(request)
     # ADMIN on the copy would reveal the parent's password hashes.
     if rule is None or rule.id not in (CREATORS, CALLER) or rule.perms & ADMIN:
@@ -77,31 +94,35 @@ def _resolved(
             return rq.Refuse(NoAuthError.code, f"the ACL of {path} does not allow this")
         # Apply refuses this, unless the parent changes first. Then only the caller gets access.
         return request._replace(acl=_for_users(ALL, identities) or (Acl(0, "world", "anyone"),))
-    return request._replace(acl=_inherited(path, parent[0], rule, identities))
+    acl = yield from _inherited(path, parent[0], rule, identities)
+    return request._replace(acl=acl)
 
 
 def recipe_path_acl(parent_path: str, parent: tuple[Acl, ...]) -> tuple[Acl, ...]:
     """The ACL that a new recipe path inherits."""
-    return _inherited(parent_path, parent, RECIPE_PATH, ())
+    return to_end(_inherited(parent_path, parent, RECIPE_PATH, ()))
 
 
 def _inherited(
     path: str, parent: tuple[Acl, ...], rule: Acl, identities: tuple[Identity, ...]
-) -> tuple[Acl, ...]:
+) -> Generator[None, None, tuple[Acl, ...]]:
     if parent == OPEN:
         return OPEN
-    widened = {entry for entry in parent if entry.perms & CREATE}
     if rule.id == CALLER:
         needed = [bit for bit in (READ, WRITE, DELETE) if rule.perms & bit]
         if all(acl_allows(path, parent, bit, identities) for bit in needed):
             return parent
         if own := _for_users(rule.perms, identities):
             return (*parent, *own)
-        widened = {entry for entry in widened if acl_allows(path, (entry,), CREATE, identities)}
-    return tuple(
-        entry._replace(perms=entry.perms | rule.perms) if entry in widened else entry
-        for entry in parent
-    )
+    copy: list[Acl] = []
+    for entry in parent:
+        is_widened = bool(entry.perms & CREATE) and (
+            rule.id == CREATORS or acl_allows(path, (entry,), CREATE, identities)
+        )
+        copy.append(entry._replace(perms=entry.perms | rule.perms) if is_widened else entry)
+        if not len(copy) % LOADED_AT_ONCE:
+            yield
+    return tuple(copy)
 
 
 def _for_users(perms: int, identities: tuple[Identity, ...]) -> tuple[Acl, ...]:

@@ -8,6 +8,7 @@ from coord.model import limits
 from coord.model import requests as rq
 from coord.model.acl import ALL
 from coord.model.recipes import MARKS
+from coord_client.recipes import Lock
 from tests.node import zookeeper as zk
 from tests.stress.cases import _paths, _receive, case
 from tests.stress.http_cases import _ask, _http, _until
@@ -42,7 +43,7 @@ async def acl_reads(world, root, size):
 
 @case(100, NETWORKS_MAX)
 async def acl_writes(world, root, size):
-    """The same znodes are written singly and in a multi, under watches of both protocols."""
+    """The same znodes are written singly and in a multi, under watches, and one gets a lock."""
     (session, watcher), client = await world.sessions(2), await world.client()
     paths = await protected(session, root, size)
     await watcher.call(*(zk.add_watch(path, 0) for path in paths))
@@ -50,6 +51,8 @@ async def acl_writes(world, root, size):
     async with client.watch(root, recursive=True) as stream, world.measured():
         await session.call(*sets, zk.multi(*(zk.delete(f"{path}/child") for path in paths)))
         await gather(watcher.wait_events(2 * len(paths)), _receive(stream, 2 * len(paths)))
+        async with Lock(client, f"{paths[0]}/lock"):  # Its znodes inherit the ACL.
+            pass
 
 
 @case(100, NETWORKS_MAX)

@@ -72,9 +72,9 @@ _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 _STALE: Final = int(ReadLevel.STALE)
 _GAP: Final = SequenceGapError.code
 LARGE_FRAME_BYTES: Final = 16 * KIB
-_SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF})
+_SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.SESSIONS})
 """Admin requests whose answers a stream that is catching up must not be behind."""
-_LONG_ADMIN: Final = frozenset({rq.SESSIONS, rq.LOG_TAIL, rq.ACCOUNTS, rq.DIAGNOSTICS, rq.ACTIVITY})
+_LONG_ADMIN: Final = frozenset({rq.LOG_TAIL, rq.ACCOUNTS, rq.DIAGNOSTICS, rq.ACTIVITY})
 ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
@@ -196,11 +196,14 @@ class Gateway(Dispatcher):
 
     def _hand_on(self, conn: Connection) -> None:
         """Propose the writes that waited behind reads: a client may end its session and hang up at
-        once. Nothing overtakes a write that finds no room, or a change of who the client is."""
+        once. Nothing overtakes a write that finds no room or has long ACLs, or a change of who the
+        client is."""
         waiting = tuple(conn.waiting)
         conn.waiting.clear()
         for xid, request, seq, acked, _ in waiting:
             if type(request) in WRITES:
+                if self._encoder.needs_acl_steps(conn, request):
+                    break
                 self._write(conn, xid, request, seq, acked)
                 self._parts.finish(conn)
             if conn.waiting or type(request) in _DECIDES:
@@ -532,7 +535,10 @@ class Gateway(Dispatcher):
             if affects_quota(request) or self.early.must_wait(conn, request):
                 self._defer_quota_write(conn, xid, QuotaWrite(request, seq, acked))
                 return
-            if is_long(request) and conn in self.connections:
+            takes_steps = is_long(request) or (
+                not conn.is_zookeeper and self._encoder.inherits_long_acl(request)
+            )
+            if takes_steps and conn in self.connections:
                 self._defer_long_write(conn, xid, LongWrite(request, seq, acked))
                 return
         conn.acked = max(conn.acked, acked)

@@ -12,8 +12,7 @@ import hmac
 from collections.abc import Generator, Sequence
 from typing import Final
 
-from coord.model.acl import OPEN, PERSONAL, PROOF, SCOPE, SUPER, Acl, Identity
-from coord.model.commands import ACL_ENTRIES_AT_ONCE
+from coord.model.acl import LOADED_AT_ONCE, OPEN, PERSONAL, PROOF, SCOPE, SUPER, Acl, Identity
 from coord.model.errors import AuthFailedError
 from coord.model.limits import ACL_ENTRIES_MAX
 from coord.model.networks import is_network
@@ -54,7 +53,7 @@ def resolve_acl_in_steps(
     ZooKeeper keeps the duplicates that this replacement produces.
 
     Returns a text, the reason, if it is not valid: what ``Create.acl`` carries to its refusal.
-    Pauses after every ACL_ENTRIES_AT_ONCE entries.
+    Pauses after every LOADED_AT_ONCE entries.
     """
     if acl == OPEN:
         return OPEN
@@ -64,7 +63,7 @@ def resolve_acl_in_steps(
     seen: set[Acl] = set()
     has_auth = False
     for number, entry in enumerate(acl, 1):
-        if not number % ACL_ENTRIES_AT_ONCE:
+        if not number % LOADED_AT_ONCE:
             yield
         if entry in seen:
             continue

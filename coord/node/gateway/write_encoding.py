@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import commands
 from coord.model import requests as rq
-from coord.model.acl import OPEN
+from coord.model.acl import OPEN, STEP_BYTES
 from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.copying import to_end
 from coord.model.errors import CoordError, TooLargeError
@@ -22,7 +22,7 @@ from coord.node.gateway.quota_writes import affects_quota
 from coord.node.time_slices import TURN_WORK
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
 
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.reads import ReadServer
@@ -64,7 +64,8 @@ class WriteEncoder:
             return self.ready.pop(conn)[1:]
         request = self._limits.checked(conn, request)
         if type(request) not in _BARE_WRITES:
-            request = self._inherited(conn, request)
+            if not conn.is_zookeeper and inherits_from(request):
+                request = to_end(self._inherited(conn, request))
             if not has_only_open_acls(request):
                 try:
                     request = to_end(with_acls_resolved(request, conn))
@@ -87,10 +88,24 @@ class WriteEncoder:
         if conn in self.ready and (affects_quota(request) or inherits_from(request)):
             del self.ready[conn]
 
-    def _inherited(self, conn: Connection, request: Any) -> Any:
-        if conn.is_zookeeper:
-            return request
-        return with_inherited_acl(request, self._reads.reader, conn.identities_here)
+    def inherits_long_acl(self, request: Any) -> bool:
+        """Whether a short native write becomes a long one by copying its parent's ACL."""
+        if type(request) in _BARE_WRITES:
+            return False
+        packed_acl = self._reads.reader.packed_acl
+        return any(len(packed_acl(it) or b"") > STEP_BYTES for it in inherits_from(request))
+
+    def needs_acl_steps(self, conn: Connection, request: Any) -> bool:
+        """Whether a write has long ACLs that are not resolved yet, which can take a second."""
+        if self.has(conn, request):
+            return False
+        operations = request.operations if type(request) is rq.Multi else (request,)
+        acls = [getattr(it, "acl", OPEN) for it in operations]
+        entries = sum([len(acl) for acl in acls if acl is not OPEN])
+        return entries > ACL_ENTRIES_AT_ONCE or self.inherits_long_acl(request)
+
+    def _inherited(self, conn: Connection, request: Any) -> Generator[None, None, Any]:
+        return with_inherited_acl(request, lambda: self._reads.reader, conn.identities_here)
 
     def start(self, conn: Connection, _xid: int, write: LongWrite) -> None:
         """Pause the connection until the write is ``ready``."""
@@ -111,8 +126,12 @@ class WriteEncoder:
     def _steps(self, conn: Connection, write: LongWrite) -> Iterator[None]:
         request = self._limits.checked(conn, write.request)
         yield
+        if not conn.is_zookeeper:
+            for parent in inherits_from(request):
+                yield from self._reads.reader.load_acl(parent)
+            request = yield from self._inherited(conn, request)
         try:
-            request = yield from with_acls_resolved(self._inherited(conn, request), conn)
+            request = yield from with_acls_resolved(request, conn)
         except TooLargeError as error:
             self.ready[conn] = (write.request, request, error)
             return

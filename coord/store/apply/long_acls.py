@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
@@ -54,21 +54,29 @@ def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple
         for _ in range(_ACL_AT[payload[STAMP.size : STAMP.size + 2]]):
             unpacker.skip()
         start = STAMP.size + unpacker.tell()
-        count = unpacker.read_array_header()
-        if not bounds.acl_repeats or not ENTRIES_AT_ONCE < count <= bounds.acl_entries:
-            return payload, b""
-        head = msgpack.Packer().pack_array_header
-        pieces: list[bytes] = [head(count)]
-        for at in range(0, count, ENTRIES_AT_ONCE):
-            size = min(ENTRIES_AT_ONCE, count - at)
-            entries = list(islice(unpacker, size))
-            if len(entries) < size:
-                return payload, b""
+        packed = yield from pack_in_steps(unpacker, unpacker.read_array_header(), bounds)
+    except (ValueError, msgpack.UnpackException):
+        return payload, b""
+    if not packed:
+        return payload, b""
+    return payload[:start] + _NIL + payload[STAMP.size + unpacker.tell() :], packed
+
+
+def pack_in_steps(acl: Iterator[Any], count: int, bounds: Bounds) -> Generator[None, None, bytes]:
+    """``pack_acl`` of the next ``count`` entries; b"" unless they are many and valid."""
+    if not bounds.acl_repeats or not ENTRIES_AT_ONCE < count <= bounds.acl_entries:
+        return b""
+    head = msgpack.Packer().pack_array_header
+    pieces: list[bytes] = [head(count)]
+    for at in range(0, count, ENTRIES_AT_ONCE):
+        size = min(ENTRIES_AT_ONCE, count - at)
+        entries = list(islice(acl, size))
+        if len(entries) < size:
+            return b""
+        try:
             packed = pack_acl(entries, bounds) or msgpack.packb(entries)  # Open, if alone.
-            pieces.append(packed[len(head(size)) :])
-            yield
-    except (ValueError, msgpack.UnpackException, InvalidAclError):
-        return payload, b""
-    if sum(map(len, pieces)) > bounds.acl_bytes:
-        return payload, b""
-    return payload[:start] + _NIL + payload[STAMP.size + unpacker.tell() :], b"".join(pieces)
+        except InvalidAclError:
+            return b""
+        pieces.append(packed[len(head(size)) :])
+        yield
+    return b"" if sum(map(len, pieces)) > bounds.acl_bytes else b"".join(pieces)

@@ -20,6 +20,13 @@ _STEP_BYTES: Final = 32 * STEP_OPERATIONS
 """A transaction of this size can take more than one step."""
 DECODED_AT_ONCE: Final = 2_000
 """Operations of a transaction, or edits of the accounts, in one step."""
+_DECODED_BYTES: Final = 64 * 1_024
+_ACL_OPERATION_HEADS: Final = tuple(
+    bytes(msgpack.packb([kind] * n))[:2]
+    for kind, n in ((requests.CREATE, 6), (requests.SET_ACL, 4))
+)
+_LONG_ARRAYS: Final = (b"\xdc", b"\xdd")
+"""The headers of arrays with 16 or more items."""
 _OPERATIONS_AT: Final = 6
 _EDITS_AT: Final = 8
 _VALUE_AT: Final = 7
@@ -56,16 +63,44 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
         unpacker.read_array_header()
         fields = list(islice(unpacker, _EDITS_AT if is_accounts else _OPERATIONS_AT))
         count = unpacker.read_array_header()
-        operations: list[Any] = []
-        for at in range(0, count, DECODED_AT_ONCE):
-            operations += islice(unpacker, min(DECODED_AT_ONCE, count - at))
-            yield
+        operations = yield from _items_in_steps(unpacker, command, count)
         fields += [operations, *unpacker]
     except (ValueError, msgpack.UnpackException) as error:
         raise CorruptionError(f"a committed entry does not decode: {error}") from error
-    if len(operations) != count:
-        raise CorruptionError(f"a committed entry has {len(operations)} of {count} operations")
     return fields
+
+
+def _items_in_steps(
+    unpacker: msgpack.Unpacker, command: bytes, count: int
+) -> Generator[None, None, list[Any]]:
+    """The items of an array whose header has been read. An operation's long ACL takes steps too."""
+    items: list[Any] = []
+    paused_at = unpacker.tell()
+    for number in range(1, count + 1):
+        if command.startswith(_ACL_OPERATION_HEADS, unpacker.tell()):
+            fields: list[Any] = []
+            for _ in range(unpacker.read_array_header()):
+                if command.startswith(_LONG_ARRAYS, unpacker.tell()):
+                    fields.append((yield from _acl_in_steps(unpacker)))
+                else:
+                    fields.append(unpacker.unpack())
+            items.append(fields)
+        else:
+            items.append(unpacker.unpack())
+        is_due = number == count or not number % DECODED_AT_ONCE
+        if is_due or unpacker.tell() - paused_at > _DECODED_BYTES:
+            paused_at = unpacker.tell()
+            yield
+    return items
+
+
+def _acl_in_steps(unpacker: msgpack.Unpacker) -> Generator[None, None, list[Any]]:
+    entries: list[Any] = []
+    for number in range(1, unpacker.read_array_header() + 1):
+        entries.append(unpacker.unpack())
+        if not number % DECODED_AT_ONCE:
+            yield
+    return entries
 
 
 def _single_fields(command: bytes) -> Generator[None, None, list[Any]]:

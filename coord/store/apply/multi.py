@@ -24,6 +24,7 @@ from coord.store.apply.batch import (
     Run,
 )
 from coord.store.apply.conditions import check, compare, guard, refuse
+from coord.store.apply.long_acls import ENTRIES_AT_ONCE, pack_in_steps
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
 from coord.store.engine.layers import Layer
@@ -45,6 +46,7 @@ _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
     requests.GUARD: guard,
     requests.REFUSE: lambda _tree, code, reason: refuse(code, reason),
 }
+_ACL_AT: Final = {requests.CREATE: 3, requests.SET_ACL: 2}
 _COPIED_FROM: Final = 16
 """Operations from which an undo log can cost more than copies."""
 SHORT_BYTES: Final = LEVEL_1.txn_bytes
@@ -78,13 +80,18 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
     failure: RequestError | None = None
     row, kept = tree.row, 0
     kept_max = history_bytes or tree.bounds.txn_history_bytes
-    count = len(operations)
+    count, packed = len(operations), b""
     while len(results) < count:
         operation, unloaded = operations[len(results)], b""
         kind = operation[0]
         if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
             yield from run.counts.measure(tree, operation[1])
             yield
+        if kind != _SET and kind in _ACL_AT:
+            acl = operation[_ACL_AT[kind]]
+            if type(acl) is list and len(acl) > ENTRIES_AT_ONCE:
+                packed = packed or (yield from pack_in_steps(iter(acl), len(acl), tree.bounds))
+                tree.packed_acl = packed
         try:
             if tree.who is not None:
                 tree.require_role(kind, operation[1:])
@@ -105,10 +112,11 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
         except UnloadedAclError as stop:
             unloaded = stop.args[0]
         finally:
-            tree.measured = None
+            tree.measured, tree.packed_acl = None, b""
         if unloaded:
             yield from load_in_steps(unloaded)
             continue
+        packed = b""
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
         is_heavy = tree.acl_bytes > STEP_ACL_BYTES or (kind == _COMPARE and _orders(operation))

@@ -27,7 +27,7 @@ from coord.protocol.sniff import HELLO, VERSION
 from coord.protocol.zookeeper.jute import packed_acl
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.raft.types import EntryKind
-from coord.store.apply import long_acls, state_machine
+from coord.store.apply import long_acls, long_commands, multi, state_machine
 from coord.store.lookahead.lookahead import Lookahead
 from coord.store.tables import write_behind, znode_record
 from tests.node import zookeeper as zk
@@ -200,6 +200,36 @@ def test_a_long_acl_is_applied_alike_in_steps(tmp_path, monkeypatch, acl, code):
 
     assert found[0] == found[1]
     assert found[0][0][0].code == code
+
+
+@pytest.mark.parametrize("acl", [ACL, (*ACL, Acl(1, "", ""))], ids=["valid", "invalid"])
+def test_long_acls_in_a_multi_are_applied_alike_in_steps(tmp_path, monkeypatch, cold_acls, acl):
+    """The setACL is repeated once the first ACL is loaded. The last create has its own ACL."""
+    found = []
+    write = rq.Multi((rq.Create("/a", b"", ACL, 0, 0), rq.SetAcl("/a", acl[1:], -1), create("/b")))
+    for entries in (long_acls.ENTRIES_AT_ONCE, 10**6):
+        cold_acls()
+        monkeypatch.setattr(multi, "ENTRIES_AT_ONCE", entries)
+        log = Log(make_memory(tmp_path))
+        log.apply(commands.raise_feature_level(2))
+        found.append((log.apply(log.command(log.open_session(), write)), contents(log.env)))
+
+    assert found[0] == found[1]
+    assert (found[0][0].code == 0) == (acl is ACL)
+
+
+def test_long_acls_in_a_multi_are_encoded_and_decoded_in_steps():
+    """Steps used to count only its operations."""
+    write = rq.Multi((rq.Create("/a", b"", ACL, 0, 0), put("/a", b""), rq.SetAcl("/a", ACL, -1)))
+    command = commands.encode_write(write, 1, 1, 1, 0, None)
+    fields = commands.decode(bytes(commands.STAMP.size) + command)[2]
+
+    for steps, result in (
+        (lambda: commands.encode_in_steps(write, 1, 1, 1, 0, None), command),
+        (lambda: long_commands.fields_in_steps(command), fields),
+    ):
+        assert copying.to_end(steps()) == result
+        assert len(list(steps())) >= 2 * len(ACL) // 2_000
 
 
 def test_a_large_commit_is_merged_in_steps(tmp_path, monkeypatch):
@@ -381,6 +411,19 @@ def test_no_write_overtakes_one_that_is_being_checked_when_the_client_hangs_up(i
 
     reader = single.store.reader()
     assert reader.stat("/after") is None or reader.stat("/zookeeper/quota/q") is not None
+
+
+def test_a_long_acl_is_not_resolved_in_one_step_when_its_client_hangs_up(monkeypatch):
+    """That took 760 ms. The write is dropped, and so is the one behind it."""
+    single, checked = Single(feature_level=2), count_calls(monkeypatch, identity, "_is_valid")
+    peer = single.client()
+    peer.send(rq.Create("/a", b"", ACL, 0, 0), create("/after"))
+
+    single.node.gateway.lost(peer.conn)
+    single.pass_ms(200)
+
+    assert checked() == 0
+    assert [single.store.reader().stat(path) for path in ("/a", "/after")] == [None, None]
 
 
 @pytest.mark.parametrize("entries", [60, 2_001])
