@@ -13,6 +13,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import lru_cache
+from itertools import islice
+from sys import maxsize
 from typing import Final, Protocol, TypeVar
 
 from coord.model import requests as rq
@@ -48,6 +50,8 @@ LOGIN_REQUIRED: Final = (
 NO_GRANTS: Final[Identity] = (SCOPE, "")
 DELETED_LOOKUPS_MAX: Final = 20
 """Finding the last ACL of a deleted znode may take milliseconds."""
+UNPAUSED_STEPS_MAX: Final = 16
+"""Steps of loading ACLs that may run without a pause: about 4,000 entries, or 128 KiB."""
 QUOTA_SLICE: Final = 500
 """Znodes examined between two pauses of a quota check."""
 QUOTA_PREFIX: Final = QUOTA + "/"
@@ -296,12 +300,13 @@ def _load_acl(tree: TreeView, path: str) -> Iterator[None]:
 
 
 def visible_paths(tree: TreeView, paths: Sequence[str], who: Who) -> list[str]:
-    """``visible_paths_in_steps`` for a caller that cannot pause."""
-    return to_end(visible_paths_in_steps(lambda: tree, paths, who))
+    """``visible_paths_in_steps`` for a caller that cannot pause. It leaves out the paths whose
+    ancestors' ACLs it has no time to check."""
+    return to_end(visible_paths_in_steps(lambda: tree, paths, who, UNPAUSED_STEPS_MAX))
 
 
 def visible_paths_in_steps(
-    tree: Callable[[], TreeView], paths: Sequence[str], who: Who
+    tree: Callable[[], TreeView], paths: Sequence[str], who: Who, steps_left: int = maxsize
 ) -> Generator[None, None, list[str]]:
     """The paths that the caller could find by listing, starting from the root or from an ancestor
     whose READ permission is not public. At most DELETED_LOOKUPS_MAX deleted ancestors count."""
@@ -319,8 +324,10 @@ def visible_paths_in_steps(
             if packed is not None and len(packed) <= UNPACED_BYTES_MAX:
                 acl = unpack(packed)
             elif packed is not None or deleted <= DELETED_LOOKUPS_MAX:
-                yield from tree().load_last_acl(at)
-                acl = tree().last_acl(at)
+                for _ in islice(tree().load_last_acl(at), steps_left):
+                    steps_left -= 1
+                    yield
+                acl = tree().last_acl(at) if steps_left else None
             if acl is None or not allows(at, acl, READ, who):
                 listable[at] = False
             elif at == ROOT or not allows(at, acl, READ, ()) or _is_grant_root(at, who):

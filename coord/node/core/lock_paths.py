@@ -27,6 +27,8 @@ IDLE_MS: Final = 30_000
 SCAN_BATCH: Final = 500
 BATCH_ACL_BYTES: Final = 4 * STEP_BYTES
 """A batch ends with the path at which its long ACLs reach this size."""
+ACL_BYTES_MAX: Final = 8 * STEP_BYTES
+"""A path with a longer ACL is kept, because deleting or restoring it copies the ACL in one step."""
 _RESTORED_DEPTH_MAX: Final = 16
 """The parents of a nested lock are restored too. This bounds the commands for one request."""
 _CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
@@ -75,6 +77,8 @@ class LockPathSweeper:
         # The pzxid also rules out a path that was used or replaced since it was listed.
         if stat.version or stat.aversion or stat.pzxid > self._previous_revision:
             return None
+        if max(len(own), len(parent)) > ACL_BYTES_MAX:
+            return None
         acl = unpack(own)
         # With another ACL, deleting the path would change who can take the lock.
         if set(acl) != set(recipe_path_acl(parent_of(path), unpack(parent))):
@@ -121,8 +125,10 @@ def _deletable(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] |
     """The data and ACL of a lock path that the leader may delete once it is unused."""
     if reader.ttl_ms(path) != LOCK_PATH_TTL_MS:
         return None
-    found, acl = reader.get(path), reader.acl(path)
-    return (found[0], acl[0]) if found and acl and _is_unchanged_lock(*found) else None
+    found, packed = reader.get(path), reader.packed_acl(path) or b""
+    if not found or len(packed) > ACL_BYTES_MAX or not _is_unchanged_lock(*found):
+        return None
+    return found[0], unpack(packed)
 
 
 def _deleted(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] | None:

@@ -55,6 +55,8 @@ class Subtree:
         self._request = request
         self._who = who
         self._acls: list[tuple[Acl, ...]] = []
+        self._entered: dict[str, bool] = {}
+        """Every page asks again about the ancestors of its cursor, whose ACLs can be long."""
         self._is_private = False
         """It leaves out znodes, or has ACLs that are too long to check for another client."""
         self._work = 0
@@ -147,9 +149,11 @@ class Subtree:
             self.entries[at] = (path, found[0], stat)
 
     def _enters(self, path: str) -> bool:
-        if self._request.recursive:
-            return may_read(self._reader, path, self._who)
-        return path == self._request.path
+        if not self._request.recursive:
+            return path == self._request.path
+        if path not in self._entered:
+            self._entered[path] = may_read(self._reader, path, self._who)
+        return self._entered[path]
 
 
 class Subtrees:

@@ -13,7 +13,7 @@ from coord.model.acl import UNPACED_BYTES_MAX, Acl
 from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
-from coord.model.limits import EPHEMERALS_LISTED_MAX, MIB, SHORT_NAME_BYTES_MAX
+from coord.model.limits import EPHEMERALS_LISTED_MAX, KIB, MIB, SHORT_NAME_BYTES_MAX
 from coord.model.null_data import NULL_DATA
 from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
@@ -252,14 +252,16 @@ class TreeReader:
         """
         found: list[tuple[str, bytes]] = []
         room, acl_room = MIB + limit * _USUAL_RECORD_BYTES, acls.STEP_BYTES
+        packed = b""
         for below, record in self._walk(path, after, enter):
             if len(found) == limit or room < 0:
                 return found, True
             found.append((below, record[STAT_AT:STAT_END]))
             room -= len(record)
-            acl_length = _shape_of(record, FLAGS_AT)[1]
-            if acl_length > UNPACED_BYTES_MAX:
-                acl_room -= acl_length
+            if _shape_of(record, FLAGS_AT)[1] > UNPACED_BYTES_MAX:
+                before, packed = packed, packed_acl_of(record)
+                if len(packed) > KIB or packed != before:  # A shared one is decoded only once.
+                    acl_room -= len(packed)
                 if acl_room < 0:
                     return found, True
         return found, False

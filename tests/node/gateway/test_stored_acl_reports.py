@@ -7,7 +7,7 @@ import pytest
 from coord.model import acl as acls
 from coord.model import requests as rq
 from coord.model.acl import OPEN, READ, Acl
-from coord.model.authorization import redacted, with_current_grants
+from coord.model.authorization import redacted, visible_paths, with_current_grants
 from coord.model.copying import to_end
 from coord.model.errors import NoAuthError
 from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS
@@ -50,6 +50,14 @@ def test_a_session_report(world):
     world.native.call(rq.SetAcl(PATHS[0], world.single.node.reader.acl(DENIED)[0], -1))
     reply = ask(world, rq.Admin(rq.WHY_SESSION, {"session": world.native.conn.session}))
     assert reply.body[0]["ephemerals"] == owned[1:]
+    assert ask(world, rq.Admin(rq.SESSIONS, {})).body[0][0]["ephemerals"] == owned[1:]
+
+
+def test_a_report_that_cannot_pause_hides_what_it_has_no_time_to_check(world):
+    """The four-letter words make such reports."""
+    paths = [f"{path}/child" for path in PATHS]
+    assert visible_paths(world.single.node.reader, [*paths, "/d"], ()) == [paths[0], "/d"]
+    assert world.loaded() < 2 * ENTRIES
 
 
 def test_an_activity_report(world):
@@ -98,6 +106,16 @@ def test_the_lock_path_scan_takes_one_long_acl_per_batch(world):
     for now_ms, deleted in ((0, 0), (IDLE_MS, 1)):
         assert [len(sweeper.deletions(reader, now_ms)) for _ in PATHS] == [deleted] * len(PATHS)
         assert not sweeper.is_scanning
+
+
+def test_a_lock_path_with_a_very_long_acl_is_kept(world):
+    """Its deletion would be encoded in one step."""
+    reader, mode = world.single.node.reader, int(CreateMode.PERSISTENT_TTL)
+    acl = reader.acl(DENIED)[0] + reader.acl(PATHS[0])[0]
+    world.native.call(rq.SetAcl("/d", acl, -1))
+    assert not world.native.call(rq.Create("/d/l", MARKS["lock"], acl, mode, LOCK_PATH_TTL_MS)).code
+    sweeper = LockPathSweeper()
+    assert [sweeper.deletions(reader, now_ms) for now_ms in (0, IDLE_MS)] == [[], []]
 
 
 def test_a_decision_is_repeated_if_grants_change_during_a_pause():

@@ -9,7 +9,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, TransactionError
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_long_requests import count_entries
+from tests.node.gateway.test_long_requests import INHERIT, count_entries
 from tests.node.gateway.test_time_slices import changes, growth
 from tests.node.single import Single, create, put
 
@@ -96,6 +96,35 @@ def test_a_recursive_listing(world):
     world.settle()
     listed = [it[0] for it in world.native.reply(xid).body[2]]
     assert listed == ["/d", *(path + below for path in PATHS for below in ("", "/child"))]
+
+
+def test_a_listing_of_nested_long_acls(world):
+    """Every page begins at the root, and the ancestors' ACLs would evict each other."""
+    nested = ["/n" * depth for depth in range(1, 11)]
+    for path, model in zip(nested, PATHS, strict=True):
+        world.native.call(rq.Create(path, b"", world.single.node.reader.acl(model)[0], 0, 0))
+    world._before = world.loaded()
+    (xid,) = world.native.send(rq.ListWatch("/n", True, False))
+    world.settle()
+    assert [it[0] for it in world.native.reply(xid).body[2]] == nested
+
+
+def test_a_shared_acl_of_usual_size_causes_no_pause():
+    """Nor does it end a page."""
+    single, acl = Single(), (*(Acl(ALL, "digest", f"{n}:{'x' * 28}") for n in range(10)), *OPEN)
+    paths = ["/d", *(f"/d/{n}" for n in range(300))]
+    single.client().call(rq.Multi(tuple(rq.Create(it, b"", acl, 0, 0) for it in paths)))
+    assert len(single.node.reader.look("/d", "", 400)[0]) == len(paths)
+    assert not [step for path in paths for step in single.node.reader.load_acl(path)]
+
+
+def test_an_inherited_acl(world):
+    """The create is short until its ACL is resolved. A later write does not overtake it."""
+    path, reader = f"{PATHS[0]}/new", world.single.node.reader
+    xids = world.native.send(rq.Create(path, b"", INHERIT, 0, 0), put(path, b"x"))
+    world.settle()
+    assert [world.native.reply(xid).code for xid in xids] == [0, 0]
+    assert reader.packed_acl(path) == reader.packed_acl(PATHS[0])
 
 
 def test_single_writes_are_applied_once_and_in_order(world):
