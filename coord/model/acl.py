@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from functools import lru_cache
 from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
@@ -126,6 +126,20 @@ def load_in_steps(packed: bytes) -> Generator[None, None, tuple[Acl, ...]]:
         _keep(_indexes, id(acl), (acl, index))
     _keep(_large, packed, acl)
     return acl
+
+
+def load_and_hold(packed: bytes) -> Iterator[bool]:
+    """Yield False between the steps of loading an ACL. Every later step yields True, and has put
+    the ACL back into the cache."""
+    for _ in load_in_steps(packed):
+        yield False
+    acl = unpack(packed)
+    indexed = _indexes.get(id(acl))
+    while True:
+        _keep(_large, packed, acl)
+        if indexed is not None:
+            _keep(_indexes, id(acl), indexed)
+        yield True
 
 
 def _unpack(packed: bytes) -> tuple[Acl, ...]:

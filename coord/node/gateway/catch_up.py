@@ -9,6 +9,7 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from coord.model.acl import loading_bytes
 from coord.model.authorization import HistoryAccess
 from coord.model.copying import COPIED_AT_ONCE
 from coord.model.errors import CompactedError, LimitError
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
 STREAM_WORK: Final = 40
 CHANGE_WORK: Final = 5
 """For reading or checking a change, and again for sending it."""
+CHECKED_ACL_BYTES: Final = 4 * 1_024 * 1_024
+"""Of cached ACLs, in one step."""
 CHECKED_AT_ONCE: Final = 500
 CONGESTED_MS: Final = 5
 """How long replay waits before it tries a full socket again."""
@@ -136,14 +139,22 @@ class CatchUp:
         self, conn: Connection, request: Watch, missed: Missed
     ) -> Generator[None, None, list[WatchEvent]]:
         readable: list[WatchEvent] = []
+        acl_bytes = 0
         for at in range(0, len(missed.changes), CHECKED_AT_ONCE):
             if at:
                 yield
             for change in missed.changes[at : at + CHECKED_AT_ONCE]:
                 for event in events_for(request.path, request.mode, change):
-                    yield from self._reader().acl_loader.load(change.acl)
-                    if not self._history_access().knows(event.path):
-                        yield from self._reader().load_last_acl(event.path)
+                    if acl_bytes > CHECKED_ACL_BYTES:
+                        acl_bytes = 0
+                        yield
+                    is_known = self._history_access().knows(event.path)
+                    latest = None if is_known else self._reader().last_packed_acl(event.path)
+                    for packed in filter(None, (change.acl, latest)):
+                        acl_bytes += len(packed)
+                        # A stream that paused for every event would never catch up with a writer.
+                        if loading_bytes(packed):
+                            yield from self._reader().acl_loader.load(packed)
                     access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
                         readable.append(event)

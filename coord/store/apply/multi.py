@@ -80,9 +80,9 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
     failure: RequestError | None = None
     row, kept = tree.row, 0
     kept_max = history_bytes or tree.bounds.txn_history_bytes
-    count, packed = len(operations), b""
+    count, packed, unloaded = len(operations), b"", b""
     while len(results) < count:
-        operation, unloaded = operations[len(results)], b""
+        operation = operations[len(results)]
         kind = operation[0]
         if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
             yield from run.counts.measure(tree, operation[1])
@@ -92,6 +92,9 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
             if type(acl) is list and len(acl) > ENTRIES_AT_ONCE:
                 packed = packed or (yield from pack_in_steps(iter(acl), len(acl), tree.bounds))
                 tree.packed_acl = packed
+        if unloaded:  # Last, because a read could evict the ACL during any other pause.
+            yield from load_in_steps(unloaded)
+            unloaded = b""
         try:
             if tree.who is not None:
                 tree.require_role(kind, operation[1:])
@@ -114,7 +117,6 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
         finally:
             tree.measured, tree.packed_acl = None, b""
         if unloaded:
-            yield from load_in_steps(unloaded)
             continue
         packed = b""
         if failure is not None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 
-from coord.model.acl import STEP_BYTES, UNPACED_BYTES_MAX, load_in_steps, loading_bytes, needs_steps
+from coord.model.acl import STEP_BYTES, UNPACED_BYTES_MAX, load_and_hold, loading_bytes, needs_steps
 from coord.model.limits import KIB
 
 
@@ -20,7 +20,7 @@ class AclLoader:
         """Checked since the last pause."""
         self._last = b""
         """The last ACL of up to a KiB. Neighbouring znodes usually share one."""
-        self._loads: dict[bytes, Generator[None, None, object]] = {}
+        self._loads: dict[bytes, Iterator[bool]] = {}
 
     def load(self, packed: bytes) -> Iterator[None]:
         """The pauses that must precede a check of a stored ACL. The check is then quick."""
@@ -31,12 +31,12 @@ class AclLoader:
         if self._bytes > STEP_BYTES:
             self._bytes = 0
             yield
-        while needs_steps(packed):
-            if packed not in self._loads:
-                self._loads[packed] = load_in_steps(packed)
+        if not needs_steps(packed):
+            return
+        own = self._loads.setdefault(packed, load_and_hold(packed))
+        while self._loads.get(packed) is own:
             oldest = next(iter(self._loads))
-            if next(self._loads[oldest], True):
-                del self._loads[oldest]
-                if oldest == packed:
-                    return
+            if next(self._loads[oldest]) and self._loads.pop(oldest) is own:
+                return
             yield
+        next(own)  # Another request has finished it, and later loads may have evicted it since.

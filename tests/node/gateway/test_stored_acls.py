@@ -5,13 +5,16 @@ from __future__ import annotations
 import pytest
 
 from coord.model import acl as acls
+from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, TransactionError
+from coord.store.apply.subtree_counts import SubtreeCounts
 from tests.node import zookeeper as zk
 from tests.node.gateway.test_long_requests import INHERIT, count_entries
-from tests.node.gateway.test_time_slices import changes, growth
-from tests.node.single import Single, create, put
+from tests.node.gateway.test_time_slices import changes, growth, iterate
+from tests.node.single import Single, create, get, put
+from tests.store.tree_fixtures import Log, make_memory
 
 pytestmark = pytest.mark.uncompiled
 ENTRIES = 3_000
@@ -74,6 +77,54 @@ def test_a_crowd_loads_an_acl_once(world):
     world.settle()
     assert [it.replies()[-1].err for it in peers] == [0] * 20
     assert world.loaded() == ENTRIES + 1
+
+
+def users(name, count):
+    """An ACL of about 50 bytes per entry that lets anyone pass."""
+    return (*(Acl(ALL, "digest", f"{name}-{n}:{'x' * 36}") for n in range(count)), *OPEN)
+
+
+def test_requests_that_finish_each_others_loads_are_all_answered():
+    """Each ACL is evicted again before its own request has a turn."""
+    single = Single(feature_level=2)
+    peers = [single.client() for _ in range(100)]
+    for number, peer in enumerate(peers):
+        peer.call(rq.Create(f"/{number}", b"", users(number, 250 if number else 600), 0, 0))
+    xids = [peer.send(rq.Exists(f"/{number}", False, 1))[0] for number, peer in enumerate(peers)]
+    for _ in range(1_000):
+        iterate(single)
+    assert [peer.reply(xid).code for peer, xid in zip(peers, xids, strict=True)] == [0] * 100
+
+
+def test_a_replay_catches_up_with_a_writer():
+    """The requests behind it wait until it has."""
+    single = Single(feature_level=2)
+    writer, watcher = single.client(), single.client()
+    since = writer.call(rq.Create("/a", b"", users("a", 3_500), 0, 0)).revision
+    written = writer.call(put("/a", b"")).xid
+    _, xid = watcher.send(
+        rq.Watch("/a", 2, False, (single.store.machine.history_id, since)), get("/")
+    )
+    for _ in range(30):
+        if writer.reply(written):
+            (written,) = writer.send(put("/a", b""))
+        iterate(single)
+    assert watcher.reply(xid).code == 0
+
+
+def test_a_multi_does_not_pause_between_a_load_and_its_check(tmp_path, monkeypatch):
+    """Reads can evict the ACL while a quota's subtree is counted."""
+    log, measure, counts = Log(make_memory(tmp_path)), SubtreeCounts.measure, []
+    log.apply(commands.raise_feature_level(2))
+    log.write(rq.Create("/zookeeper/quota/a", b"", users("quota", 300), 0, 0))
+
+    def evicting(*arguments):
+        counts.append(acls._large.clear())
+        assert len(counts) <= 2
+        return measure(*arguments)
+
+    monkeypatch.setattr(SubtreeCounts, "measure", evicting)
+    assert log.multi(create("/zookeeper/quota/a/zookeeper_stats")).code == 0
 
 
 def test_multi_read(world):

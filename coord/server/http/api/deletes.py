@@ -14,7 +14,7 @@ from coord.model.types import ReadLevel
 from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from coord.server.http.context.calls import Call
 
@@ -68,6 +68,22 @@ def _is_race(error: TransactionError) -> bool:
     return bool({NoNodeError.code, NotEmptyError.code} & set(error.results))
 
 
+async def _check_parents(
+    call: Call, root: str, parents: Iterable[str], who: authorization.Who
+) -> bool:
+    """Raises TransactionError. Apply would refuse too, but its error names a znode that the caller
+    may not list. Returns False if a parent was deleted while an ACL was loaded."""
+    for parent in parents:
+        await call.load_acl(parent)
+        if call.node.reader.stat(parent) is None:
+            return False
+        if not authorization.may(call.node.reader, parent, DELETE, who):
+            error = TransactionError(f"an ACL at or below {root} does not allow deleting children")
+            error.results = (NoAuthError.code,)
+            raise error
+    return True
+
+
 async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
     """The node and all below it, children before parents. Raises CoordError."""
     found: list[str] = []
@@ -75,15 +91,10 @@ async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
     after, more, pace = "", True, Pace(call.node)
     while more:
         page, more = call.node.reader.look(path, after, LISTED_AT_ONCE)
-        # Apply would refuse too, but its error names a znode that the caller may not list.
-        for parent in dict.fromkeys(parent_of(below) for below, _ in page if below != path):
-            await call.load_acl(parent)
-            if not authorization.may(call.node.reader, parent, DELETE, who):
-                error = TransactionError(
-                    f"an ACL at or below {path} does not allow deleting children"
-                )
-                error.results = (NoAuthError.code,)
-                raise error
+        parents = dict.fromkeys(parent_of(below) for below, _ in page if below != path)
+        if not await _check_parents(call, path, parents, who):
+            more = True
+            continue
         found += [below for below, _ in page]
         if not found:
             raise NoNodeError(f"znode {path} does not exist")
