@@ -56,7 +56,7 @@ _LIGHT_STEP: Final = 10 * STEP_OPERATIONS
 """Operations measured in one step."""
 
 
-def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
+def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     run: Run, operations: list[list[Any]], history_bytes: int = 0, *, is_short: bool = False
 ) -> Generator[None, None, Outcome]:
     """Run a transaction against the tree of ``run``; on failure the tree is as it was.
@@ -78,22 +78,13 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
         _watch(tree, undo)
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
-    row, kept = tree.row, 0
+    row, kept, count, unloaded = tree.row, 0, len(operations), b""
     kept_max = history_bytes or tree.bounds.txn_history_bytes
-    count, packed, unloaded = len(operations), b"", b""
     while len(results) < count:
         operation = operations[len(results)]
         kind = operation[0]
-        if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
-            yield from run.counts.measure(tree, operation[1])
-            yield
-        if kind != _SET and kind in _ACL_AT:
-            acl = operation[_ACL_AT[kind]]
-            if type(acl) is list and len(acl) > ENTRIES_AT_ONCE:
-                packed = packed or (yield from pack_in_steps(iter(acl), len(acl), tree.bounds))
-                tree.packed_acl = packed
-        if unloaded:  # Last, because a read could evict the ACL during any other pause.
-            yield from load_in_steps(unloaded)
+        if unloaded or (kind in _ACL_AT and _takes_steps(operation)):
+            yield from _prepare(run, operation, unloaded)
             unloaded = b""
         try:
             if tree.who is not None:
@@ -116,9 +107,6 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
             unloaded = stop.args[0]
         finally:
             tree.measured, tree.packed_acl = None, b""
-        if unloaded:
-            continue
-        packed = b""
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
         is_heavy = tree.acl_bytes > STEP_ACL_BYTES or (kind == _COMPARE and _orders(operation))
@@ -131,15 +119,39 @@ def apply_multi(  # noqa: C901, PLR0912, PLR0915 (hot path: no helper calls)
         if kept > SPILL_BYTES:
             yield from run.spill_ahead()
         return OK, bytes([operation[0] for operation in operations]), tuple(results)
+    _restore(run, undo, copies, counted)
+    del tree.changes[changes:]
+    tree.limited, tree.buried = limited, buried
+    tree.row = []
+    return _failed(failure, len(results), len(operations), tree.bounds)
+
+
+def _takes_steps(operation: list[Any]) -> bool:
+    """Whether a create or setACL needs ``_prepare``."""
+    acl = operation[_ACL_AT[operation[0]]]
+    return (type(acl) is list and len(acl) > ENTRIES_AT_ONCE) or operation[1].endswith(STATS_SUFFIX)
+
+
+def _prepare(run: Run, operation: list[Any], unloaded: bytes) -> Generator[None, None, None]:
+    """The long parts of an operation. ``unloaded``: the ACL that has stopped its first attempt."""
+    kind, tree = operation[0], run.tree
+    if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
+        yield from run.counts.measure(tree, operation[1])
+        yield
+    acl = operation[_ACL_AT[kind]] if kind in _ACL_AT else None
+    if type(acl) is list and len(acl) > ENTRIES_AT_ONCE:
+        tree.packed_acl = yield from pack_in_steps(iter(acl), len(acl), tree.bounds)
+    yield from load_in_steps(unloaded)  # Last, because a read could evict it during another pause.
+
+
+def _restore(
+    run: Run, undo: Undo, copies: list[tuple[BehindTable, Layer]], counted: list[tuple[int, int]]
+) -> None:
     roll_back(undo)
     for table, records in copies:
         table.restore(records)
     for session, change in counted:
         run.sessions.count_ephemerals(session, -change)
-    del tree.changes[changes:]
-    tree.limited, tree.buried = limited, buried
-    tree.row = []
-    return _failed(failure, len(results), len(operations), tree.bounds)
 
 
 def _too_much_history(kept: int, kept_max: int) -> TooLargeError:

@@ -43,10 +43,9 @@ def operations_of(tree: Tree) -> dict[int, Callable[..., tuple[Any, ...]]]:
 
 
 def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
-    """Apply payloads start … stop − 1 of a slice; returns where it stopped: at ``stop``, after
-    large ACLs, or at the first payload that is no simple write. All of them belong to one block of
-    the journal. Raises CorruptionError for one that does not decode, and UnloadedAclError with
-    ``run.index`` at the entry that was not applied."""
+    """Apply payloads start … stop − 1, all of one journal block. Returns where it stopped: at
+    ``stop``, after large ACLs, or at a payload that is no simple write. Raises CorruptionError if
+    one does not decode, and UnloadedAclError with ``run.index`` at the unapplied entry."""
     tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
     kinds = operations_of(tree)
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
