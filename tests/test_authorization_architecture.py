@@ -21,6 +21,7 @@ RESERVED = {
         "acl.py",
         "acl_syntax.py",
         "audit.py",
+        "inherit_rules.py",
         "inheritance.py",
         "recipe_steps.py",
     },

@@ -8,7 +8,7 @@ and the tree hold ordinary ACLs only.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final
+from typing import Any
 
 from coord.model import requests as rq
 from coord.model.acl import (
@@ -27,16 +27,8 @@ from coord.model.acl import (
 from coord.model.authorization import TreeView, acl_allows, role_allows
 from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
-from coord.model.limits import ACL_ID_BYTES_MAX
+from coord.model.inherit_rules import CALLER, CREATORS, RECIPE_PATH, SCHEME
 from coord.model.paths import check_path, parent_of
-
-SCHEME: Final = "inherit"
-CREATORS: Final = "creators"
-"""The entry's permissions are added for every identity that has CREATE on the parent."""
-CALLER: Final = "caller"
-"""The entry's permissions are added for the caller, if it lacks them."""
-RECIPE_PATH: Final = Acl(READ | CREATE | DELETE, SCHEME, CREATORS)
-"""An identity that could have created a recipe must be able to use it, and to release."""
 
 
 def with_inherited_acl(
@@ -127,15 +119,3 @@ def _inherited(
 
 def _for_users(perms: int, identities: tuple[Identity, ...]) -> tuple[Acl, ...]:
     return tuple(Acl(perms, scheme, name) for scheme, name in identities if scheme in PERSONAL)
-
-
-def is_exact_copy(visible: tuple[Acl, ...], rule: Acl) -> bool:
-    """Whether the ACL that getACL returned for the parent is what ``rule`` would resolve to."""
-    return not any(
-        (entry.scheme == "digest" and entry.id.endswith(":x"))
-        or (entry.perms & CREATE and rule.perms & ~entry.perms)
-        # The ZooKeeper protocol stores entries that the native one refuses.
-        or not 0 < entry.perms <= ALL
-        or len(entry.id.encode()) > ACL_ID_BYTES_MAX
-        for entry in visible
-    )

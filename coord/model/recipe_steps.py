@@ -17,7 +17,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
-from coord.model import inheritance
+from coord.model import inherit_rules
 from coord.model import requests as rq
 from coord.model.acl import READ, WRITE, Acl
 from coord.model.errors import (
@@ -54,8 +54,8 @@ from coord.model.recipes import (
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 
-_LOCK_ACL: Final = Acl(READ, inheritance.SCHEME, inheritance.CALLER)
-_MEMBER_ACL: Final = Acl(WRITE, inheritance.SCHEME, inheritance.CALLER)
+_LOCK_ACL: Final = Acl(READ, inherit_rules.SCHEME, inherit_rules.CALLER)
+_MEMBER_ACL: Final = Acl(WRITE, inherit_rules.SCHEME, inherit_rules.CALLER)
 """A member updates its own data, even without WRITE on the group."""
 _SCHEME_UNKNOWN: Final = "one of auth, digest, ip, world, x509"
 """The answer of the first release. No other refusal may lead to a more open ACL."""
@@ -171,7 +171,7 @@ class RecipeSteps:
             try:
                 await self._refuse_reserved(path)
                 mode = CreateMode.PERSISTENT_TTL if is_lock_mark(data) else CreateMode.PERSISTENT
-                await self._create(path, data, mode, inheritance.RECIPE_PATH)
+                await self._create(path, data, mode, inherit_rules.RECIPE_PATH)
             except NoNodeError:
                 if len(missing) > parents_max:
                     text = f"more than {parents_max} parents of {self.path[:200]} are missing"
@@ -330,7 +330,7 @@ class RecipeSteps:
         except NoAuthError:
             return (rule,)
         visible = tuple(Acl(*entry) for entry in entries)
-        return visible if inheritance.is_exact_copy(visible, rule) else (rule,)
+        return visible if inherit_rules.is_exact_copy(visible, rule) else (rule,)
 
 
 def _has_queue(mark: bytes) -> bool:

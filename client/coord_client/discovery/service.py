@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Self
 
-from coord.model import inheritance
+from coord.model import inherit_rules
 from coord.model.acl import READ, Acl
 from coord.model.errors import (
     ConnectionLostError,
@@ -206,7 +206,7 @@ async def drain(client: Client, name: str, instance_id: str, *, root: str = SERV
     try:
         async with asyncio.timeout(limit_s):
             # The marker inherits the service's ACL: a view that cannot read it would ignore it.
-            rule = Acl(READ, inheritance.SCHEME, inheritance.CALLER)
+            rule = Acl(READ, inherit_rules.SCHEME, inherit_rules.CALLER)
             await steps.with_acl(lambda acl: client.create(path, acl=acl), steps.path, rule)
     except NodeExistsError:
         return

@@ -8,7 +8,7 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import Any, Final, TypeVar
 
-from coord.model import inheritance
+from coord.model import inherit_rules
 from coord.model import requests as rq
 from coord.model.acl import READ, Acl
 from coord.model.errors import (
@@ -125,7 +125,7 @@ class Directory:
         """
         client = self.client
         steps = steps_of(client, self.path, self._kind, self.acl)
-        rule = Acl(needs, inheritance.SCHEME, inheritance.CALLER)
+        rule = Acl(needs, inherit_rules.SCHEME, inherit_rules.CALLER)
         first = [each._replace(path=client.server_path(each.path)) for each in before]
         target = client.server_path(self / name)
 

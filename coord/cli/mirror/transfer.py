@@ -12,7 +12,7 @@ from typing import Any, Final
 from coord.cli.mirror import plan
 from coord.cli.mirror.directory import Directory
 from coord.cli.mirror.plan import Files, Plan, Step, below
-from coord.model import inheritance
+from coord.model import inherit_rules
 from coord.model.acl import READ, WRITE, Acl
 from coord.model.errors import NoAuthError, NodeExistsError, NoNodeError, OperationTimeoutError
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
@@ -28,7 +28,7 @@ OPERATION_BYTES: Final = 128
 """An upper bound on the encoding of an operation or its result, apart from path, data and ACL."""
 ACL_ENTRY_BYTES: Final = 16
 """The same for an ACL entry, apart from its id."""
-INHERIT: Final = (Acl(READ | WRITE, inheritance.SCHEME, inheritance.CALLER),)
+INHERIT: Final = (Acl(READ | WRITE, inherit_rules.SCHEME, inherit_rules.CALLER),)
 """Asks the server for the parent's ACL, plus the permissions that the next pass needs."""
 
 Acls = dict[str, tuple[Acl, ...]]
@@ -158,7 +158,7 @@ class Push(Transfer):
         except NoAuthError:
             return INHERIT
         visible = tuple(Acl(*entry) for entry in entries)
-        return visible if inheritance.is_exact_copy(visible, *INHERIT) else INHERIT
+        return visible if inherit_rules.is_exact_copy(visible, *INHERIT) else INHERIT
 
     async def _create_ancestors(self) -> None:
         paths = [parent_of(self._client.server_path(self._cache.path))]

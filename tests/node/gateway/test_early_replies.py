@@ -8,7 +8,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.errors import BadVersionError, NoNodeError
 from coord.model.features import FEATURE_LEVEL
-from coord.model.inheritance import RECIPE_PATH
+from coord.model.inherit_rules import RECIPE_PATH
 from coord.model.znode import Stat
 from coord.node.gateway import admission, early_replies
 from coord.store.apply.tree import Tree
