@@ -44,6 +44,8 @@ _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
 ENCODED_AT_ONCE: Final = 2_000
 """Operations of a transaction in one step: about 2 ms."""
 ACL_ENTRIES_AT_ONCE: Final = 2_000
+_OPERATION_ENTRIES: Final = 5
+"""Encoding an operation field by field costs as much as this many ACL entries."""
 _COPIED_BYTES_MAX: Final = 65_535
 """A longer value has the header ``_BIN32``."""
 _BIN32: Final = struct.Struct(">BI")
@@ -89,11 +91,15 @@ def encode_in_steps(
             if sum([len(getattr(it, "acl", ())) for it in some]) <= 2 * ACL_ENTRIES_AT_ONCE:
                 pieces += _operation_pieces(some)
             else:
+                entries = 0
                 for operation in some:
                     yield from _add_in_steps(
                         pieces, (KIND_OF[type(operation)], *_fields(operation))
                     )
-                    yield
+                    entries += _OPERATION_ENTRIES + len(getattr(operation, "acl", ()))
+                    if entries >= ACL_ENTRIES_AT_ONCE:
+                        entries = 0
+                        yield
             yield
     else:
         yield from _add_in_steps(pieces, (*head, *_fields(request)))

@@ -202,7 +202,7 @@ class Delivery:
         if queue is None:
             stream, feed = heard[0]
             is_single = stream is None and len(heard) == len(feed) == 1
-            if is_single and self._slices.left > 0 and not publication.has_long_acl(feed[0]):
+            if is_single and self._slices.left > 0 and not publication.has_long_acl:
                 self._slices.charge(SEND_WORK)
                 if frame := publication.one_shot(conn, feed[0]):
                     self._outboxes.tell(conn, publication.events[feed[0]].revision, frame)

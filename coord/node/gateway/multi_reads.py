@@ -105,8 +105,11 @@ class MultiReads:
         for read in request.reads:
             if self._work >= SLICE_WORK:
                 yield
-            yield from reader.load_acl(read.path)
-            result = self._look_up(reader, conn, read)
+            result = self._look_up(reader, read)
+            if result[0] == OK and reader.is_restricted:
+                yield from reader.load_acl(read.path)
+                if not self._may_read(reader, conn, read.path):
+                    result = (NoAuthError.code,)
             if result[0] == OK:
                 if type(read) is rq.Children:
                     listing = Listing(read.path, "", result[1])
@@ -122,7 +125,7 @@ class MultiReads:
             results.append(result)
         return tuple(results)
 
-    def _look_up(self, reader: TreeReader, conn: Connection, read: rq.Get | rq.Children) -> _Body:
+    def _look_up(self, reader: TreeReader, read: rq.Get | rq.Children) -> _Body:
         """(OK, data, Stat) for a get, (OK, Stat) for a listing, or (error code,)."""
         found: tuple[bytes, ...] | None
         if type(read) is rq.Get:
@@ -131,16 +134,17 @@ class MultiReads:
             stat = reader.stat(read.path)
             found = None if stat is None else (stat,)
         self._work += READ_WORK
-        if found is None:
-            return (NoNodeError.code,)
+        return (NoNodeError.code,) if found is None else (OK, *found)
+
+    def _may_read(self, reader: TreeReader, conn: Connection, path: str) -> bool:
         left = self._slices.left
         try:
-            self._reads.check(conn, reader, read.path, READ)
-        except NoAuthError as error:
-            return (error.code,)
+            self._reads.check(conn, reader, path, READ)
+        except NoAuthError:
+            return False
         finally:
             self._work += left - self._slices.left  # Checking a long ACL is charged there.
-        return (OK, *found)
+        return True
 
     def _check_size(self, size: int) -> None:
         if size > self._bytes_max:

@@ -48,6 +48,8 @@ class Publication:
         """About the memory that it holds."""
         self.readers = 0
         """Connections that have yet to receive their events."""
+        self.has_long_acl = False
+        """Whether the check of any event may need pauses, which only ``frames`` can make."""
         self._slices = slices
         self._access = HistoryAccess(reader())
         self._parent_acls: dict[str, bytes | None] = {}
@@ -58,11 +60,12 @@ class Publication:
         """By position, for each protocol."""
 
     def weigh(self, start: int, end: int) -> None:
-        """Add some of the events to ``size``."""
+        """Add some of the events to ``size`` and ``has_long_acl``."""
         for event in self.events[start:end]:
             it = event.change
             values = len(it.data or b"") + len(it.prev_data or b"")
             self.size += CHANGE_BYTES + len(it.path) + len(it.acl) + values
+            self.has_long_acl |= len(it.acl) > UNPACED_BYTES_MAX
 
     def note_parent(self, reader: TreeReader, path: str, deletion: Change | None) -> int:
         """Record the ACL that decides on a path's CHILDREN events, and return the work."""
@@ -70,17 +73,13 @@ class Publication:
         if packed is None and deletion is not None:
             packed = deletion.acl
         self._parent_acls[path] = packed
+        self.has_long_acl |= len(packed or b"") > UNPACED_BYTES_MAX
         return 1 + (len(packed or b"") >> 5)
 
-    def has_long_acl(self, position: int) -> bool:
-        """Whether the check of an event may need pauses, so that only ``frames`` can make it."""
-        return len(self._acl_of(self.events[position]) or b"") > UNPACED_BYTES_MAX
-
-    def _acl_of(self, event: WatchEvent) -> bytes | None:
-        return self._parent_acls[event.path] if event.kind == _CHILDREN else event.change.acl
-
     def _load_acl(self, position: int) -> Iterator[None]:
-        for _ in self._acl_loader.load(self._acl_of(self.events[position]) or b""):
+        event = self.events[position]
+        packed = self._parent_acls[event.path] if event.kind == _CHILDREN else event.change.acl
+        for _ in self._acl_loader.load(packed or b""):
             self._slices.left = 0
             yield
 
@@ -107,7 +106,7 @@ class Publication:
                 )
                 continue
             for position in run:
-                if self.has_long_acl(position):
+                if self.has_long_acl:
                     for _ in self._load_acl(position):
                         yield _PAUSE
                 yield self.events[position].revision, self.one_shot(conn, position)
@@ -130,7 +129,7 @@ class Publication:
         for position in run:
             if self._slices.left <= 0:
                 yield None
-            if self.has_long_acl(position):
+            if self.has_long_acl:
                 yield from self._load_acl(position)
             if self._may_receive(conn, self.events[position]):
                 yield self.events[position]

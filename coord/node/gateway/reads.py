@@ -142,12 +142,9 @@ class ReadServer:
         """Queues a request that found the budget spent."""
         self.hold: Callable[[Connection, int, Any], bool] | None = None
         """Set while replies are sent ahead of apply. Returns True if it has queued the read."""
-        self._is_inline = False
-        """Set during ``serve``, which leaves a long ACL to ``serve_in_turns``."""
         self._watches = watches
         self._short = ShortListings()
         self._table: dict[type, Callable[[Connection, Any], tuple[Any, ...]]] = {
-            rq.Exists: self.exists,
             rq.GetAcl: self._get_acl,
             rq.Sync: self._sync,
         }
@@ -176,12 +173,13 @@ class ReadServer:
         if self.hold is not None and self.hold(conn, xid, request):
             return None
         kind = type(request)
-        self._is_inline = True
         try:
             if kind is rq.Get:
                 body = self.get(conn, request, True)
             elif kind is rq.Children:
                 body = self._list_at_once(conn, request)
+            elif kind is rq.Exists:
+                body = self.exists(conn, request, True)
             else:
                 body = self._table[kind](conn, request)
         except UnloadedAclError:
@@ -191,8 +189,6 @@ class ReadServer:
         except CoordError as error:
             self.limit_hits.refused(conn, error)
             return conn.codec.error(xid, self.reader.revision, error)
-        finally:
-            self._is_inline = False
         if not body:
             self.serve_in_turns(conn, xid, request)
             return None
@@ -203,7 +199,7 @@ class ReadServer:
         path, watch, _, after, limit, revision = request
         if after or revision:
             return self._short_page(conn, request)
-        reader, stat = self.directory(conn, request)
+        reader, stat = self.directory(conn, request, True)
         listing = self._short.cached(path, stat)
         count = Stat.unpack(stat).num_children if listing is None else len(listing.names)
         if count > LISTED_BETWEEN or 0 < limit < count:
@@ -220,15 +216,15 @@ class ReadServer:
         names = listing.packed if conn.is_zookeeper else list(listing.names)
         return names, stat, False, reader.revision
 
-    def get(self, conn: Connection, request: rq.Get, skips_large: bool) -> tuple[Any, ...]:
-        """The body of a get's reply; empty for a skipped large value. Raises CoordError."""
+    def get(self, conn: Connection, request: rq.Get, is_inline: bool) -> tuple[Any, ...]:
+        """The body of a get's reply; empty for a large value if inline. Raises CoordError."""
         path, watch, _ = request
         reader = self.reader
-        found = reader.get(path, skips_large)
+        found = reader.get(path, is_inline)
         if found is None:
             raise NoNodeError(f"znode {path} does not exist")
         if reader.is_restricted:
-            self.check(conn, reader, path, READ)
+            self.check(conn, reader, path, READ, is_inline)
         if not found[1]:
             return ()
         if watch:
@@ -236,11 +232,13 @@ class ReadServer:
         self.slices.left -= len(found[0]) >> 8
         return found
 
-    def exists(self, conn: Connection, request: rq.Exists) -> tuple[Any, ...]:
+    def exists(
+        self, conn: Connection, request: rq.Exists, is_inline: bool = False
+    ) -> tuple[Any, ...]:
         """The body of the reply to an exists. Raises CoordError."""
         stat = self.reader.stat(request.path)
         if stat is not None:
-            self.check(conn, self.reader, request.path, READ)
+            self.check(conn, self.reader, request.path, READ, is_inline)
         if request.watch:
             self._watches.add_once(conn, request.path, "exist" if stat is None else "data")
         if stat is None:
@@ -251,24 +249,26 @@ class ReadServer:
         """The body of the reply if the request asks for a short page; otherwise empty."""
         if not 0 < request.limit <= LISTED_BETWEEN:
             return ()
-        reader, _ = self.directory(conn, request)
+        reader, _ = self.directory(conn, request, True)
         found = reader.children(request.path, request.after, page_size(request))
         assert found is not None, "the znode was found at this revision"
         names, stat, more = found
         self.slices.left -= NAME_WORK * (len(names) + 10)
         return self.listed(conn, request, names, stat, more=more)
 
-    def directory(self, conn: Connection, request: rq.Children) -> tuple[TreeReader, bytes]:
+    def directory(
+        self, conn: Connection, request: rq.Children, is_inline: bool = False
+    ) -> tuple[TreeReader, bytes]:
         """The tree to list from, and the znode's packed Stat in it. Raises CoordError."""
         path, reader = request.path, self.reader
         if request.limit and request.revision:
             if reader.stat(path) is not None:
-                self.check(conn, reader, path, READ)  # The pinned ACL may be out of date.
+                self.check(conn, reader, path, READ, is_inline)  # The pinned ACL may be old.
             reader = self.pages.next(conn.session, path, request.revision)
         stat = reader.stat(path)
         if stat is None:
             raise NoNodeError(f"znode {path} does not exist")
-        self.check(conn, reader, path, READ)
+        self.check(conn, reader, path, READ, is_inline)
         return reader, stat
 
     def listed(
@@ -293,15 +293,17 @@ class ReadServer:
     def _get_acl(self, conn: Connection, request: rq.GetAcl) -> tuple[Any, ...]:
         record = self.reader.record(request.path)
         is_long = record is not None and len(record) > LONG_ACL_BYTES
-        return () if is_long else self.get_acl(conn, request)
+        return () if is_long else self.get_acl(conn, request, True)
 
-    def get_acl(self, conn: Connection, request: rq.GetAcl) -> tuple[Any, ...]:
+    def get_acl(
+        self, conn: Connection, request: rq.GetAcl, is_inline: bool = False
+    ) -> tuple[Any, ...]:
         """The body of a getACL's reply. Raises CoordError."""
         found = self.reader.acl(request.path)
         if found is None:
             raise NoNodeError(f"znode {request.path} does not exist")
         if self.reader.is_restricted:
-            self.check(conn, self.reader, request.path, READ | ADMIN)
+            self.check(conn, self.reader, request.path, READ | ADMIN, is_inline)
             who = conn.identities_here
             return authorization.visible_acl(self.reader, request.path, found[0], who), found[1]
         return found
@@ -310,12 +312,17 @@ class ReadServer:
         del conn
         return (request.path,)
 
-    def check(self, conn: Connection, reader: TreeReader, path: str, wanted: int) -> None:
-        """Check the ACL of ``path``, right after ``reader`` found it. Raises NoAuthError."""
+    def check(
+        self, conn: Connection, reader: TreeReader, path: str, wanted: int, is_inline: bool = False
+    ) -> None:
+        """Check the ACL of ``path``, right after ``reader`` found it. Raises NoAuthError.
+
+        With ``is_inline``, an ACL that must be loaded in steps raises UnloadedAclError.
+        """
         if reader.is_restricted:
             packed = reader.packed_acl(path)
             assert packed is not None, "the znode was found in the same transaction"
-            if self._is_inline and needs_steps(packed):
+            if is_inline and needs_steps(packed):
                 self.slices.left -= len(packed) >> 8
                 raise UnloadedAclError(packed)
             acl = unpack(packed)

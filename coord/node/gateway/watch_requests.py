@@ -92,12 +92,10 @@ class WatchRequests:
                 if count and not count % REARMED_AT_ONCE:
                     yield
                 self._turns.slices.charge(WATCH_WORK)
-                if kind in _ONE_SHOTS:
+                event = self._restore(conn, kind, path, request.revision)
+                if event not in (None, ChangeKind.DELETED) and self._reads.reader.is_restricted:
                     yield from self._reads.reader.load_acl(path)
-                    # Restoring a one-shot watch reports whether its znode exists.
-                    if not role_allows(path, READ, conn.identities_here):
-                        continue
-                event = self._rearm[kind](conn, path, request.revision)
+                    event = self._restore(conn, kind, path, request.revision)  # It may be newer.
                 if event is not None:
                     self._tell(conn, event, path)
         except StorageError:
@@ -106,6 +104,13 @@ class WatchRequests:
             self.gateway.refuse(conn, xid, error)
         else:
             self._reply(conn, xid)
+
+    def _restore(self, conn: Connection, kind: str, path: str, revision: int) -> int | None:
+        """Arm a watch, or return the kind of event that it has missed."""
+        # Restoring a one-shot watch reports whether its znode exists.
+        if kind in _ONE_SHOTS and not role_allows(path, READ, conn.identities_here):
+            return None
+        return self._rearm[kind](conn, path, revision)
 
     def _tell(self, conn: Connection, kind: int, path: str) -> None:
         if kind != ChangeKind.DELETED and not self._reads.may_read(conn, path):

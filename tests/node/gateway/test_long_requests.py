@@ -141,6 +141,14 @@ def test_a_write_is_encoded_alike_in_steps(write):
     assert list(steps())[-1] == commands.encode_write(write, *head)
 
 
+@pytest.mark.parametrize(("operations", "entries"), [(4_000, 3), (40, 1_000)])
+def test_encoding_pauses_by_acl_entries_and_not_after_each_operation(operations, entries):
+    """One turn per operation would take 4,000 iterations of the event loop."""
+    write = rq.Multi((rq.Create("/a", b"", ACL[:1] * entries, 0, 0),) * operations)
+    pauses = len(list(commands.encode_in_steps(write, 1, 1, 1, 0, None)))
+    assert operations * entries // commands.ACL_ENTRIES_AT_ONCE <= pauses < 30
+
+
 def test_a_long_multi_is_encoded_in_steps_and_keeps_its_place(monkeypatch):
     """Encoding 20,000 operations took 30 ms."""
     monkeypatch.setattr(commands, "ENCODED_AT_ONCE", 400)
