@@ -65,7 +65,8 @@ _SAMPLED: Final = 20
 def changed_since_in_steps(
     reader: Callable[[], TreeReader], root: str, arguments: dict[str, Any], who: authorization.Who
 ) -> Generator[None, None, dict[str, Any]]:
-    """``changed_since``, after loading the long ACLs that the page starts with."""
+    """``changed_since``, after loading the long ACLs that the page starts with. If the root is
+    new, its ancestors are added to ``parents``."""
     loads = 0
     while True:
         try:
@@ -73,11 +74,41 @@ def changed_since_in_steps(
         except UnloadedAclError as stop:
             packed = stop.args[0]
         else:
+            listed = page.get("znodes", ())
+            if any(it["path"] == root and it["now"] and not it["then"] for it in listed):
+                page["parents"] |= yield from _expiring_ancestors(reader, root, who)
             if loads:
                 yield  # Encoding a long ACL needs a step of its own.
             return page
         loads += 1
         yield from reader().acl_loader.load(packed)
+
+
+def _expiring_ancestors(
+    reader: Callable[[], TreeReader], path: str, who: authorization.Who
+) -> Generator[None, None, dict[str, dict[str, Any]]]:
+    """The readable containers and TTL znodes directly above ``path``. A revert does not write them,
+    so their values and long ACLs are left out: the reply is encoded in one step."""
+    found: dict[str, dict[str, Any]] = {}
+    for _ in range(ANCESTORS_MAX):
+        path = parent_of(path)
+        if _expiring_record(reader(), path):
+            yield from reader().load_acl(path)
+        tree = reader()
+        record = _expiring_record(tree, path)  # It may have changed during the load.
+        if not (record and authorization.may_read(tree, path, who)):
+            break
+        is_short = Node.of(record).acl_length <= UNPACED_BYTES_MAX
+        acl = authorization.visible_acl(tree, path, acl_of(record), who) if is_short else ()
+        found[path] = {"data": None, "acl": acl, **_metadata(path, record, who)}
+    return found
+
+
+def _expiring_record(reader: TreeReader, path: str) -> bytes | None:
+    """The record of a container or TTL znode; None for any other path."""
+    record = reader.record(path)
+    can_expire = record and Node.of(record).flags & (znode_record.CONTAINER | znode_record.TTL)
+    return record if can_expire else None
 
 
 def changed_since(
@@ -311,8 +342,8 @@ class _Page:
             "parent_perms": self._parent_perms(path),
         }
         self._bytes += len(path)
-        if now and not old:
-            self._list_parents(path)
+        if now and not old and path != self._root:
+            self._list_parent(parent_of(path))
 
     def _parent_perms(self, path: str) -> int:
         """Of CREATE and DELETE, those that the parent's ACL does not deny today."""
@@ -325,19 +356,11 @@ class _Page:
             if not found or authorization.acl_allows(parent, found[0], it, self._who)
         )
 
-    def _list_parents(self, path: str) -> None:
+    def _list_parent(self, path: str) -> None:
         """The journal has no change for a znode that only gained a child."""
-        is_outside = path == self._root
-        for _ in range(ANCESTORS_MAX if is_outside else 1):
-            path = parent_of(path)
-            record = None if path in self.parents else self._reader.record(path)
-            if not (
-                record
-                and Node.of(record).flags & (znode_record.CONTAINER | znode_record.TTL)
-                and self._access.may_read(path, self._who)
-            ):
-                return
-            self.parents[path] = self._state(path, record, with_data=not is_outside)
+        record = None if path in self.parents else _expiring_record(self._reader, path)
+        if record and self._access.may_read(path, self._who):
+            self.parents[path] = self._state(path, record)
 
     def _is_readable(self, change: ChangeRow) -> bool:
         path, old = change.path, change.old
@@ -352,25 +375,26 @@ class _Page:
             old is None or authorization.allows(path, acl_of(old), READ, self._who)
         )
 
-    def _state(self, path: str, record: bytes, *, with_data: bool = True) -> dict[str, Any]:
-        node, acl = Node.of(record), acl_of(record)
-        is_sent = with_data and node.data_length <= DATA_BYTES_MAX
-        data = self._journal.data_of(record) if is_sent else None
+    def _state(self, path: str, record: bytes) -> dict[str, Any]:
+        node = Node.of(record)
+        data = self._journal.data_of(record) if node.data_length <= DATA_BYTES_MAX else None
         self._bytes += len(data or b"") + node.acl_length
-        mode, ttl_ms = CreateMode.EPHEMERAL if node.owner else CreateMode.PERSISTENT, 0
-        if node.flags & znode_record.CONTAINER:
-            mode = CreateMode.CONTAINER
-        elif node.flags & znode_record.TTL:
-            mode = CreateMode.PERSISTENT_TTL
-            ttl_ms = znode_record.TTL_FIELDS.unpack_from(record, node.ttl_at)[0]
-        permissions = (READ, WRITE, CREATE, DELETE, ADMIN)
-        return {
-            "data": data,
-            "stat": record[znode_record.STAT_AT : znode_record.STAT_END],
-            "acl": authorization.visible_acl(self._history, path, acl, self._who),
-            "mode": int(mode),
-            "ttl_ms": ttl_ms,
-            "perms": sum(
-                it for it in permissions if authorization.allows(path, acl, it, self._who)
-            ),
-        }
+        acl = authorization.visible_acl(self._history, path, acl_of(record), self._who)
+        return {"data": data, "acl": acl, **_metadata(path, record, self._who)}
+
+
+def _metadata(path: str, record: bytes, who: authorization.Who) -> dict[str, Any]:
+    node, acl = Node.of(record), acl_of(record)
+    mode, ttl_ms = CreateMode.EPHEMERAL if node.owner else CreateMode.PERSISTENT, 0
+    if node.flags & znode_record.CONTAINER:
+        mode = CreateMode.CONTAINER
+    elif node.flags & znode_record.TTL:
+        mode = CreateMode.PERSISTENT_TTL
+        ttl_ms = znode_record.TTL_FIELDS.unpack_from(record, node.ttl_at)[0]
+    permissions = (READ, WRITE, CREATE, DELETE, ADMIN)
+    return {
+        "stat": record[znode_record.STAT_AT : znode_record.STAT_END],
+        "mode": int(mode),
+        "ttl_ms": ttl_ms,
+        "perms": sum(it for it in permissions if authorization.allows(path, acl, it, who)),
+    }

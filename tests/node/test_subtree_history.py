@@ -7,15 +7,23 @@ from types import SimpleNamespace
 
 import pytest
 
+from coord.model import acl as acls
 from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.copying import to_end
 from coord.model.errors import CompactedError, NoAuthError
-from coord.model.requests import Create, Delete
+from coord.model.requests import HISTORY, Admin, Create, Delete, SetAcl
+from coord.model.znode import CreateMode
 from coord.node import subtree_history
-from coord.node.subtree_history import _revision_at, changed_since
+from coord.node.subtree_history import _revision_at, changed_since, changed_since_in_steps
 from coord.store.query import history
+from tests.node.gateway.test_long_requests import count_entries
+from tests.node.gateway.test_time_slices import growth
+from tests.node.single import Single, create
 from tests.store.tree_fixtures import Log, make_memory
 
 PATHS = [f"/n{number}" for number in range(900)]
+CONTAINERS = ["/c" * depth for depth in range(12, 0, -1)]
+NEW = f"{CONTAINERS[0]}/new"
 
 
 @pytest.fixture
@@ -91,3 +99,39 @@ def test_entries_without_a_time_do_not_mislead_the_search():
     assert [_revision_at(journal, it, 8) for it in (100, 199, 200, 299, 300)] == [3, 3, 4, 4, 7]
     with pytest.raises(CompactedError, match="older than the retained history"):
         _revision_at(journal, 99, 8)
+
+
+def below_containers(entries):
+    """A client, and the revision before it created NEW. No ACL of CONTAINERS is cached."""
+    peer = Single(feature_level=2).client()
+    for number, path in enumerate(reversed(CONTAINERS)):
+        acl = (*(Acl(ALL, "digest", f"{number}-{n}:x") for n in range(entries)), *OPEN)
+        peer.call(Create(path, b"", acl, int(CreateMode.CONTAINER), 0))
+    since = peer.call(create(NEW)).revision - 1
+    acls._large.clear()
+    return peer, since
+
+
+@pytest.mark.uncompiled
+@pytest.mark.parametrize("entries", [300, 3_000])
+def test_the_acls_of_container_ancestors_are_loaded_in_steps(monkeypatch, entries):
+    """They are more than the server caches, and encoding them would be one long step too."""
+    peer, since = below_containers(entries)
+    loaded = count_entries(monkeypatch, acls, "_add_to_index")
+    (xid,) = peer.send(Admin(HISTORY, {"path": NEW, "since": since}))
+    assert 0 < max([loaded(), *growth(peer.single, loaded)]) < 3_000
+    parents = peer.reply(xid).body[0]["parents"]
+    assert list(parents) == CONTAINERS
+    assert {(len(it["acl"]), it["perms"]) for it in parents.values()} == {(0, ALL)}
+
+
+@pytest.mark.uncompiled
+def test_an_ancestor_that_is_protected_during_its_load_is_not_listed(monkeypatch):
+    """Nor are those above it."""
+    peer, since = below_containers(3_000)
+    loaded = count_entries(monkeypatch, acls, "_add_to_index")
+    steps = changed_since_in_steps(lambda: peer.single.node.reader, NEW, {"since": since}, ())
+    while loaded() < 4_000:
+        next(steps)
+    peer.call(SetAcl(CONTAINERS[1], (Acl(ALL & ~READ, "world", "anyone"),), -1))
+    assert list(to_end(steps)["parents"]) == CONTAINERS[:1]

@@ -47,7 +47,8 @@ class Past:
     until: int = 0
     znodes: dict[str, Changed] = field(default_factory=dict)
     parents: dict[str, State] = field(default_factory=dict)
-    """Containers and TTL znodes above new znodes. Those outside the subtree have no ``data``."""
+    """Containers and TTL znodes above new znodes. Those outside the subtree have no ``data``,
+    and an empty ``acl`` in place of a long one."""
     descendants_changed: bool = False
     """Whether a read that was not recursive left something out."""
     first_change: int = 0
