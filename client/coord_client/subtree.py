@@ -35,7 +35,17 @@ READS_IN_FLIGHT: Final = 256
 """Bound of one batch of a listing in pages."""
 
 
-class Tree(Protocol):
+class Deleter(Protocol):
+    """The operations of Client that a recursive delete needs."""
+
+    async def children(self, path: str, *, timeout_s: float | None) -> list[str]:
+        """See Client.children."""
+
+    async def delete(self, path: str, *, version: int = ..., timeout_s: float | None) -> None:
+        """See Client.delete."""
+
+
+class Tree(Deleter, Protocol):
     """The operations of Client that this module builds on."""
 
     async def get(self, path: str, *, level: ReadLevel, timeout_s: float | None) -> Node:
@@ -56,9 +66,6 @@ class Tree(Protocol):
 
     async def set(self, path: str, data: bytes, *, timeout_s: float | None) -> Stat:
         """See Client.set."""
-
-    async def delete(self, path: str, *, version: int = ..., timeout_s: float | None) -> None:
-        """See Client.delete."""
 
 
 async def all_names(
@@ -113,7 +120,7 @@ async def set_or_create(
 
 
 async def delete_with_all_below(
-    client: Tree, path: str, version: int, timeout_s: float | None
+    client: Deleter, path: str, version: int, timeout_s: float | None
 ) -> None:
     """Delete the subtree at ``path``, retrying if children are added concurrently."""
     # A path can have more levels than Python's stack. Entries are (znode, times it was listed).
@@ -137,7 +144,7 @@ async def delete_with_all_below(
         stack += [(child, 0) for child in reversed(remaining)]
 
 
-async def _delete_leaves(client: Tree, path: str, timeout_s: float | None) -> list[str]:
+async def _delete_leaves(client: Deleter, path: str, timeout_s: float | None) -> list[str]:
     """Delete the empty children of ``path`` and return the paths of the others.
 
     Other errors, such as NoAuthError, are raised when the current batch has finished.

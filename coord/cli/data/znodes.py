@@ -20,7 +20,7 @@ from coord.cli.common.arguments import (
 from coord.cli.common.context import Target
 from coord.cli.data import reading
 from coord.cli.data.revert.undo import revert_line
-from coord.model.errors import CoordError, NoNodeError
+from coord.model.errors import CoordError, NoNodeError, NotEmptyError
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 
@@ -160,6 +160,34 @@ def create_command(
         click.get_current_context().exit(exits.TEMPORARY)
 
 
+class _CountingDeleter:
+    """Deletes a subtree, and counts the deletes that were or may have been applied."""
+
+    def __init__(self, client: Client) -> None:
+        self.count = 0
+        self._client = client
+
+    async def delete_subtree(self, path: str) -> None:
+        from coord_client.subtree import delete_with_all_below
+
+        try:
+            await self.delete(path, timeout_s=None)
+        except NotEmptyError:
+            await delete_with_all_below(self, path, -1, None)
+
+    async def children(self, path: str, *, timeout_s: float | None) -> list[str]:
+        return await self._client.children(path, timeout_s=timeout_s)
+
+    async def delete(self, path: str, *, version: int = -1, timeout_s: float | None) -> None:
+        self.count += 1
+        try:
+            await self._client.delete(path, version=version, timeout_s=timeout_s)
+        except CoordError as error:
+            if error.definite:
+                self.count -= 1
+            raise
+
+
 @click.command("delete")
 @click.argument("path", type=PathType(exact=True))
 @version_option
@@ -175,13 +203,18 @@ def delete_command(target: Target, path: str, version: int, recursive: bool, for
         raise click.UsageError("--version cannot be combined with --recursive")
 
     undo = None
+    deleter: _CountingDeleter | None = None
 
     async def delete(client: Client) -> bool:
-        nonlocal undo
+        nonlocal undo, deleter
         if recursive:
             undo = revert_line(target.hosts, path, await client.sync(path), recursive=True)
+            deleter = _CountingDeleter(client)
         try:
-            await client.delete(path, version=version, recursive=recursive)
+            if deleter:
+                await deleter.delete_subtree(path)
+            else:
+                await client.delete(path, version=version)
         except NoNodeError:
             if not force:
                 raise
@@ -190,8 +223,8 @@ def delete_command(target: Target, path: str, version: int, recursive: bool, for
 
     try:
         deleted = context.call(target, delete)
-    except (CoordError, KeyboardInterrupt) as error:
-        if undo and not target.as_json and not isinstance(error, NoNodeError):
+    except (CoordError, KeyboardInterrupt):
+        if deleter and deleter.count and not target.as_json:
             output.note(f"some znodes may have been deleted; to restore them, run: {undo}")
         raise
     extra = {"undo": undo} if undo and deleted else {}

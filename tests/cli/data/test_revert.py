@@ -14,12 +14,13 @@ from coord.cli.data.revert import command, writes
 from coord.cli.data.revert.moment import Moment, parse_moment
 from coord.cli.root import root
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, WRITE, Acl
+from coord.model.errors import ConnectionLostError
 from coord.model.limits import DATA_BYTES_MAX, HISTORY_ENTRIES_MAX
 from coord.model.znode import CreateMode
 from coord.node import subtree_history
 from coord.store.query import reader
 from coord.testing import Cluster
-from coord_client import sync
+from coord_client import Client, sync
 
 NOW_MS = 1_772_375_400_000  # 2026-03-01T14:30:00Z
 LOCAL = (Acl(ALL, "ip", "127.0.0.1"),)
@@ -469,3 +470,52 @@ def test_a_target_within_a_recursive_delete_names_the_revision_before_it(world, 
     assert f"coord revert /app --to {start} --recursive\n" in shown
     assert "warning" not in world.revert("/app", start, "-r").stderr
     assert world.tree() == before
+
+
+@pytest.mark.parametrize("protected", ["/", "/app", "/app/a"])
+def test_a_refused_recursive_delete_warns_only_after_a_deletion(world, protected):
+    """The refusal can come at PATH or further down."""
+    world.make(app_a_x=b"")
+    world.client.set_acl(protected, (Acl(ALL & ~DELETE, "world", "anyone"),))
+    before = world.tree()
+    assert "coord revert" not in world.run("delete", "-r", "/app", code=exits.REFUSED).stderr
+    assert world.tree() == before
+
+
+def test_a_recursive_delete_that_stops_halfway_prints_the_undo_command(world):
+    """The error itself is definite."""
+    world.make(app_a_x=b"", app_b=b"")
+    world.client.set_acl("/app/a", (Acl(READ, "world", "anyone"),))
+    assert "coord revert" in world.run("delete", "-r", "/app", code=exits.REFUSED).stderr
+    assert not world.client.exists("/app/b")
+
+
+def test_a_recursive_delete_without_a_reply_prints_the_undo_command(world, monkeypatch):
+    """The server may have applied it."""
+
+    async def lost(*_, **__):
+        raise ConnectionLostError("connection lost")
+
+    monkeypatch.setattr(Client, "delete", lost)
+    assert "coord revert" in world.run("delete", "-r", "/app", code=exits.UNKNOWN).stderr
+
+
+@pytest.mark.parametrize("flags", [(), ("--dry-run",)])
+def test_long_acls_are_shortened_except_in_json(world, flags):
+    """The entries that differ stay visible."""
+    acl = (*OPEN, *(Acl(READ, "ip", f"10.0.0.{n}") for n in range(200)))
+    world.make(app=b"")
+    world.client.create("/app/changed", acl=acl)
+    world.client.create("/app/deleted", acl=acl)
+    good = world.client.sync()
+    world.client.set_acl("/app/changed", (*acl[:-1], *LOCAL))
+    world.client.delete("/app/deleted")
+    world.client.create("/app/new", acl=(Acl(READ, "digest", f"{'n' * 500}:h"), *OPEN))
+    rows = world.revert("/app", good, "-r", "--json", "--dry-run").stdout.splitlines()
+    assert [len(json.loads(it)["target"]["acl"]) for it in rows[:2]] == [201, 201]
+
+    lines = world.revert("/app", good, "-r", *flags).stdout.splitlines()
+    assert max(map(len, lines)) < 250
+    assert "-ACL ip:127.0.0.1:" in lines[1]
+    assert "+ACL ip:10.0.0.199:" in lines[2]
+    assert "201 entries; --json" in lines[3]

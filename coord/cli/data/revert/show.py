@@ -13,11 +13,12 @@ from coord.cli.common import output
 from coord.cli.data import acl_syntax
 from coord.cli.data.revert.past import State
 from coord.cli.data.revert.plan import Item, Plan, value_changed
-from coord.model.acl import OPEN
+from coord.model.acl import OPEN, Acl
 from coord.model.znode import CreateMode
 
 DIFF_LINES_MAX: Final = 60
 LINE_CHARACTERS_MAX: Final = 300
+ACL_CHARACTERS_MAX: Final = 160
 _DIFF_WORK_MAX: Final = 10_000_000
 """Lines times changed lines, which is roughly what difflib's time depends on."""
 _COLOURS: Final = {
@@ -103,7 +104,7 @@ def _details(item: Item) -> Iterator[str]:
         if state.mode is not CreateMode.PERSISTENT:
             yield _type(state)
         if state.acl != OPEN:
-            yield f"ACL {_acl(state)}"
+            yield f"ACL {_acl(state.acl)}"
 
 
 def _differences(item: Item) -> Iterator[str]:
@@ -111,7 +112,7 @@ def _differences(item: Item) -> Iterator[str]:
     if item.action == "skip" or then is None or now is None:
         return
     if item.znode.acl_changed:
-        yield from (f"-ACL {_acl(now)}", f"+ACL {_acl(then)}")
+        yield from (f"-ACL {_acl(now.acl, then.acl)}", f"+ACL {_acl(then.acl, now.acl)}")
     if not value_changed(then, now):
         return
     old, new = _text(now), _text(then)
@@ -154,5 +155,13 @@ def _type(state: State) -> str:
     return f"TTL {output.elapsed(state.ttl_ms)}" if state.ttl_ms else state.mode.name.lower()
 
 
-def _acl(state: State) -> str:
-    return ",".join(map(acl_syntax.shown, state.acl))
+def _acl(acl: tuple[Acl, ...], other: tuple[Acl, ...] = ()) -> str:
+    """A long ACL is shortened, and starts with the entries that ``other`` lacks."""
+    text = ",".join(map(acl_syntax.shown, acl))
+    if len(text) <= ACL_CHARACTERS_MAX:
+        return text
+    shared = set(other)
+    text = ",".join(map(acl_syntax.shown, sorted(acl, key=lambda it: it in shared)))
+    start, comma, rest = text[:ACL_CHARACTERS_MAX].rpartition(",")
+    count = "1 entry" if len(acl) == 1 else f"{len(acl):,} entries"
+    return f"{start + comma or rest}… [{count}; --json prints all]"
