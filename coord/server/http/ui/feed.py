@@ -14,7 +14,6 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import UNPACED_BYTES_MAX, Identity
-from coord.model.copying import to_end
 from coord.model.errors import CompactedError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.znode import Stat
@@ -124,10 +123,6 @@ class Feed:
         self._quiet_s = 0.0
 
     # --- pages ----------------------------------------------------------------------------------
-
-    def join(self, listener: Listener, since: Token | None) -> None:
-        """``join_in_steps`` at once."""
-        to_end(self.join_in_steps(listener, since))
 
     def join_in_steps(self, listener: Listener, since: Token | None) -> Steps:
         """Tell a page what it missed after ``since``, and from now on everything."""

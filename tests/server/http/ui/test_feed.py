@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
+import weakref
 from typing import Any
 
 import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
+from coord.model.copying import to_end
 from coord.model.znode import Stat
 from coord.node.access import NodeAccess
 from coord.server.http.ui import feed as feeds
+from coord.server.http.ui import feed_stream
 from coord.server.http.ui.feed import Feed, Listener, Token, gather
 from tests.node.single import Peer, Single, create
+from tests.polling import until
 from tests.server.http.conftest import House
 
 MINE = ("digest", "ann:hash")
@@ -25,7 +30,7 @@ class Page:
 
     def __init__(self, feed: Feed, *directories: str, since: Token | None = None) -> None:
         self.listener = Listener(directories, ())
-        feed.join(self.listener, since)
+        to_end(feed.join_in_steps(self.listener, since))
 
     def hear(self) -> list[tuple[str, dict[str, Any]]]:
         """(event, data) of all that waits, the pulse left out."""
@@ -140,7 +145,7 @@ async def test_a_directory_that_goes_is_told(feed: Feed, client: Peer) -> None:
 async def test_who_may_not_list_hears_nothing(feed: Feed, client: Peer) -> None:
     """READ is asked of the directory, as for a listing."""
     allowed = Listener(["/a"], (MINE,))
-    feed.join(allowed, None)
+    to_end(feed.join_in_steps(allowed, None))
     page = Page(feed, "/a")
     page.hear()
     client.call(rq.SetAcl("/a", (Acl(ALL, *MINE),), -1))
@@ -322,10 +327,10 @@ async def test_many_pages_are_told_less_often(feed: Feed) -> None:
     """But often enough to know that the node is there."""
     assert feed.tick_s == feeds.TICK_S
     for _ in range(2 * feeds.PAGES_A_TICK):
-        feed.join(Listener([], ()), None)
+        to_end(feed.join_in_steps(Listener([], ()), None))
     assert feed.tick_s == 2 * feeds.TICK_S
     for _ in range(100 * feeds.PAGES_A_TICK):
-        feed.join(Listener([], ()), None)
+        to_end(feed.join_in_steps(Listener([], ()), None))
     assert feed.tick_s == feeds.QUIET_S
     feed.close()
 
@@ -415,3 +420,33 @@ async def test_pages_are_bounded(house: House, monkeypatch: pytest.MonkeyPatch) 
             async with house.client.get(house.url("/page/feed")) as third:
                 if third.status == 200:
                     break
+
+
+@pytest.mark.parametrize("ended_by", ["client", "server", "timeout"])
+async def test_an_ended_stream_is_freed_without_the_cycle_collector(
+    house: House, monkeypatch: pytest.MonkeyPatch, ended_by: str
+) -> None:
+    """A server with thousands of connections seldom runs a full collection."""
+    serve, held = feed_stream._serve, []
+
+    def observed(request: Any, services: Any, feed: Feed, listener: Listener, since: Any) -> Any:
+        held.extend(map(weakref.ref, (listener, request, asyncio.current_task())))
+        return serve(request, services, feed, listener, since)
+
+    monkeypatch.setattr(feed_stream, "_serve", observed)
+    monkeypatch.setattr(feeds, "QUIET_S", 0.01)
+    if ended_by == "timeout":
+        monkeypatch.setattr(feed_stream, "STREAM_S", 0.05)
+    gc.disable()
+    try:
+        url = house.url("/page/feed?dir=/")
+        async with house.client.get(url, headers={"Connection": "close"}) as answer:
+            await answer.content.readany()
+            assert held
+            if ended_by == "server":
+                held[0]().end()
+            if ended_by != "client":
+                await answer.read()
+        await until(lambda: all(it() is None for it in held))
+    finally:
+        gc.enable()
