@@ -2,8 +2,8 @@
 
 An LMDB commit needs four page writes and two consecutive syncs; a redo record needs one write and
 one sync. Commits stay in memory, layered over LMDB. When one half of the file is full, a thread
-checkpoints it in one synced transaction while commits continue in the other. A large commit is
-checkpointed sooner. Opening replays the commits after the last checkpoint.
+checkpoints it in one synced transaction while commits continue in the other. A checkpoint also
+starts after each MiB of records. Opening replays the commits after the last checkpoint.
 
 A crash leaves a prefix of whole commits that includes every commit reported as durable.
 
@@ -35,9 +35,11 @@ from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, 
 
 _META: Final = "meta"
 _CRC_BYTES: Final = 4
-EARLY_FOLD_BYTES: Final = 512 * KIB
-"""A record of this size is checkpointed without waiting for its half of the file to fill. Commits
-share the disk with a checkpoint, and wait less behind several small ones."""
+EARLY_FOLD_BYTES: Final = 1 * MIB
+"""This much in records is checkpointed without waiting for half of the file to fill. All servers
+reach a checkpoint together, and their commits wait less behind several small ones."""
+LARGE_RECORD_BYTES: Final = 512 * KIB
+"""A record of this size starts a checkpoint by itself."""
 CACHED_BYTES_MAX: Final = 16 * MIB
 """After this much in large records, the log leaves the page cache. It is rarely read again, and
 gigabytes of it would displace the tree."""
@@ -84,6 +86,8 @@ class RedoEnvironment:
         self._folding: Layers = {}
         """Being written into LMDB: under ``_dirty``, over what LMDB holds."""
         self._folder: Thread | None = None
+        self._dirty_bytes = 0
+        """Of the records since the last checkpoint began."""
         self._cached_bytes = 0
         self._failure: BaseException | None = None
         self._path = directory / REDO_FILE
@@ -233,10 +237,13 @@ class RedoEnvironment:
         lay(self._dirty, staged.changes)
         self._newest = Newest(staged.number, staged.witness)
         self._floor.reached(staged.number, staged.witness)
-        is_large = len(staged.record) >= EARLY_FOLD_BYTES
-        if is_large and not self._folding and self._failure is None:
+        size = len(staged.record)
+        self._dirty_bytes += size
+        is_due = size >= LARGE_RECORD_BYTES or self._dirty_bytes >= EARLY_FOLD_BYTES
+        if is_due and not self._folding and self._failure is None:
             self._wait_folded()
-            self._cached_bytes += len(staged.record)
+            if size >= LARGE_RECORD_BYTES:
+                self._cached_bytes += size
             self._begin_fold()
 
     def fail(self, error: BaseException) -> None:
@@ -254,7 +261,7 @@ class RedoEnvironment:
 
     def _begin_fold(self) -> None:
         self._folding = self._dirty
-        self._dirty = {}
+        self._dirty, self._dirty_bytes = {}, 0
         arguments = (self._folding, self._newest)
         folder = Thread(target=self._fold, args=arguments, name="log-folder", daemon=True)
         try:

@@ -228,6 +228,24 @@ def test_large_commits_are_checkpointed_before_their_half_is_full(tmp_path: Path
     env.close()
 
 
+def test_many_medium_commits_are_checkpointed_a_mib_at_a_time(tmp_path: Path) -> None:
+    """A crash after both halves have been reused loses none of them."""
+    create_environment(tmp_path / "log", map_bytes=MAP_BYTES)
+    env, waiting = open_log(tmp_path / "log", map_bytes=MAP_BYTES), []
+    for number in range(100, 200):
+        put(env, number, size=33_333)
+        env._wait_folded()
+        with env.look() as txn:
+            waiting.append(number - 99 - txn.count(env.table("t").base))
+    shutil.copytree(tmp_path / "log", tmp_path / "copy")
+    env.close()
+    assert max(waiting) == 10
+
+    env = open_log(tmp_path / "copy", map_bytes=MAP_BYTES)
+    assert numbers(env) == list(range(100, 200))
+    env.close()
+
+
 @pytest.mark.uncompiled
 def test_large_commits_do_not_fill_the_page_cache(tmp_path, monkeypatch) -> None:
     """Small ones stay there, for followers that have fallen behind."""
