@@ -425,7 +425,7 @@ _ENDING_CHARS_MAX: Final = 256
 """The path before the ending can have a megabyte."""
 
 
-def visible_error(tree: TreeView, message: str, who: Who) -> str:
+def visible_error(acl_of: Callable[[str], tuple[Acl, ...] | None], message: str, who: Who) -> str:
     """The message of a failed write, without figures about a znode that the caller may not read.
 
     Apply cannot leave them out: its messages are stored, and must be equal on every replica.
@@ -437,7 +437,7 @@ def visible_error(tree: TreeView, message: str, who: Who) -> str:
         if found is not None and "/" in message:
             path = message[message.index("/") : found.start()]
             is_whole = len(message) < LEVEL_2.message_chars  # Or it may name another znode.
-            if not (is_whole and allows(path, tree.last_acl(path) or (), READ, who)):
+            if not (is_whole and allows(path, acl_of(path) or (), READ, who)):
                 return f"{message[: found.start()]} {replacement}"
     return message
 

@@ -8,6 +8,7 @@ from coord.model import limits
 from coord.model import requests as rq
 from coord.model.acl import ALL
 from coord.model.recipes import MARKS
+from coord_client.errors import NodeExistsError, NotEmptyError
 from coord_client.recipes import Lock
 from tests.node import zookeeper as zk
 from tests.stress.cases import _paths, _receive, case
@@ -53,6 +54,26 @@ async def acl_writes(world, root, size):
         await gather(watcher.wait_events(2 * len(paths)), _receive(stream, 2 * len(paths)))
         async with Lock(client, f"{paths[0]}/lock"):  # Its znodes inherit the ACL.
             pass
+
+
+@case(100, NETWORKS_MAX)
+async def acl_failures(world, root, size):
+    """Pipelined deletes and creates of the same znodes fail without a check of their ACLs."""
+    (session,), client = await world.sessions(1), await world.client()
+    paths = await protected(session, root, size) * 50
+    async with world.measured():
+        for write, error in ((client.delete, NotEmptyError), (client.create, NodeExistsError)):
+            results = await gather(*map(write, paths), return_exceptions=True)
+            assert all(isinstance(it, error) for it in results)
+
+
+@case(100, NETWORKS_MAX)
+async def acl_pipeline(world, root, size):
+    """One of the same znodes gets 200 pipelined writes, and then as many reads."""
+    (session,) = await world.sessions(1)
+    path, *_ = await protected(session, root, size)
+    async with world.measured():
+        await session.call(*[zk.put(path, b"x")] * 200, *[zk.get(path)] * 200)
 
 
 @case(100, NETWORKS_MAX)

@@ -83,7 +83,7 @@ class Applier:
         self._applying: Generator[None, None, AppliedBatch] | None = None
         """The batch ``_current`` on its way into the tree."""
         self._is_long = False
-        """One command of that batch has taken the whole of the last slice."""
+        """The last slice was long work, which gives way to small writes."""
         self._apply_pause_due = False
         self._is_poll_due = False
         self._reads: deque[tuple[int, Index]] = deque()
@@ -209,10 +209,10 @@ class Applier:
 
     def _apply_slice(self) -> None:
         budget_ms, index = APPLY_BUDGET_MS, -1
+        if self._is_long and self._priority.must_wait():
+            self._pause_apply(RETRY_MS)
+            return
         if self._applying is not None:
-            if self._is_long and self._priority.must_wait():
-                self._pause_apply(RETRY_MS)
-                return
             budget_ms, index = CONTINUED_BUDGET_MS, self._store.machine.current_index
         deadline_ms = self._clock.monotonic_ms() + budget_ms
         while self.has_work() and not self.is_held:
@@ -230,7 +230,7 @@ class Applier:
                 took_ms = over_ms + budget_ms
                 if over_ms > 0:
                     self.report(took_ms, self._describe)
-                self._is_long = self._is_still_at(index)
+                self._is_long = self._is_long_work(index)
                 if self._is_long:
                     self._priority.has_run(took_ms)
                 if has_waited and self._store.tree.is_waiting:
@@ -241,9 +241,13 @@ class Applier:
                     self._pause_apply(0)
                 return
 
-    def _is_still_at(self, index: int) -> bool:
-        """Whether one command has taken a whole slice. A backlog of short ones must not rest."""
-        return self._applying is not None and self._store.machine.current_index == index
+    def _is_long_work(self, index: int) -> bool:
+        """Whether one command has taken a whole slice, or a backlog is slow because of long ACLs.
+        A backlog of ordinary commands must not rest."""
+        machine = self._store.machine
+        if self._applying is not None and machine.current_index == index:
+            return True
+        return bool(self._committed) and machine.meets_long_acls
 
     def _poll_flush(self) -> None:
         """Unlike a pause, this lets entries that are committed meanwhile be applied at once."""

@@ -44,29 +44,6 @@ def screened(conn: Connection, request: Any) -> Any:
     return request
 
 
-def ancestor_reply(reader: TreeReader, conn: Connection, xid: int, request: Any) -> bytes | None:
-    """Answer Exists and Children on an ancestor of a granted path; None for any other request.
-
-    Client libraries check each ancestor before they create a path, and browsing starts at the root.
-    """
-    kind = type(request)
-    if kind is not rq.Exists and kind is not rq.Children:
-        return None
-    try:
-        found = ancestor_listing(reader, request.path, conn.identities_here)
-    except (NoAuthError, NoNodeError) as error:
-        return conn.codec.error(xid, reader.revision, error)
-    if found is None:
-        return None
-    names, stat = found
-    if kind is rq.Exists:
-        return conn.codec.reply(xid, reader.revision, (stat,))
-    names = [name for name in names if name > request.after]
-    page = names[: request.limit or None]
-    body = (page, stat, len(page) < len(names), request.revision or reader.revision)
-    return conn.codec.reply(xid, reader.revision, body)
-
-
 def ancestor_listing(
     reader: TreeReader, path: str, who: authorization.Who
 ) -> tuple[list[str], bytes] | None:

@@ -132,8 +132,8 @@ class EarlyReplies:
         if is_fast or backlog != self._backlog:
             self._backlog, self._stalled_at, self._since_ms = backlog, index, now_ms
         has_long = self.lookahead is not None and self.lookahead.last_long > machine.applied_index
-        is_due = (has_long or self._has_stalled(now_ms - self._since_ms)) and self._is_wanted()
-        is_reading = is_due and self._turn(now_ms + TURN_MS)
+        is_slow = has_long or machine.meets_long_acls or self._has_stalled(now_ms - self._since_ms)
+        is_reading = is_slow and self._is_wanted() and self._turn(now_ms + TURN_MS)
         if not self._is_poll_due:
             self._is_poll_due = True
             self._reads.slices.scheduler.call_later(POLL_MS, self._poll)

@@ -35,7 +35,8 @@ from coord.model.types import NO_SESSION, ReadLevel
 from coord.node.core.lock_paths import keep_lock_path
 from coord.node.gateway import read_only
 from coord.node.gateway.admission import Admission, result_bytes
-from coord.node.gateway.confined import ancestor_reply, screened
+from coord.node.gateway.confined import screened
+from coord.node.gateway.confined_reads import read_confined
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
 from coord.node.gateway.interfaces import Dispatcher, Service
@@ -135,6 +136,9 @@ class Gateway(Dispatcher):
         """The connections whose next write is in a job of ``_check_quota_write``."""
         reads.limit_hits = traffic.limits
         self._reads = reads
+        self._read_confined: Callable[[Connection, int, Any], bytes | None] = partial(
+            read_confined, reads, turns
+        )
         self._rounds = rounds
         self._streams = streams
         self._forwarder = forwarder
@@ -403,15 +407,6 @@ class Gateway(Dispatcher):
 
     def _connect(self, conn: Connection, xid: int, request: rq.Connect) -> None:
         self.attachments.connect(conn, xid, request)
-
-    def _read_confined(self, conn: Connection, xid: int, request: Any) -> bytes | None:
-        """``ReadServer.serve`` for a connection that roles limit."""
-        checked = screened(conn, request)
-        if not isinstance(checked, CoordError):
-            return self._reads.serve(conn, xid, request)
-        reader = self._reads.reader
-        frame = ancestor_reply(reader, conn, xid, request)
-        return frame or conn.codec.error(xid, reader.revision, checked)
 
     def _must_wait(self, conn: Connection, request: rq.Admin) -> bool:
         """An admin call overtakes the session's reads and writes if the server has time for it.

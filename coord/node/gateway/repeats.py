@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from coord.model.authorization import TreeView, Who, visible_error
+from coord.model.authorization import Who, visible_error
 from coord.model.errors import (
     OK,
     BadArgumentsError,
@@ -22,6 +22,7 @@ from coord.node.gateway.quota_writes import single_denial
 
 if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
+    from coord.store.query.reader import TreeReader
     from coord.store.store import MemberStore
 
 
@@ -41,7 +42,7 @@ def answer_to(
 
 
 def visible_result(
-    tree: TreeView, who: Who, code: int, body: tuple[Any, ...]
+    tree: TreeReader, who: Who, code: int, body: tuple[Any, ...]
 ) -> tuple[int, tuple[Any, ...]]:
     """(code, body) of an applied write as its client receives them."""
     if code == OK or not body:
@@ -49,11 +50,11 @@ def visible_result(
     denial = single_denial(body[0])
     if denial is not None:
         return body[1][0], (denial,)
-    return code, (visible_error(tree, body[0], who), *body[1:])
+    return code, (visible_error(tree.quick_last_acl, body[0], who), *body[1:])
 
 
 def result_frame(
-    tree: TreeView, conn: Connection, xid: int, code: int, revision: int, body: tuple[Any, ...]
+    tree: TreeReader, conn: Connection, xid: int, code: int, revision: int, body: tuple[Any, ...]
 ) -> bytes:
     """The reply that carries a write's result. A refused one's ``body`` is (message,) or
     (message, detail)."""

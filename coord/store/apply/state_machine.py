@@ -72,6 +72,8 @@ from coord.store.tables.write_behind import BehindTable, BehindWriter, Finish, W
 
 _SAMPLE_MASK: Final = DIGEST_SAMPLE_ENTRIES - 1
 _SAMPLE_MAX_MASK: Final = DIGEST_SAMPLE_ENTRIES_MAX - 1
+_LONG_ACL_ENTRIES: Final = 32
+"""So few entries reach STEP_ACL_BYTES only if their ACLs have 8 KiB or more."""
 
 
 class StateMachine:
@@ -93,6 +95,7 @@ class StateMachine:
         self._limits = limits or ApplyLimits()
         self._keys = PathKeys()
         self._running: Run | None = None
+        self._long_acls_until = 0
         self._frozen = 0
         """Index after which the fold under way began."""
         self._sampled, self._sampled_ms = 0, -DIGEST_SAMPLE_MS
@@ -133,6 +136,11 @@ class StateMachine:
     def current_index(self) -> int:
         """The entry that the batch in progress has reached; ``applied_index`` between batches."""
         return self._state.applied if self._running is None else self._running.index
+
+    @property
+    def meets_long_acls(self) -> bool:
+        """Whether the latest entries were slow because of the ACLs that they had to read."""
+        return self._state.applied < self._long_acls_until
 
     @property
     def applied_term(self) -> int:
@@ -380,8 +388,7 @@ class StateMachine:
         run.tree.bounds = bounds_at(self.feature_level)
         return run
 
-    @staticmethod
-    def _piece(run: Run, piece: LogSlice, changes_max: int) -> Generator[None, None, bool]:
+    def _piece(self, run: Run, piece: LogSlice, changes_max: int) -> Generator[None, None, bool]:
         """Apply one slice. True if the batch is full, which may leave a part of the slice."""
         if piece.kind is not EntryKind.NORMAL:
             yield from _apply_other(run, piece)
@@ -415,6 +422,8 @@ class StateMachine:
                     yield  # Writing its journal row has taken a step.
             if run.tree.acl_bytes > STEP_ACL_BYTES:
                 run.tree.acl_bytes, run.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
+                if len(run.batch.results) <= _LONG_ACL_ENTRIES:
+                    self._long_acls_until = run.index + _LONG_ACL_ENTRIES
             if not run.index % JOURNAL_BLOCK_ENTRIES:
                 yield from end_block(run)
         return is_full

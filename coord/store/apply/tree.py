@@ -179,7 +179,7 @@ class Tree:
     ) -> None:
         self.accounts = accounts
         self.acl_bytes = 0
-        """Of the ACLs checked since the last pause. A short command can meet a large one."""
+        """Of the ACLs read since the last pause. A short command can meet a large one."""
         self.bounds: Bounds = LEVEL_1
         self.txn = txn
         self.tables = tables
@@ -349,6 +349,8 @@ class Tree:
         record = self._load(key)
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
+        if len(record) > acls.STEP_BYTES:  # Not every caller goes on to check the ACL.
+            self.acl_bytes += len(record)
         return key, record
 
     def data_of(self, record: bytes, node: Node) -> bytes:
@@ -505,6 +507,7 @@ class Tree:
         key = prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
         record = self._load(key)
         if record is not None:
+            self.acl_bytes += len(record)
             if is_at(record, raw):
                 raise NodeExistsError(path)
             raise BadArgumentsError(f"{path} cannot be stored: its key collides with another's")

@@ -65,6 +65,8 @@ from coord.store.tables.znode_record import (
     raw_path_of,
 )
 
+_QUICK_ACL_BYTES_MAX: Final = 2 * acls.STEP_BYTES
+_NO_ACCESS: Final = (acls.Acl(0, "world", "anyone"),)
 _USUAL_RECORD_BYTES: Final = 4_096
 _length_of: Final = struct.Struct(">56xi").unpack_from
 _shape_of: Final = struct.Struct(">BHH").unpack_from
@@ -98,6 +100,7 @@ class TreeReader:
         "_left",
         "_nodes",
         "_prefixes",
+        "_quick_bytes",
         "_recent",
         "_source",
         "_tables",
@@ -323,6 +326,21 @@ class TreeReader:
         packed = self.last_packed_acl(path)
         return None if packed is None else acls.unpack(packed)
 
+    def quick_last_acl(self, path: str) -> tuple[Acl, ...] | None:
+        """``last_acl`` for a caller that cannot pause. The result grants nothing if the ACL must be
+        loaded in steps, or if many long ones have been read since the last batch."""
+        if self._quick_bytes > _QUICK_ACL_BYTES_MAX:
+            return _NO_ACCESS
+        packed = self.last_packed_acl(path)
+        if packed is None:
+            return None
+        if len(packed) > KIB:
+            self._quick_bytes += len(packed) >> 6
+            if acls.needs_steps(packed):
+                return _NO_ACCESS
+            self._quick_bytes += acls.loading_bytes(packed)
+        return acls.unpack(packed)
+
     def last_packed_acl(self, path: str) -> bytes | None:
         """``last_acl`` as it is stored."""
         packed = self.packed_acl(path)
@@ -412,6 +430,7 @@ class TreeReader:
     def _bind(self, txn: ReadTxn) -> None:
         self._txn = txn
         self._get = txn.get
+        self._quick_bytes = 0
         self._base: Any = self._nodes
         self._recent = _NO_CHANGES
         if isinstance(txn, PinnedView):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from coord.model import acl as acls
 from coord.model import commands, passwords
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
@@ -24,6 +25,8 @@ from coord.node.time_slices import FIRST_SLICE_WORK, INLINE_WORK
 from coord.protocol.zookeeper.sasl import password_hashes
 from tests.node import zookeeper as zk
 from tests.node.accounts import auth, change, logged_in, request
+from tests.node.gateway.test_long_requests import count_entries
+from tests.node.gateway.test_time_slices import growth
 from tests.node.single import Peer, Single, create, get, put
 
 ANN = b"ann:open sesame"
@@ -85,6 +88,21 @@ def test_ancestors_show_only_the_way_to_a_grant(world):
     assert names("/", limit=1) == (["config"], True)
     assert names("/", "config", 1) == (["t"], False)
     assert ann.call(rq.Exists("/t", False, 0)).code == 0
+
+
+@pytest.mark.uncompiled
+@pytest.mark.parametrize(("last", "code"), [(OPEN, 0), ((), DENIED)])
+def test_the_long_acl_of_an_ancestor_is_loaded_in_steps(world, monkeypatch, last, code):
+    """It still decides, and the next request waits for it."""
+    ann = logged_in(world.single, world.token)
+    acl = tuple(Acl(ALL, "digest", f"{n}:x") for n in range(3_000))
+    assert world.root.call(rq.SetAcl("/t", acl + last, -1)).code == 0
+    acls._large.clear()
+    loaded = count_entries(monkeypatch, acls, "_add_to_index")
+    xids = ann.send(rq.Exists("/t", False, 1), rq.Exists("/t/app", False, 1))
+    assert ann.reply(xids[1]) is None
+    assert 0 < max([loaded(), *growth(world.single, loaded)]) < 3_000
+    assert [ann.reply(xid).code for xid in xids] == [code, 0]
 
 
 def test_acls_apply_within_a_grant_unless_it_is_admin(world):

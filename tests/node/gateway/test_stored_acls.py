@@ -8,7 +8,7 @@ from coord.model import acl as acls
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
-from coord.model.errors import NoAuthError, TransactionError
+from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
 from coord.store.apply.subtree_counts import SubtreeCounts
 from tests.node import zookeeper as zk
 from tests.node.gateway.test_long_requests import INHERIT, count_entries
@@ -125,6 +125,56 @@ def test_a_multi_does_not_pause_between_a_load_and_its_check(tmp_path, monkeypat
 
     monkeypatch.setattr(SubtreeCounts, "measure", evicting)
     assert log.multi(create("/zookeeper/quota/a/zookeeper_stats")).code == 0
+
+
+def test_the_message_of_a_failed_write_loads_no_long_acl(world):
+    """A delete checks only the parent's ACL. Figures are shown once the znode's own is cached."""
+    xids = world.native.send(*(rq.Delete(path, -1) for path in PATHS))
+    world.single.run()
+    assert [world.native.reply(xid).code for xid in xids] == [NotEmptyError.code] * 10
+    assert world.native.reply(xids[0]).body[0] == "/d/0 has children"
+    assert world.loaded() == 0
+
+    for path, text in (("/d/0", "has 1 children"), (DENIED, "has children")):
+        world.native.call(get(path))
+        assert world.native.call(rq.Delete(path, -1)).body[0] == f"{path} {text}"
+
+
+def test_the_messages_of_one_batch_load_few_acls(monkeypatch):
+    """Each of these is short enough for one step."""
+    single = Single(feature_level=2)
+    peer, paths = single.client(), [f"/{n}" for n in range(30)]
+    for path in paths:
+        peer.call(rq.Create(path, b"", users(path, 100), 0, 0))
+    loaded = count_entries(monkeypatch, acls, "_add_to_index")
+    peer.send(*(rq.Delete(path, 7) for path in paths))
+    assert 0 < max(growth(single, loaded)) < 1_000
+    assert peer.call(rq.Delete("/29", 7)).body[0] == "/29 has version 0, not 7"
+
+
+@pytest.mark.parametrize("write", [rq.Delete(PATHS[0], -1), create(PATHS[0])])
+def test_failed_writes_that_read_long_records_end_their_batch(world, write):
+    """Each reads and verifies the whole record."""
+    writes = world.native.link.writes
+    xids = world.native.send(*[write] * 40)
+    world.single.run()
+    assert all(world.native.reply(xid).code for xid in xids)
+    assert world.native.link.writes - writes >= 8
+
+
+def test_a_small_write_passes_a_backlog_of_writes_on_long_acls(world, monkeypatch):
+    """At a millisecond each, none of them is a long command."""
+    single, small = world.single, world.single.client()
+    hands, machine = single.hands, single.store.machine
+    small.call(create("/small"))
+    first = machine.applied_index
+    monkeypatch.setattr(hands, "monotonic_ms", lambda: hands.now_ms + machine.current_index - first)
+    world.native.send(*[create(PATHS[0])] * 200)
+    (xid,) = small.send(put("/small", b"x"))
+    while small.reply(xid) is None:
+        iterate(single)
+    assert small.reply(xid).revision == first + 201
+    assert machine.applied_index < first + 50
 
 
 def test_multi_read(world):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from types import SimpleNamespace
 
 from coord.model.acl import Acl
 from coord.model.authorization import visible_error
@@ -46,9 +45,9 @@ def _same_body(op, again) -> bool:
         return True
     if not (op.code and op.body and again.body):
         return False
-    unreadable = SimpleNamespace(last_acl=lambda _: (Acl(0, "world", "anyone"),))
+    unreadable = (Acl(0, "world", "anyone"),)
     return any(
-        (visible_error(unreadable, full[0], ()), *full[1:]) == redacted
+        (visible_error(lambda _: unreadable, full[0], ()), *full[1:]) == redacted
         for full, redacted in ((op.body, again.body), (again.body, op.body))
     )
 

@@ -75,7 +75,7 @@ def test_a_shortened_message_has_no_figures(tmp_path):
     (created,) = log.apply_all(log.command(0, Create(path, b"", OPEN, 0, 0))).results
 
     assert not created.code
-    assert visible_error(log.reader, message, ()) == f"{path} has another version"
+    assert visible_error(log.reader.quick_last_acl, message, ()) == f"{path} has another version"
 
 
 def test_feature_level_1_stores_messages_whole():
