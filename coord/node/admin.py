@@ -293,11 +293,13 @@ class Admin:
             )
 
     def _reply(self, conn: Connection, xid: int, body: list[Any]) -> None:
-        self.gateway.send(conn, conn.codec.reply(xid, self.reader.revision, tuple(body)))
+        revision = max(self.reader.revision, conn.shown_ahead)
+        self.gateway.send(conn, conn.codec.reply(xid, revision, tuple(body)))
         self.gateway.flush()
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
-        self.gateway.send(conn, conn.codec.error(xid, self.reader.revision, error))
+        revision = max(self.reader.revision, conn.shown_ahead)
+        self.gateway.send(conn, conn.codec.error(xid, revision, error))
         self.gateway.flush()
 
     # --- operations -----------------------------------------------------------------------------

@@ -48,6 +48,7 @@ from coord.node.gateway.quota_writes import QuotaWrite, affects_quota, authorize
 from coord.node.gateway.repeats import answer_to, result_frame
 from coord.node.gateway.write_encoding import LongWrite, WriteEncoder, is_long
 from coord.node.gateway.write_limits import WriteLimits
+from coord.node.time_slices import TURN_WORK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -84,7 +85,8 @@ REVIEWED_AT_ONCE: Final = 64
 """Connections that an account change affects."""
 _REVOKED: Final = "the credentials or roles of this connection have changed"
 _AHEAD: Final = int(Pause.AHEAD)
-_BUSY: Final = int(Pause.TIME_SLICES) | int(Pause.CONGESTED) | int(Pause.EVENTS) | _AHEAD
+_OUTPUT_WAITS: Final = int(Pause.CONGESTED) | int(Pause.EVENTS)
+_BUSY: Final = _OUTPUT_WAITS | int(Pause.TIME_SLICES) | _AHEAD
 _WITHOUT_SESSION: Final = frozenset({rq.Auth, rq.WhoAmI, rq.Admin})
 _DECIDES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp, QuotaWrite})
 """What comes after them depends on them."""
@@ -410,11 +412,16 @@ class Gateway(Dispatcher):
 
     def _must_wait(self, conn: Connection, request: rq.Admin) -> bool:
         """An admin call overtakes the session's reads and writes if the server has time for it.
-        It never overtakes a login, which decides what it may do."""
+        It never overtakes a login, which decides what it may do.
+
+        Clients probe a silent server with MEMBERS and leave if it is not answered, so that call
+        also overtakes long work.
+        """
+        is_probe = request.op == rq.MEMBERS
         return (
-            self.slices.left <= 0
+            self.slices.left <= (-TURN_WORK if is_probe else 0)
             or conn.is_logging_in
-            or bool(conn.pause_reasons & _BUSY)
+            or bool(conn.pause_reasons & (_OUTPUT_WAITS if is_probe else _BUSY))
             or (conn.pause_reasons != 0 and request.op in _SHOW_THE_TREE)
             or any(type(it.request) is rq.Auth for it in conn.waiting)
         )

@@ -69,6 +69,18 @@ def test_independent_requests_are_answered_once():
     assert single.node.gateway.admission.writes_in_flight == 0
 
 
+def test_a_probe_is_answered_and_holds_up_no_write():
+    """A client sends one after 300 ms of silence, and disconnects if it gets no reply."""
+    single = Stalled()
+    peer = single.client()
+    single.stall()
+    shown = single.ask(peer, put("/app/key", b""))[0].revision
+    probe = single.ask(peer, rq.Admin(rq.MEMBERS, {}))[0]
+    assert (probe.code, probe.revision) == (0, shown)
+    assert single.ask(peer, put("/app/key", b""))[0].revision == shown + 1
+    assert single.ask(peer, rq.Admin(rq.DIGEST, {}))[0] is None, "it must include those writes"
+
+
 @pytest.mark.parametrize(
     "request_", [put("/big/7", b""), create("/big/new"), get("/big", LINEARIZABLE), get("/big/7")]
 )

@@ -177,6 +177,16 @@ def test_a_small_write_passes_a_backlog_of_writes_on_long_acls(world, monkeypatc
     assert machine.applied_index < first + 50
 
 
+def test_a_probe_overtakes_a_read_that_loads_an_acl(world):
+    """Also if the budget is spent. The client would otherwise take the server for dead."""
+    (read,) = world.native.send(get(PATHS[0]))
+    world.single.node.gateway.slices.left = 0
+    (probe,) = world.native.send(rq.Admin(rq.MEMBERS, {}))
+    assert (world.native.reply(probe).code, world.native.reply(read)) == (0, None)
+    world.settle()
+    assert world.native.reply(read).code == 0
+
+
 def test_multi_read(world):
     """It continues on a pinned tree."""
     (xid,) = world.zoo.send(zk.multi_read(*map(zk.children, (*PATHS, DENIED))))
