@@ -235,7 +235,7 @@ class Applier:
                     self._priority.has_run(took_ms)
                 if has_waited and self._store.tree.is_waiting:
                     self._poll_flush()
-                elif took_ms >= SLOW_STEP_MS and self._is_long:
+                elif self._is_long and over_ms + CONTINUED_BUDGET_MS >= SLOW_STEP_MS:
                     self._pause_apply(min(took_ms, REST_MS_MAX))
                 elif self.has_work():
                     self._pause_apply(0)

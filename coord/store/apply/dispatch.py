@@ -80,7 +80,8 @@ def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes
         yield from run.counts.measure(run.tree, fields[6])
     run.tree.packed_acl = packed_acl
     piece = LogSlice(Index(run.index), Term(0), EntryKind.NORMAL, [payload])
-    yield from with_acl_loaded(partial(apply_writes, run, piece, 0, 1))
+    count = yield from with_acl_loaded(partial(apply_writes, run, piece, 0, 1))
+    assert count == 1, "a skipped entry would make the replicas differ"
     run.tree.measured, run.tree.packed_acl = None, b""
 
 

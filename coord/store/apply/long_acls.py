@@ -31,15 +31,15 @@ def may_have_long_acl(payload: bytes) -> bool:
     return len(payload) > LONG_COMMAND_BYTES and payload[STAMP.size : STAMP.size + 2] in _ACL_AT
 
 
-def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, None]:
+def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, object]:
     """Apply a single write. If it meets a long ACL, load that and try again."""
     while True:
         try:
-            write()
+            result = write()
         except UnloadedAclError as error:
             packed = error.args[0]
         else:
-            return
+            return result
         yield from load_in_steps(packed)
 
 

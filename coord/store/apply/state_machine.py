@@ -73,7 +73,7 @@ from coord.store.tables.write_behind import BehindTable, BehindWriter, Finish, W
 _SAMPLE_MASK: Final = DIGEST_SAMPLE_ENTRIES - 1
 _SAMPLE_MAX_MASK: Final = DIGEST_SAMPLE_ENTRIES_MAX - 1
 _LONG_ACL_ENTRIES: Final = 32
-"""So few entries reach STEP_ACL_BYTES only if their ACLs have 8 KiB or more."""
+"""A batch of writes on long ACLs reaches STEP_ACL_BYTES within this many entries."""
 
 
 class StateMachine:
@@ -408,7 +408,7 @@ class StateMachine:
                     at, is_long = run.index - first, True
                     run.index -= 1
             run.work += at - start
-            if at < stop and run.tree.acl_bytes <= STEP_ACL_BYTES:
+            if at == start or (at < stop and run.tree.acl_bytes <= STEP_ACL_BYTES):
                 payload, changed = piece.payloads[at], len(run.tree.changes)
                 if changes_max and run.batch.results and (is_long or takes_long(run, payload)):
                     return True
@@ -422,7 +422,7 @@ class StateMachine:
                     yield  # Writing its journal row has taken a step.
             if run.tree.acl_bytes > STEP_ACL_BYTES:
                 run.tree.acl_bytes, run.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
-                if len(run.batch.results) <= _LONG_ACL_ENTRIES:
+                if run.tree.has_long_acl and len(run.batch.results) <= _LONG_ACL_ENTRIES:
                     self._long_acls_until = run.index + _LONG_ACL_ENTRIES
             if not run.index % JOURNAL_BLOCK_ENTRIES:
                 yield from end_block(run)

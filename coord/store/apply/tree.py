@@ -146,6 +146,7 @@ class Tree:
         "ephemerals_max",
         "gone",
         "graves",
+        "has_long_acl",
         "index",
         "index_packed",
         "keys",
@@ -180,6 +181,8 @@ class Tree:
         self.accounts = accounts
         self.acl_bytes = 0
         """Of the ACLs read since the last pause. A short command can meet a large one."""
+        self.has_long_acl = False
+        """The batch has read a record with an ACL that is loaded in steps."""
         self.bounds: Bounds = LEVEL_1
         self.txn = txn
         self.tables = tables
@@ -350,7 +353,7 @@ class Tree:
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
         if len(record) > acls.STEP_BYTES:  # Not every caller goes on to check the ACL.
-            self.acl_bytes += len(record)
+            self._count_acl(record)
         return key, record
 
     def data_of(self, record: bytes, node: Node) -> bytes:
@@ -432,7 +435,7 @@ class Tree:
             return  # The open ACL is stored with length 0.
         who = self._caller()
         if authorization.is_superuser(who):  # Includes the server's own writes, which cannot pause.
-            self.acl_bytes += len(record)
+            self._count_acl(record)
             return
         packed = packed_acl_of(record)
         if acls.needs_steps(packed):
@@ -440,7 +443,7 @@ class Tree:
         row = self.sessions.get(self.session)
         if row is not None:
             who += identities_of_address(row.address)
-        self.acl_bytes += len(record)
+        self._count_acl(record)
         if len(packed) > KIB:
             self.acl_bytes += _LOADING_WEIGHT * acls.loading_bytes(packed)
         authorization.require_acl(path, acls.unpack(packed), wanted, who)
@@ -476,6 +479,11 @@ class Tree:
 
     # -- private ----------------------------------------------------------------------------------
 
+    def _count_acl(self, record: bytes) -> None:
+        self.acl_bytes += len(record)
+        if len(record) > acls.STEP_BYTES and Node.of(record).acl_length > acls.STEP_BYTES:
+            self.has_long_acl = True
+
     def _old_value(self, path: str, record: bytes, node: Node) -> bytes | None:
         """The value for a change's ``prev_data``, or None if it is left in ``unread``."""
         if node.flags & BLOB:
@@ -507,7 +515,7 @@ class Tree:
         key = prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
         record = self._load(key)
         if record is not None:
-            self.acl_bytes += len(record)
+            self._count_acl(record)
             if is_at(record, raw):
                 raise NodeExistsError(path)
             raise BadArgumentsError(f"{path} cannot be stored: its key collides with another's")

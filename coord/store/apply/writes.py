@@ -47,11 +47,11 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
     ``stop``, after large ACLs, or at a payload that is no simple write. Raises CorruptionError if
     one does not decode, and UnloadedAclError with ``run.index`` at the unapplied entry."""
     tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
-    kinds = operations_of(tree)
+    kinds, has_accounts = operations_of(tree), tree.accounts.version > 0
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
     answer, keep = run.batch.results.append, run.journal.rows.append
     payloads, first, stamp, kept_stamp = piece.payloads, piece.first, b"", b""
-    has_accounts = tree.accounts.version > 0
+    acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)  # A retry must apply its first write.
     changes: list[bytes] = []
     tree.row = changes
     for at in range(start, stop):
@@ -68,7 +68,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
             message = f"committed entry {first + at} does not decode: {error}"
             raise CorruptionError(message) from error
-        if tree.acl_bytes > STEP_ACL_BYTES or (kind != SET and _takes_steps(tree, fields, kinds)):
+        if tree.acl_bytes > acl_bytes_max or (kind != SET and _takes_steps(tree, fields, kinds)):
             return at
         run.index = tree.index = index = first + at
         tree.index_packed = packed = index.to_bytes(8, "big")

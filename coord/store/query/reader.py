@@ -102,6 +102,7 @@ class TreeReader:
         "_prefixes",
         "_quick_bytes",
         "_recent",
+        "_slow_paths",
         "_source",
         "_tables",
         "_txn",
@@ -328,17 +329,17 @@ class TreeReader:
 
     def quick_last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """``last_acl`` for a caller that cannot pause. The result grants nothing if the ACL must be
-        loaded in steps, or if many long ones have been read since the last batch."""
-        if self._quick_bytes > _QUICK_ACL_BYTES_MAX:
+        loaded in steps, or if it is one of many long ones since the last batch."""
+        if path in self._slow_paths:  # Reading the record again would take long too.
             return _NO_ACCESS
         packed = self.last_packed_acl(path)
         if packed is None:
             return None
         if len(packed) > KIB:
-            self._quick_bytes += len(packed) >> 6
-            if acls.needs_steps(packed):
+            if self._quick_bytes > _QUICK_ACL_BYTES_MAX or acls.needs_steps(packed):
+                self._slow_paths.add(path)
                 return _NO_ACCESS
-            self._quick_bytes += acls.loading_bytes(packed)
+            self._quick_bytes += acls.loading_bytes(packed) + (len(packed) >> 6)
         return acls.unpack(packed)
 
     def last_packed_acl(self, path: str) -> bytes | None:
@@ -431,6 +432,7 @@ class TreeReader:
         self._txn = txn
         self._get = txn.get
         self._quick_bytes = 0
+        self._slow_paths: set[str] = set()
         self._base: Any = self._nodes
         self._recent = _NO_CHANGES
         if isinstance(txn, PinnedView):

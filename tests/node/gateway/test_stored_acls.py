@@ -147,8 +147,9 @@ def test_the_messages_of_one_batch_load_few_acls(monkeypatch):
     for path in paths:
         peer.call(rq.Create(path, b"", users(path, 100), 0, 0))
     loaded = count_entries(monkeypatch, acls, "_add_to_index")
-    peer.send(*(rq.Delete(path, 7) for path in paths))
+    *_, last = peer.send(*(rq.Delete(path, 7) for path in paths), rq.Set("/", b"", 7))
     assert 0 < max(growth(single, loaded)) < 1_000
+    assert peer.reply(last).body[0] == "/ has version 0, not 7"
     assert peer.call(rq.Delete("/29", 7)).body[0] == "/29 has version 0, not 7"
 
 
@@ -185,6 +186,18 @@ def test_a_probe_overtakes_a_read_that_loads_an_acl(world):
     assert (world.native.reply(probe).code, world.native.reply(read)) == (0, None)
     world.settle()
     assert world.native.reply(read).code == 0
+
+
+@pytest.mark.parametrize(("entries", "is_long"), [(30, False), (200, True)])
+def test_only_long_acls_make_a_backlog_long_work(entries, is_long):
+    """Early replies would execute the writes on shorter ones a second time."""
+    single = Single(feature_level=2)
+    peer, paths = single.client(), [f"/{n}" for n in range(20)]
+    for path in paths:
+        peer.call(rq.Create(path, b"", users(path, entries), 0, 0))
+    peer.send(*(put(path, b"") for path in paths + paths[:1] * 40 * is_long))
+    single.run()
+    assert single.store.machine.meets_long_acls == is_long
 
 
 def test_multi_read(world):
