@@ -134,7 +134,13 @@ class Questions:
     def _read(self, conn: Connection, xid: int, request: Any) -> None:
         if type(request) in (rq.Children, rq.Exists):
             answer = self._listing() if type(request) is rq.Children else self._reads.exists
-            self._after_acl(conn, request, partial(self._answer, conn, xid, request, answer))
+            job = partial(self._answer, conn, xid, request, answer)
+            # Unless this is a later page, ``ReadServer.serve`` has just found the znode.
+            is_later_page = type(request) is rq.Children and (request.after or request.revision)
+            if is_later_page or self._reads.reader.is_restricted:
+                self._after_acl(conn, request, job)
+            else:
+                self._turns.add(conn, job, request)
             return
         conn.pause(Pause.TIME_SLICES)
         if not self._large_reads:
