@@ -2,7 +2,8 @@
 
 Another client makes small writes meanwhile. A run fails on an election, a lost session, an event
 loop iteration above 50 ms of CPU, a p99 of 100 ms for the small writes, or 512 MiB of heap in a
-server. Elections and latencies are meaningful only on an otherwise idle machine.
+server. After the limit, the replicas must be equal. Elections and latencies are meaningful only on
+an otherwise idle machine.
 
 Three columns only explain a slow write: "commit ms" is the longest write to a log, "pause ms" the
 longest time that an event loop was off the CPU, and "steal %" the CPU time that a hypervisor took.
@@ -68,6 +69,8 @@ async def _run(cluster, name, root, size):
             world = World(cluster, result, stack)
             await world.find_leader()
             await CASES[name][0](world, root, size)
+            if root == "/limit":  # It flushes the trees, which would spare a later size that work.
+                await world.compare_replicas()
     except (AssertionError, ClientError, CoordError, EOFError, OSError) as error:
         result.errors.append(f"{type(error).__name__}: {error}")
         traceback.print_exc()

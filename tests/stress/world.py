@@ -109,6 +109,19 @@ class World:
                 found.append(await client.admin.status(60))
         return found
 
+    async def compare_replicas(self):
+        """Fail unless all servers have the same digest at the same index."""
+        while True:
+            found = set()
+            for node in self.nodes:
+                async with connect(node.client, session=False) as client:
+                    index, digest, _ = await client.admin.digest()
+                    found.add((index, digest))
+            assert len(found) == len(dict(found)), f"the replicas differ: {sorted(found)}"
+            if len(found) == 1:
+                return
+            await asyncio.sleep(0.2)
+
     async def find_leader(self):
         """Update ``leader``."""
         for node, status in zip(self.nodes, await self.statuses(), strict=True):
