@@ -104,8 +104,15 @@ class FakeClient:
         self.levels.append(level)
         return self._stat(path) if path in self.nodes else None
 
-    async def children(self, path: str, *, level: ReadLevel) -> list[str]:
+    async def children(
+        self,
+        path: str,
+        *,
+        level: ReadLevel = ReadLevel.LINEARIZABLE,
+        timeout_s: float | None = None,
+    ) -> list[str]:
         """As the client's."""
+        del timeout_s
         self.levels.append(level)
         self._need(path)
         found = [other for other in self.nodes if paths.parent_of(other) == path != other]
@@ -148,15 +155,13 @@ class FakeClient:
         self.nodes[name] = (data, 0)
         return Created(name, self._stat(name))
 
-    async def delete(self, path: str, *, version: int = -1, recursive: bool = False) -> None:
+    async def delete(self, path: str, *, version: int = -1, timeout_s: float | None = None) -> None:
         """As the client's."""
-        del version
+        del version, timeout_s
         self._need(path)
-        below = [other for other in self.nodes if other.startswith(f"{path}/")]
-        if below and not recursive:
+        if any(other.startswith(f"{path}/") for other in self.nodes):
             raise NotEmptyError(f"{path} has children")
-        for gone in [*below, path]:
-            del self.nodes[gone]
+        del self.nodes[path]
 
     async def get_acl(self, path: str, *, level: ReadLevel) -> tuple[tuple[Acl, ...], Stat]:
         """As the client's."""
