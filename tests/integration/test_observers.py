@@ -7,11 +7,13 @@ import json
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
 
 from coord.cli.common import ask
 from coord.model import requests
+from coord.model.errors import ConnectionLostError
 from coord_client import CreateMode, connect
 from tests.integration.processes import ServedNode, four_letter_word
 from tests.polling import HANG_AFTER_S
@@ -77,6 +79,8 @@ async def test_an_observer_serves_clients_and_votes_only_on_request(make_cluster
     for node in (1, 2, 3):
         await wait_status(cluster[node], lambda it: it["log_first"] > last.mzxid - 10)
     observer.signal(signal.SIGCONT)
+    with suppress(ConnectionLostError):  # Installing the snapshot closes all client connections.
+        await wait_status(observer, lambda it: it["applied"] >= last.mzxid)
     assert roles(await wait_status(observer, lambda it: it["applied"] >= last.mzxid)) == observing
     assert (await wait_status(observer))["log_first"] > last.mzxid
 
