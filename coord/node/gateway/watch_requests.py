@@ -93,9 +93,11 @@ class WatchRequests:
                     yield
                 self._turns.slices.charge(WATCH_WORK)
                 event = self._restore(conn, kind, path, request.revision)
-                if event not in (None, ChangeKind.DELETED) and self._reads.reader.is_restricted:
+                if kind in _ONE_SHOTS and self._reads.reader.is_restricted:
+                    # Also without an event, because the lookup has read the whole ACL.
                     yield from self._reads.reader.load_acl(path)
-                    event = self._restore(conn, kind, path, request.revision)  # It may be newer.
+                    if event is not None:  # The znode may have changed during the load.
+                        event = self._restore(conn, kind, path, request.revision)
                 if event is not None:
                     self._tell(conn, event, path)
         except StorageError:

@@ -11,7 +11,7 @@ from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
 from coord.store.apply.subtree_counts import SubtreeCounts
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_long_requests import INHERIT, count_entries
+from tests.node.gateway.test_long_requests import INHERIT, count_calls, count_entries
 from tests.node.gateway.test_time_slices import changes, growth, iterate
 from tests.node.single import Single, create, get, put
 from tests.store.tree_fixtures import Log, make_memory
@@ -212,6 +212,17 @@ def test_restored_watches(world):
     world.zoo.send(zk.set_watches(0, data=[*PATHS, DENIED]))
     world.settle()
     assert [it.path for it in world.zoo.events()] == PATHS
+
+
+def test_restored_watches_that_do_not_fire(world, monkeypatch):
+    """Their ACLs are not checked, but each lookup reads the whole record."""
+    reader = world.single.node.reader
+    lookups = count_calls(monkeypatch, type(reader), "stat")
+    (xid,) = world.zoo.send(zk.set_watches(reader.revision, data=PATHS[:1] * 100))
+    assert 0 < max([lookups(), *growth(world.single, lookups)]) < 10
+    assert (world.zoo.reply(xid).err, world.zoo.events()) == (0, [])
+    world.native.call(put(PATHS[0], b"x"))
+    assert [it.path for it in world.zoo.events()] == PATHS[:1]
 
 
 def test_a_recursive_listing(world):
