@@ -32,7 +32,7 @@ from coord.model.errors import (
     SessionMovedError,
 )
 from coord.model.features import LEVEL_1_SESSION_TIMEOUT_MS_MAX, LIMITS_LEVEL
-from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS, SESSIONS_MAX
+from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS, SESSIONS_MAX, TICK_MS
 from coord.model.types import NO_SESSION, SessionId
 from coord.node.gateway import read_only
 from coord.node.gateway.connection import Pause, Phase
@@ -138,6 +138,7 @@ class Attachments:
         self._behind: dict[Connection, _Behind] = {}
         self._unsent: deque[bytes] = deque()
         """Keys of ``_pending`` that wait for their turn, and of those that were given up."""
+        self._refill_ms = 0
         self._allowance = HANDSHAKE_BURST
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
@@ -256,7 +257,10 @@ class Attachments:
         """Propose the next waiting handshakes."""
         is_crowded = self._gateway.slices.crowd > CROWDED
         added = HANDSHAKES_PER_TICK // 4 if is_crowded else HANDSHAKES_PER_TICK
-        self._allowance = min(HANDSHAKE_BURST, self._allowance + added)
+        # A late loop runs several ticks at once. A larger batch would make it later still.
+        if self._now() >= self._refill_ms:
+            self._refill_ms = self._now() + TICK_MS // 2
+            self._allowance = min(HANDSHAKE_BURST, self._allowance + added)
         if self._unsent or self._behind:
             if self._is_stalled:
                 self._time_out_unsent()

@@ -161,7 +161,22 @@ def test_handshakes_slow_down_while_a_crowd_waits(waiting, rate):
         peer.send(rq.Connect(0, b"", 60_000, 0, "test"))
     for _ in range(waiting):
         gateway.slices.defer(lambda: True, dict, is_crowd=True)
+    single.hands.now_ms += TICK_MS
 
     gateway.attachments.tick()
 
     assert len(gateway.attachments.unapplied()) == HANDSHAKE_BURST + rate
+
+
+def test_the_ticks_of_a_late_loop_admit_one_batch_of_handshakes():
+    """Five batches were applied in one step, which made the loop later still."""
+    single = Single()
+    attachments = single.node.gateway.attachments
+    for _ in range(3 * HANDSHAKE_BURST):
+        Peer(single).send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.hands.now_ms += 5 * TICK_MS
+
+    for _ in range(5):
+        attachments.tick()
+
+    assert len(attachments.unapplied()) == HANDSHAKE_BURST + HANDSHAKES_PER_TICK
