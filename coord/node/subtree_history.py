@@ -32,7 +32,7 @@ from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.znode import CreateMode
 from coord.node.arguments import integer_in
-from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError
+from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError, forget_rows
 from coord.store.tables import znode_record
 from coord.store.tables.znode_record import Node, acl_of, children_created, packed_acl_of
 
@@ -77,6 +77,8 @@ def changed_since_in_steps(
             listed = page.get("znodes", ())
             if any(it["path"] == root and it["now"] and not it["then"] for it in listed):
                 page["parents"] |= yield from _expiring_ancestors(reader, root, who)
+            if page["next"] is None and arguments.get("until"):  # The last of several pages.
+                yield from forget_rows(reader().decoded_rows)
             if loads:
                 yield  # Encoding a long ACL needs a step of its own.
             return page
@@ -144,8 +146,6 @@ def changed_since(
             return _earlier_deletes(journal, root, first_delete, since)
         return {"first_delete": first_delete, "next": since}
     following = _fill(page, history, journal.rows_after(since), [since, skip], until)
-    if following is None and arguments.get("until"):
-        reader.decoded_rows.clear()  # This was the last of several pages.
     return {
         "since": since,
         "until": until,

@@ -19,6 +19,8 @@ KEPT_BYTES_MAX: Final = 64 * MIB
 KEPT_ROWS_MAX: Final = 128
 KEPT_ROWS_MIN: Final = 4
 """One step needs up to three rows at once, and would never finish if they evicted each other."""
+FREED_AT_ONCE: Final = 5_000
+"""Changes. The row that exceeds this is the last of its step."""
 _CHANGE_BYTES: Final = 200
 """The memory of a decoded change, besides its records."""
 
@@ -52,6 +54,17 @@ class DecodedRow:
                 return spent
         self.is_complete = True
         return spent
+
+
+def forget_rows(kept: dict[int, DecodedRow]) -> Iterator[None]:
+    """Empty the cache in steps. Freeing a full one takes 50 ms."""
+    freed = 0
+    for revision in list(kept):
+        if freed >= FREED_AT_ONCE:
+            freed = 0
+            yield
+        if revision in kept:
+            freed += len(kept.pop(revision).changes)
 
 
 class BudgetedHistory:
