@@ -7,7 +7,7 @@ import logging
 import socket
 from collections import Counter
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from coord.model.limits import DATA_BYTES_MAX, INPUT_BYTES_MAX, OUTPUT_BYTES_MAX
 from coord.node.peers.link import set_keepalive
@@ -15,8 +15,10 @@ from coord.protocol.sniff import SNIFF_TIMEOUT_MS
 from coord.server.accepting import Accepting
 from coord.server.connection import Words
 from coord.server.newcomers import Newcomers
-from coord.server.pacing import PacedConnection, Shared
+from coord.server.pacing import HEARTBEAT_BYTES_MAX, PacedConnection, Shared
+from coord.server.read_queue import QueuedTransport, ReadQueues
 from coord.tls.acceptor import Acceptor, Factory, FailureLog
+from coord.tls.stream import TlsStream
 
 if TYPE_CHECKING:
     from coord.node.gateway.gateway import Gateway
@@ -25,6 +27,10 @@ KEEPALIVE_IDLE_S: Final = 30
 KEEPALIVE_INTERVAL_S: Final = 10
 REFUSALS_PER_LINE: Final = 1_000
 """Refused connections per log line: a stampede must not fill the disk."""
+BACKLOG_REQUESTS_SERVED: Final = 8
+"""In one iteration, before the other requests of a backlog join the crowd."""
+CROWD_TIMEOUT_MS_MIN: Final = 10_000
+"""A session's heartbeats wait behind its request, and serving a crowd can take seconds."""
 
 log = logging.getLogger(__name__)
 
@@ -55,6 +61,7 @@ class ClientListener:
         self.before_input = before_input
         self.newcomers = Newcomers(SNIFF_TIMEOUT_MS)
         self.shared = Shared(gateway.slices, input_bytes_max, output_bytes_max)
+        self.read_queues = ReadQueues()
         self.refused = 0
         self.tls_failures = FailureLog("client")
         self._connections_max = connections_max
@@ -150,7 +157,7 @@ class ClientListener:
 class ListenedConnection(PacedConnection):
     """A client connection that is counted, and ahead of whose input a stall is noticed."""
 
-    __slots__ = ("_host", "_listener", "_raw")
+    __slots__ = ("_host", "_listener", "_socket")
 
     def __init__(self, listener: ClientListener) -> None:
         super().__init__(
@@ -162,7 +169,7 @@ class ListenedConnection(PacedConnection):
             request_bytes_max=listener.request_bytes_max,
         )
         self._listener = listener
-        self._raw: Any = None
+        self._socket: QueuedTransport | None = None
         self._host: str | None = None
         """Set while this connection counts."""
 
@@ -170,21 +177,42 @@ class ListenedConnection(PacedConnection):
         """Let the client in, or close at once."""
         peer = transport.get_extra_info("peername")
         host = peer[0] if peer else ""
-        self._raw = transport
-        if self._listener.admit(self, host):
-            self._host = host
-            super().connection_made(transport)
+        tcp = transport.raw if isinstance(transport, TlsStream) else transport
+        if not self._listener.admit(self, host):
+            cast("asyncio.Transport", tcp).abort()
+            return
+        self._host = host
+        self._socket = self._listener.read_queues.add(cast("asyncio.Transport", tcp))
+        queued: Any = self._socket
+        if isinstance(transport, TlsStream):
+            transport.raw = queued
         else:
-            self._raw.abort()
+            transport = queued
+        super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
         """Requests."""
         if self._host is not None:
-            self._listener.before_input()
+            listener = self._listener
+            listener.before_input()
+            if listener.read_queues.in_backlog and len(data) > HEARTBEAT_BYTES_MAX:
+                self._join_crowd(listener.read_queues)
             super().data_received(data)
+
+    def _join_crowd(self, queues: ReadQueues) -> None:
+        """A backlog is read first and served later, so that the heartbeats in it are seen soon.
+        A few other clients' requests among an existing crowd's keep their priority."""
+        conn = self._conn
+        if conn is not None and not conn.crowd_reads and conn.timeout_ms >= CROWD_TIMEOUT_MS_MIN:
+            queues.backlog_requests += 1
+            if queues.backlog_requests > BACKLOG_REQUESTS_SERVED:
+                conn.crowd_reads = 1
 
     def connection_lost(self, exc: Exception | None) -> None:
         """The client is gone."""
+        if self._socket is not None:
+            self._listener.read_queues.remove(self._socket)
+            self._socket = None
         if self._host is not None:
             host, self._host = self._host, None
             super().connection_lost(exc)
@@ -197,4 +225,5 @@ class ListenedConnection(PacedConnection):
 
     def abort(self) -> None:
         """Drop the connection with whatever is unsent."""
-        self._raw.abort()
+        if self._socket is not None:
+            self._socket.abort()

@@ -1,4 +1,4 @@
-"""Loads in which the server must end thousands of sessions or handshakes."""
+"""Loads in which the server must serve or end thousands of sessions at once."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import contextlib
 from asyncio import gather
 
 from tests.node import zookeeper as zk
+from tests.protocol import jute
 from tests.stress.cases import case
 from tests.stress.zookeeper import Session
 
@@ -24,6 +25,25 @@ async def expiry(world, root, size):
         assert (await client.exists(root)).num_children == size, "some expired before the load"
         while (await client.exists(root)).num_children:
             await asyncio.sleep(0.2)
+
+
+@case(100, 10_000)
+async def simultaneous(world, root, size):
+    """SIZE idle sessions send a heartbeat at the same instant, and then a read and a write."""
+    sessions = await world.sessions(size)
+    await sessions[0].call(zk.create(root))
+    for _ in range(4):  # A connection's first requests have a lower priority.
+        await gather(*(it.call(zk.exists(root)) for it in sessions))
+        await asyncio.sleep(0.5)
+    requests = zk.get(root), zk.put(root, b"x")
+    frames = [jute.request(-2, 11, b""), *(jute.request(1, it[0], it[1]) for it in requests)]
+    async with world.measured():
+        for frame in frames:
+            await asyncio.sleep(0.5)
+            for session in sessions:
+                session.send(frame)
+            for session in sessions:
+                await session.reply()
 
 
 @case(100, 10_000)

@@ -41,8 +41,17 @@ class Session:
         numbered = enumerate(requests, 1)
         self._writer.writelines(jute.request(it[2] or n, it[0], it[1]) for n, it in numbered)
         for _ in requests:
-            while (body := await self._message(code)) is None:
-                pass
+            body = await self.reply(code)
+        return body
+
+    def send(self, frame):
+        """Send an encoded request without waiting for its ``reply``."""
+        self._writer.write(frame)
+
+    async def reply(self, code=0):
+        """The body of the next reply, which must end with ``code``."""
+        while (body := await self._message(code)) is None:
+            pass
         return body
 
     async def wait_events(self, count):
