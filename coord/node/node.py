@@ -241,6 +241,7 @@ class Node:
             ephemerals_max=self.settings.ephemerals_per_session_max,
         )
         turns.gateway = gateway
+        self.driver.proposals.is_contended = gateway.admission.pacer.is_contended
         return gateway
 
     def _attachments(self, random_bytes: Callable[[int], bytes]) -> Attachments:
@@ -253,6 +254,7 @@ class Node:
             random_bytes,
             self.settings.clamp_timeout_ms,
             self._handshake_info,
+            self.driver.applier.cost,
             self.settings.sessions_max,
         )
 

@@ -136,9 +136,9 @@ class ExpiryPolicy:
 
     # --- ending ----------------------------------------------------------------------------------
 
-    def check(self, now_ms: int) -> list[Expiry]:
+    def check(self, now_ms: int, most: int = EXPIRIES_AT_ONCE) -> list[Expiry]:
         """Sessions to propose to end now; call it every CHECK_INTERVAL_MS. Each comes once.
-        After a result of EXPIRIES_AT_ONCE, more may be due."""
+        After a result of ``most``, more may be due."""
         if not self._active:
             return []
         self._observe(now_ms)
@@ -153,7 +153,7 @@ class ExpiryPolicy:
                     "pauses": [[now_ms - pause.ended_ms, pause.gap_ms] for pause in self._pauses],
                 },
             )
-            for overdue in self._tracker.overdue(now_ms, self._grace_ms, EXPIRIES_AT_ONCE)
+            for overdue in self._tracker.overdue(now_ms, self._grace_ms, most)
         ]
 
     def is_ending(self, session: int) -> bool:

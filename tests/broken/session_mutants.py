@@ -29,8 +29,8 @@ EXPIRY: Final = (
             ),
             Edit(
                 _LEADER,
-                "self._driver.accepts_proposals:\n            return\n        ends",
-                "self._driver:\n            return\n        ends",
+                "self._driver.accepts_proposals:\n            return\n        most",
+                "self._driver:\n            return\n        most",
             ),
             Edit(
                 _LEADER,
@@ -86,8 +86,8 @@ EXPIRY: Final = (
             ),
             Edit(
                 _EXPIRY,
-                "self._tracker.overdue(now_ms, self._grace_ms, EXPIRIES_AT_ONCE)",
-                "self._tracker.overdue(now_ms, 0, EXPIRIES_AT_ONCE)",
+                "self._tracker.overdue(now_ms, self._grace_ms, most)",
+                "self._tracker.overdue(now_ms, 0, most)",
             ),
         ),
         "lonely-leaders",

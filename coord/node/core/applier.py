@@ -16,6 +16,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import KIB
 from coord.node.commit_priority import RETRY_MS
+from coord.node.core.apply_cost import ApplyCost
 from coord.raft import Index, LogSlice
 from coord.raft.unstable import cut_to_bytes, payload_bytes
 from coord.store.apply.state_machine import cut_batch
@@ -100,6 +101,7 @@ class Applier:
         """Each with the count of flushes that it waits for."""
         self._apply_failures = 0
         self.applied_entries = 0
+        self.cost = ApplyCost()
         self.is_held = False
         """Set while watch delivery catches up. Wake the driver after clearing it."""
         self.report: Callable[[int, Describe], None] = lambda _took_ms, _describe: None
@@ -200,21 +202,23 @@ class Applier:
         if was_behind and self.on_behind() and not self._apply_pause_due:
             self._pause_apply(0)
         if not self._apply_pause_due:
-            self._apply_slice()
+            began_ms, before = self._clock.monotonic_ms(), self.applied_entries
+            self._apply_slice(began_ms)
+            self.cost.add(self._clock.monotonic_ms() - began_ms, self.applied_entries - before)
         has_entries = bool(self._committed) or self._applying is not None
         self.is_behind = has_entries and not self._apply_failures and not self._suspended
         if self.is_behind and not was_behind:
             self.backlogs += 1
             self.on_behind()
 
-    def _apply_slice(self) -> None:
+    def _apply_slice(self, began_ms: int) -> None:
         budget_ms, index = APPLY_BUDGET_MS, -1
         if self._is_long and self._priority.must_wait():
             self._pause_apply(RETRY_MS)
             return
         if self._applying is not None:
             budget_ms, index = CONTINUED_BUDGET_MS, self._store.machine.current_index
-        deadline_ms = self._clock.monotonic_ms() + budget_ms
+        deadline_ms = began_ms + budget_ms
         while self.has_work() and not self.is_held:
             try:
                 has_waited = self._apply_step()

@@ -14,9 +14,9 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from coord.model.commands import STAMP
-from coord.model.limits import MIB, NODE_BYTES_IN_FLIGHT_MAX, NODE_WRITES_IN_FLIGHT_MAX
 from coord.node.commit_priority import CommitPriority
 from coord.node.core.applier import Applier
+from coord.node.core.proposals import Proposals
 from coord.node.core.snapshot_transfer import SnapshotTransfer
 from coord.node.peers.outbox import PeerOutbox
 from coord.raft import NO_NODE, RaftRefusal
@@ -34,16 +34,10 @@ if TYPE_CHECKING:
     from coord.store.log.log_writer import LogWriter
     from coord.store.store import MemberStore
 
-PROPOSALS_MAX: Final = 7 * NODE_WRITES_IN_FLIGHT_MAX
-"""Commands waiting for a leader that may not propose yet; past it new ones are dropped and
-their gateways send them again."""
-PROPOSAL_BYTES_MAX: Final = 7 * NODE_BYTES_IN_FLIGHT_MAX
-"""The same for their bytes."""
 WRITES_UNDER_WAY_MAX: Final = 1
 """While this many log writes are under way, proposals gather for the next: the disk sets the pace,
 and a batch costs one write, one message to each peer and one apply, however many clients there are.
 """
-RUN_BYTES_MAX: Final = 4 * MIB
 
 
 class _Turn:
@@ -79,8 +73,7 @@ class Driver:
         self._clock = clock
         self._events = events
         self._flush_due = False
-        self._proposals: list[bytes] = []
-        self._proposal_bytes = 0
+        self.proposals = Proposals(clock)
         self.outbox = PeerOutbox(raft.awaiting, self._send, clock, scheduler, self.wake)
         self._waiting: deque[_Turn] = deque()
         """Readys that wait for their turn of durability. Invariant: seqs grow, and the first is
@@ -118,12 +111,8 @@ class Driver:
 
     def propose(self, commands: list[bytes]) -> bool:
         """Queue commands for the next flush; False if the queue is full or this is no leader."""
-        if not self.raft.is_leader or len(self._proposals) >= PROPOSALS_MAX:
+        if not self.raft.is_leader or not self.proposals.add(commands):
             return False
-        if self._proposal_bytes >= PROPOSAL_BYTES_MAX:
-            return False
-        self._proposals.extend(commands)
-        self._proposal_bytes += sum(map(len, commands))
         self.outbox.wrote()
         self.wake()
         return True
@@ -155,7 +144,7 @@ class Driver:
         raft = self.raft
         if (
             self.outbox.gathered
-            or self._proposals
+            or self.proposals.commands
             or raft.has_ready()
             or self._leadership != raft.leadership
             or self._events.wants_flush()
@@ -165,14 +154,14 @@ class Driver:
     def queues(self) -> dict[str, int]:
         """What waits: proposals for the log, log writes for the disk, committed runs for apply."""
         return {
-            "proposals": len(self._proposals),
+            "proposals": len(self.proposals.commands),
             "log_writes": len(self._waiting),
             "apply": self.applier.queued,
         }
 
     def _in_flight(self, count_max: int) -> list[bytes]:
-        room = count_max - len(self._proposals)
-        return self._proposals + self.raft.in_flight(room) if room > 0 else []
+        room = count_max - len(self.proposals.commands)
+        return self.proposals.commands + self.raft.in_flight(room) if room > 0 else []
 
     def read_index(self, read_id: int) -> bool:
         """Start a linearizable read round; False if no leader is known (the next tick's flush
@@ -217,7 +206,7 @@ class Driver:
         self.flushes += 1
         self._events.on_flush()
         self._flush_due = False  # Only now: this flush handles whatever on_flush has queued.
-        if self._proposals:
+        if self.proposals.commands:
             self._propose_queued()
         raft, outbox = self.raft, self.outbox
         may_have_more = False
@@ -234,6 +223,8 @@ class Driver:
             may_have_more = True
         if self.applier.has_work():
             self.applier.run()
+            if self.proposals.large_index:
+                self.proposals.on_applied(self.store.machine.applied_index)
             may_have_more = True
         if outbox.news and not self.stopped:
             outbox.send_news()
@@ -242,33 +233,14 @@ class Driver:
 
     def _propose_queued(self) -> None:
         if not self.is_leader:
-            self._forget_proposals()
+            self.proposals.clear()
         elif self.accepts_proposals and len(self._waiting) < WRITES_UNDER_WAY_MAX:
-            stamp = self._stamp()
-            while self._proposals:
-                count = self._run_length()
-                run = [stamp + command for command in self._proposals[:count]]
-                if self.raft.propose(run) is None:
-                    return  # Too much is uncommitted, or leadership moves: they wait.
-                self.proposed += count
-                del self._proposals[:count]
-                self._proposal_bytes -= sum(map(len, run)) - count * len(stamp)
-
-    def _run_length(self) -> int:
-        """How many of the queued commands make the next run: all but when they are large."""
-        if self._proposal_bytes <= RUN_BYTES_MAX:
-            return len(self._proposals)
-        room = RUN_BYTES_MAX
-        for count, command in enumerate(self._proposals):
-            room -= len(command)
-            if room < 0:
-                return max(1, count)
-        return len(self._proposals)
-
-    def _forget_proposals(self) -> None:
-        """Their gateways send them to the next leader."""
-        self._proposals.clear()
-        self._proposal_bytes = 0
+            # What is left waits for the end of the log write, or for a tick.
+            stamp, run = self._stamp(), self.proposals.next_run()
+            first = self.raft.propose([stamp + command for command in run]) if run else None
+            if first is not None:  # None also if too much is uncommitted, or leadership moves.
+                self.proposed += len(run)
+                self.proposals.proposed(run, first + len(run) - 1)
 
     def _stamp(self) -> bytes:
         """wall_ms and log_ms of a batch: log time starts at the last applied value and advances
@@ -365,7 +337,7 @@ class Driver:
         self._leadership = now = self.raft.leadership
         self.applier.drop_reads()
         if not self.is_leader:
-            self._forget_proposals()
+            self.proposals.clear()
         self._events.on_leadership(*now)
 
     def best_successor(self, unfit: Container[NodeId] = ()) -> NodeId:

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
     from coord.store.store import MemberStore
 
-REAP_BATCH: Final = 125
-"""Nodes reaped at a time."""
+REAP_BATCH: Final = 128
+"""The most znodes that are deleted at a time. The next batch follows two ticks later."""
 
 
 class Housekeeping:
@@ -120,8 +120,9 @@ class Housekeeping:
         if self._reaped_in != self._driver.raft.term:
             self._reaped_in = self._driver.raft.term
             self._reaped.clear()
-        due = reader.reapable(self._driver.log_now_ms, REAP_BATCH)
-        self.has_more_to_reap = len(due) == REAP_BATCH
+        most = 2 * self._driver.applier.cost.batch(REAP_BATCH // 2)
+        due = reader.reapable(self._driver.log_now_ms, most)
+        self.has_more_to_reap = len(due) == most
         fresh = [entry for entry in due if entry not in self._reaped]
         self._reaped &= set(due)
         if fresh and self._driver.propose([commands.reap_node(*entry) for entry in fresh]):

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from coord.model.requests import Connect
+    from coord.node.core.apply_cost import ApplyCost
     from coord.node.core.forwarding import Forwarder
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.gateway import Gateway
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
 HANDSHAKES_PER_TICK: Final = 32
-"""1,600 a second, and fewer while the event loop runs late."""
+"""1,600 a second, and fewer while the event loop runs late or apply is slow."""
 CROWDED: Final = 256
 """With so many of a crowd's requests unserved, handshakes get a quarter of that rate."""
 HANDSHAKE_BURST: Final = 128
@@ -115,6 +116,7 @@ class Attachments:
         random_bytes: Callable[[int], bytes],
         clamp_timeout_ms: Callable[[int], int],
         info: Callable[[], dict[str, Any]],
+        apply_cost: ApplyCost,
         sessions_max: int = SESSIONS_MAX,
     ) -> None:
         self._gateway = gateway
@@ -126,6 +128,7 @@ class Attachments:
         self._clamp_timeout_ms = clamp_timeout_ms
         self._sessions_max = sessions_max
         self._info = info
+        self._apply_cost = apply_cost
         self._pending: dict[bytes, _Pending] = {}
         """By secret hash (open) or nonce (attach)."""
         self._sent: dict[bytes, _Pending] = {}
@@ -256,11 +259,13 @@ class Attachments:
     def tick(self) -> None:
         """Propose the next waiting handshakes."""
         is_crowded = self._gateway.slices.crowd > CROWDED
-        added = HANDSHAKES_PER_TICK // 4 if is_crowded else HANDSHAKES_PER_TICK
+        batch = self._apply_cost.batch(HANDSHAKES_PER_TICK)
+        burst = 4 * batch if batch < HANDSHAKES_PER_TICK else HANDSHAKE_BURST
+        added = HANDSHAKES_PER_TICK // 4 if is_crowded else batch
         # A late loop runs several ticks at once. A larger batch would make it later still.
         if self._now() >= self._refill_ms:
             self._refill_ms = self._now() + TICK_MS // 2
-            self._allowance = min(HANDSHAKE_BURST, self._allowance + added)
+            self._allowance = min(burst, self._allowance + added)
         if self._unsent or self._behind:
             if self._is_stalled:
                 self._time_out_unsent()

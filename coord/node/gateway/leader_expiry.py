@@ -123,8 +123,9 @@ class LeaderExpiry:
         self.has_more = False
         if not self._driver.accepts_proposals:
             return
-        ends = self._policy.check(self._clock.monotonic_ms())
-        self.has_more = len(ends) == EXPIRIES_AT_ONCE
+        most = self._driver.applier.cost.batch(EXPIRIES_AT_ONCE)
+        ends = self._policy.check(self._clock.monotonic_ms(), most)
+        self.has_more = len(ends) == most
         if not ends:
             return
         self._last_proposed = ends[-1].session

@@ -48,11 +48,11 @@ def encode_batch(messages: Sequence[Any]) -> bytes:
     """
     parts: list[bytes] = [_pack(_to_wire(message)) for message in messages]
     size = _ARRAY.size + sum(map(len, parts))
-    return _frame_of(parts, size) if size <= FRAME_BYTES else b"".join(_frames(parts))
+    return b"".join(_frame_of(parts, size) if size <= FRAME_BYTES else _frames(parts))
 
 
 def _frames(parts: list[bytes]) -> Iterator[bytes]:
-    """As few frames as hold the packed messages."""
+    """The pieces of as few frames as hold the packed messages."""
     gathered: list[bytes] = []
     size = _ARRAY.size
     for packed in parts:
@@ -60,15 +60,15 @@ def _frames(parts: list[bytes]) -> Iterator[bytes]:
             detail = f"{len(packed)} bytes exceeds {PEER_FRAME_BYTES_MAX}"
             raise ValueError(f"a peer message of {detail}")
         if gathered and size + len(packed) > FRAME_BYTES:
-            yield _frame_of(gathered, size)
+            yield from _frame_of(gathered, size)
             gathered, size = [], _ARRAY.size
         gathered.append(packed)
         size += len(packed)
-    yield _frame_of(gathered, size)
+    yield from _frame_of(gathered, size)
 
 
-def _frame_of(packed: list[bytes], size: int) -> bytes:
-    return b"".join((HEADER.pack(size), _ARRAY.pack(_ARRAY_TAG, len(packed)), *packed))
+def _frame_of(packed: list[bytes], size: int) -> list[bytes]:
+    return [HEADER.pack(size), _ARRAY.pack(_ARRAY_TAG, len(packed)), *packed]
 
 
 def encode_control(control: Control) -> bytes:

@@ -169,7 +169,7 @@ def test_handshakes_slow_down_while_a_crowd_waits(waiting, rate):
 
 
 def test_the_ticks_of_a_late_loop_admit_one_batch_of_handshakes():
-    """Five batches were applied in one step, which made the loop later still."""
+    """Four batches were applied in one step, which made the loop later still."""
     single = Single()
     attachments = single.node.gateway.attachments
     for _ in range(3 * HANDSHAKE_BURST):
@@ -180,3 +180,31 @@ def test_the_ticks_of_a_late_loop_admit_one_batch_of_handshakes():
         attachments.tick()
 
     assert len(attachments.unapplied()) == HANDSHAKE_BURST + HANDSHAKES_PER_TICK
+
+
+def test_batches_of_expiries_follow_the_speed_of_apply():
+    """Full batches saturated a slow machine, and a follower fell behind."""
+    single = Single()
+    _overdue_together(single, 300)
+    ended = []
+    for took_ms, entries in (4_000, 1), (50_000, 400_000), (0, 100_000):
+        before = len(single.store.machine.sessions)
+        single.node.driver.applier.cost.add(took_ms, entries)
+        single.pass_ms(TICK_MS)
+        ended.append(before - len(single.store.machine.sessions))
+
+    assert ended == [24, 39, EXPIRIES_AT_ONCE]
+
+
+def test_fewer_handshakes_are_proposed_while_apply_is_slow():
+    """The burst shrinks with the rate."""
+    single = Single()
+    single.node.driver.applier.cost.add(4_000, 1)
+    single.pass_ms(TICK_MS)
+    single.hands.disk_works = False
+    for _ in range(HANDSHAKE_BURST):
+        Peer(single).send(rq.Connect(0, b"", 60_000, 0, "test"))
+    burst = len(single.node.gateway.attachments.unapplied())
+    single.pass_ms(TICK_MS)
+
+    assert (burst, len(single.node.gateway.attachments.unapplied())) == (48, 60)
