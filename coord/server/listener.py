@@ -15,7 +15,7 @@ from coord.protocol.sniff import SNIFF_TIMEOUT_MS
 from coord.server.accepting import Accepting
 from coord.server.connection import Words
 from coord.server.newcomers import Newcomers
-from coord.server.pacing import HEARTBEAT_BYTES_MAX, PacedConnection, Shared
+from coord.server.pacing import CROWD_TIMEOUT_MS_MIN, HEARTBEAT_BYTES_MAX, PacedConnection, Shared
 from coord.server.read_queue import QueuedTransport, ReadQueues
 from coord.tls.acceptor import Acceptor, Factory, FailureLog
 from coord.tls.stream import TlsStream
@@ -29,8 +29,6 @@ REFUSALS_PER_LINE: Final = 1_000
 """Refused connections per log line: a stampede must not fill the disk."""
 BACKLOG_REQUESTS_SERVED: Final = 8
 """In one iteration, before the other requests of a backlog join the crowd."""
-CROWD_TIMEOUT_MS_MIN: Final = 10_000
-"""A session's heartbeats wait behind its request, and serving a crowd can take seconds."""
 
 log = logging.getLogger(__name__)
 

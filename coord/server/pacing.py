@@ -49,6 +49,10 @@ HELD_WRITE_BYTES_MAX: Final = 16 * KIB
 READ_WORK: Final = 16
 WRITE_WORK: Final = 20
 CLOSE_WORK: Final = 100
+CROWD_TIMEOUT_MS_MIN: Final = 10_000
+"""Serving a crowd can take seconds, so sessions with a shorter timeout are not slowed further."""
+CROWD_WRITE_WORK: Final = 150
+"""Applying and answering it. Single small writes pass the write window, so only this paces them."""
 
 
 class PacedConnection(ClientConnection):
@@ -113,7 +117,7 @@ class PacedConnection(ClientConnection):
                 conn.crowd_reads -= 1
         codec = self._codec
         if self._input or (codec is not None and codec.is_busy):
-            self._hold(self._input + data)
+            self._hold_more(data)
         elif size <= PIECE_BYTES_MIN and (
             slices.left > reserve
             or (size <= HEARTBEAT_BYTES_MAX and slices.takes_heartbeat())
@@ -133,7 +137,8 @@ class PacedConnection(ClientConnection):
             else:
                 self._input = data  # Pausing the socket costs as much as serving the request.
             is_crowd = reserve > 0 or size <= HEARTBEAT_BYTES_MAX
-            slices.defer(self._feed_rest, self._describe, is_crowd)
+            job = self._feed_in_crowd if is_crowd else self._feed_rest
+            slices.defer(job, self._describe, is_crowd)
         elif size + self._undecoded > INLINE_BYTES_MAX:
             self._hold(data)
             slices.add(self._feed_rest, self._describe)
@@ -180,6 +185,12 @@ class PacedConnection(ClientConnection):
         self._input = data
         super().pause_reading()
         self._input_waits()
+
+    def _hold_more(self, data: bytes) -> None:
+        if len(data) <= HEARTBEAT_BYTES_MAX and 0 < len(self._input) <= PIECE_BYTES_MIN:
+            # A heartbeat takes the request before it out of the crowd, whose job finds nothing.
+            self._slices.defer(self._feed_rest, self._describe)
+        self._hold(self._input + data)
 
     def _input_waits(self) -> None:
         if self._is_open():
@@ -234,6 +245,12 @@ class PacedConnection(ClientConnection):
         if self._input:
             self._input_waits()
         return not self._has_input()
+
+    def _feed_in_crowd(self) -> bool:
+        is_done, conn = self._feed_rest(), self._conn
+        if conn is not None and conn.in_flight and conn.timeout_ms >= CROWD_TIMEOUT_MS_MIN:
+            self._slices.charge(CROWD_WRITE_WORK)
+        return is_done
 
     def _read_again(self) -> None:
         if not (self._has_input() or self._is_paused or self._is_answering) and self._is_open():

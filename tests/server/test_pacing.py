@@ -12,8 +12,8 @@ from coord.node.time_slices import HEARTBEATS_AT_ONCE, INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.sniff import HELLO, VERSION
 from coord.server.newcomers import Newcomers
-from coord.server.pacing import CLOSE_WORK, PacedConnection, Shared
-from tests.node.single import Single, get
+from coord.server.pacing import CLOSE_WORK, CROWD_WRITE_WORK, PacedConnection, Shared
+from tests.node.single import Single, get, put
 
 
 class Socket:
@@ -54,11 +54,11 @@ class Socket:
     def get_write_buffer_size(self):
         return self.unsent_bytes
 
-    def set_write_buffer_limits(self, high):
+    def set_write_buffer_limits(self, high, low=None):
         pass
 
-    def get_extra_info(self, name):
-        return ("127.0.0.1", 1) if name == "peername" else None
+    def get_extra_info(self, name, default=None):
+        return ("127.0.0.1", 1) if name == "peername" else default
 
 
 @pytest.fixture
@@ -328,3 +328,39 @@ async def test_four_letter_words_take_turns_and_probes_do_not(single):
     ]
     assert steps.count(b"dump") == 8
     assert all(it.closing for it in sockets)
+
+
+async def test_a_crowd_is_charged_for_applying_its_writes(single):
+    """Otherwise a turn proposes more writes than an iteration applies."""
+    sockets = [Socket(single) for _ in range(100)]
+    for socket in sockets:
+        socket.send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.pass_ms(200)
+    single.node.slices.charge(INLINE_WORK)
+    for socket in sockets:
+        socket.paced.data_received(encode_request(2, put("/a/longer/path", b""), 1, 0))
+
+    admission = single.node.gateway.admission
+    while single.hands.soon:
+        before = admission.writes_in_flight
+        single.hands.soon.popleft()()
+        assert admission.writes_in_flight - before <= TURN_WORK // CROWD_WRITE_WORK
+    assert admission.writes_in_flight == len(sockets)
+
+
+async def test_a_heartbeat_does_not_wait_behind_its_sessions_request_in_a_crowd(single):
+    """Serving the crowd can take longer than a session's timeout."""
+    *others, last = sockets = [Socket(single) for _ in range(500)]
+    for socket in sockets:
+        socket.send(get("/", 2))
+    single.run()
+    single.node.slices.charge(INLINE_WORK)
+    for socket in sockets:
+        socket.send(get("/a/longer/path", 2))
+    last.send(rq.Ping())
+
+    single.hands.soon.popleft()()
+    assert (len(others[-1].replies), len(last.replies)) == (1, 3)
+    single.run()
+    assert [reply.xid for reply in last.replies] == [1, 2, 3]
+    assert last.is_reading

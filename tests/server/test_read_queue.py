@@ -21,12 +21,14 @@ class End(asyncio.Protocol):
 
     def __init__(self, queues, client):
         self.queues, self.client, self.received, self.is_lost = queues, client, b"", False
+        self.was_in_backlog = False
 
     def connection_made(self, transport):
         self.transport = self.queues.add(transport)
 
     def data_received(self, data):
         self.received += data
+        self.was_in_backlog = self.queues.in_backlog
 
     def connection_lost(self, exc):
         self.queues.remove(self.transport)
@@ -111,5 +113,37 @@ def test_a_pause_holds_in_the_queue_and_after_the_return_to_the_loop(run):
         paused.transport.resume_reading()
         await iterate()
         assert paused.received == b"a"
+
+    run(scenario)
+
+
+def test_uploads_do_not_delay_a_heartbeat(run):
+    """They get shorter reads, so the pass takes as many iterations as without them."""
+
+    async def scenario(ends):
+        *uploading, beating = ends[:READS_MAX]
+        for end in uploading:
+            end.client.send(bytes(100_000))
+        beating.client.send(b"x")
+        while not uploading[0].received:
+            await iterate(1)
+        assert beating.received == b"x"
+        assert sum(len(end.received) for end in uploading) <= 3 * read_queue.ITERATION_BYTES
+        await iterate(20)
+        assert {len(end.received) for end in uploading} == {100_000}
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("left", [0, 1])
+def test_there_is_a_backlog_only_if_a_pass_leaves_a_socket(run, left):
+    """A pass that ends exactly at its limit leaves none."""
+
+    async def scenario(ends):
+        for some in ends[: READS_MAX + left], ends[-1:]:
+            for end in some:
+                end.client.send(b"x")
+            await iterate()
+        assert sum(end.was_in_backlog for end in ends) == left
 
     run(scenario)
