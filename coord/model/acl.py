@@ -62,6 +62,7 @@ _new: Final = tuple.__new__
 _SMALL_BYTES_MAX: Final = 1_024
 _UNPACKED_KEPT: Final = 1_024
 _LARGE_KEPT: Final = 8
+_FREED_AT_ONCE: Final = 4_000
 _SCANNED_MAX: Final = 64
 """An ACL with more entries is indexed."""
 LOADED_AT_ONCE: Final = 500
@@ -109,6 +110,8 @@ def load_in_steps(packed: bytes) -> Generator[None, None, tuple[Acl, ...]]:
         return unpack(packed)
     acl = _large.get(packed)
     if acl is None:
+        if len(packed) > 8 * STEP_BYTES:  # Its own load has many pauses anyway.
+            yield from _evict_in_steps()
         unpacker = msgpack.Unpacker(use_list=False)
         unpacker.feed(packed)
         entries: list[Any] = []
@@ -126,6 +129,26 @@ def load_in_steps(packed: bytes) -> Generator[None, None, tuple[Acl, ...]]:
         _keep(_indexes, id(acl), (acl, index))
     _keep(_large, packed, acl)
     return acl
+
+
+def _evict_in_steps() -> Iterator[None]:
+    """Make room in both caches. Freeing the longest ACL and its index at once takes 20 ms."""
+    items: list[object] = []
+    if len(_large) >= _LARGE_KEPT:
+        items += _large.popitem(last=False)[1]
+        yield
+    if len(_indexes) >= _LARGE_KEPT:
+        items += _items_of(*_indexes.popitem(last=False)[1])
+    while items:
+        yield
+        del items[-_FREED_AT_ONCE:]
+
+
+def _items_of(acl: tuple[Acl, ...], index: _Index) -> list[object]:
+    items: list[object] = list(acl)
+    for by_id in index.values():
+        items += by_id
+    return items
 
 
 def load_and_hold(packed: bytes) -> Iterator[bool]:

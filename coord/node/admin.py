@@ -47,6 +47,7 @@ from coord.node.peers.messages import AdminAnswer, AdminCall
 from coord.node.subtree_history import changed_since_in_steps
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
+from coord.store.query.ephemerals import owned_in_steps
 from coord.store.query.history import JournalReader, page_start
 
 if TYPE_CHECKING:
@@ -63,6 +64,7 @@ LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 BACKUP_READ_BYTES: Final = 512 * 1_024
 CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
+SESSIONS_AT_ONCE: Final = 200
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
@@ -458,6 +460,8 @@ class Admin:
             raise NoNodeError(f"{path} does not exist and has no retained history")
         # As in ``visible_acl``. Nothing after this depends on the tree, which pauses let change.
         is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
+        if len(path) > REMEMBERED_MAX:
+            yield  # Each change that was read holds the path twice.
         allowed: list[dict[str, Any]] = []
         size = revision = 0
         for row in found:
@@ -508,7 +512,7 @@ class Admin:
         row = self._store.machine.sessions.get(session)
         assert row is not None
         here = self.gateway.attached.get(session)
-        owned = self.reader.owners(session) if row.ephemerals else []
+        owned = (yield from owned_in_steps(lambda: self.reader, session)) if row.ephemerals else []
         return {
             "session": session,
             "generation": row.generation,
@@ -546,7 +550,9 @@ class Admin:
         ids = [session for session in sorted(self._store.machine.sessions.ids()) if session > after]
         page: list[dict[str, Any]] = []
         room = EPHEMERALS_LISTED_MAX
-        for session in ids[:SESSIONS_LISTED_MAX]:
+        for count, session in enumerate(ids[:SESSIONS_LISTED_MAX], 1):
+            if count % SESSIONS_AT_ONCE == 0:
+                yield
             row = self._store.machine.sessions.get(session)
             if row is None:  # It ended during a pause.
                 continue

@@ -45,7 +45,7 @@ SCANNED_MAX: Final = 2_000
 """Entries and changes examined for one page."""
 DECODED_MAX: Final = 2_000
 """Changes of large entries decoded for one page."""
-LISTED_MAX: Final = 100
+LISTED_MAX: Final = 60
 """Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
@@ -349,7 +349,7 @@ class _Page:
         """Of CREATE and DELETE, those that the parent's ACL does not deny today."""
         parent = parent_of(path)
         found = self._reader.acl(parent)
-        self._bytes += sum(len(it.id) for it in found[0]) if found else 0
+        self._bytes += len(self._reader.packed_acl(parent) or b"")
         return sum(
             it
             for it in (CREATE, DELETE)

@@ -75,14 +75,14 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
 _fold_narrow: Final = retention._fold
 
 
-def fold_sessions(run: Run) -> None:
+def fold_sessions(run: Run) -> Steps:
     """Write the sessions that changed since the last fold, as the version that applies does.
 
     The next one writes these and no others: this version may write a row once more as it was, which
     changes nothing here and would change its width there.
     """
     if not isinstance(run.limits, NextLimits):
-        _fold_narrow(run)
+        yield from _fold_narrow(run)
         return
     last = retention.last_fold(run.index - 1)
     for row in run.sessions.fold(run.index):

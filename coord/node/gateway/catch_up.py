@@ -16,7 +16,7 @@ from coord.model.errors import CompactedError, LimitError
 from coord.model.events import ChangeKind
 from coord.node.gateway.connection import Pause, Phase
 from coord.node.gateway.time_slices import describe
-from coord.node.gateway.watch_replay import Past
+from coord.node.gateway.watch_replay import LONG_REVISION_CHANGES, Past
 from coord.protocol.native.server import push_in_pieces
 from coord.watch.notify import PART_EVENTS_MAX, event_bytes, split
 from coord.watch.registry import StreamMode
@@ -42,6 +42,8 @@ CHANGE_WORK: Final = 5
 CHECKED_ACL_BYTES: Final = 4 * 1_024 * 1_024
 """Of cached ACLs, in one step."""
 CHECKED_AT_ONCE: Final = 500
+DELETED_AT_ONCE: Final = 128
+"""Of a long revision. Checking a deleted znode searches history, and takes about 30 µs."""
 CONGESTED_MS: Final = 5
 """How long replay waits before it tries a full socket again."""
 
@@ -139,15 +141,17 @@ class CatchUp:
         self, conn: Connection, request: Watch, missed: Missed
     ) -> Generator[None, None, list[WatchEvent]]:
         readable: list[WatchEvent] = []
-        acl_bytes = 0
+        acl_bytes, deleted, is_long = 0, 0, len(missed.changes) >= LONG_REVISION_CHANGES
         for at in range(0, len(missed.changes), CHECKED_AT_ONCE):
-            if at:
+            if is_long:
+                deleted = 0
                 yield
             for change in missed.changes[at : at + CHECKED_AT_ONCE]:
                 for event in events_for(request.path, request.mode, change):
-                    if acl_bytes > CHECKED_ACL_BYTES:
-                        acl_bytes = 0
+                    if acl_bytes > CHECKED_ACL_BYTES or (is_long and deleted == DELETED_AT_ONCE):
+                        acl_bytes = deleted = 0
                         yield
+                    deleted += change.stat is None
                     is_known = self._history_access().knows(event.path)
                     latest = None if is_known else self._reader().last_packed_acl(event.path)
                     for packed in filter(None, (change.acl, latest)):

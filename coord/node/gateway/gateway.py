@@ -81,7 +81,7 @@ ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
 LINE_UP_WORK: Final = 20
-REVIEWED_AT_ONCE: Final = 64
+REVIEWED_AT_ONCE: Final = 24
 """Connections that an account change affects."""
 _REVOKED: Final = "the credentials or roles of this connection have changed"
 _AHEAD: Final = int(Pause.AHEAD)

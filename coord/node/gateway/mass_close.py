@@ -25,9 +25,12 @@ def close_in_slices(
     """Call ``close`` for each connection. None of them has another request or heartbeat answered,
     but those that wait for their turn may still receive events and the results of earlier writes.
     """
-    waiting = deque([conn for conn in conns if conn.is_served])
-    for conn in waiting:
-        conn.pause(Pause.CLOSED)
+    waiting: deque[Connection] = deque()
+    closed = int(Pause.CLOSED)
+    for conn in conns:  # This pass cannot be divided, so it makes no calls.
+        if not conn.pause_reasons & closed:
+            conn.pause_reasons |= closed
+            waiting.append(conn)
     for _ in range(min(len(waiting), CLOSED_AT_ONCE)):
         close(waiting.popleft())
     if waiting:

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from coord.node.gateway.time_slices import Turns
     from coord.watch.registry import WatchRegistry
 
-REARMED_AT_ONCE: Final = 1_000
-"""Watches set again before others have a turn: about 3 ms."""
+REARMED_AT_ONCE: Final = 400
+"""Watches set again before others have a turn: about 4 ms."""
 SLICE_WORK: Final = 30
 WATCH_WORK: Final = 6
 _ONE_SHOTS: Final = ("data", "exist", "child")

@@ -80,6 +80,7 @@ _INVALID_SESSION: Final = _NEGOTIATED.pack(0, 0, 0) + packed_buffer(bytes(SECRET
 _RESULT: Final = struct.Struct(">i?i")
 """MultiHeader: kind, done, error."""
 _ERROR_KIND: Final = -1
+_JOINED_AT_ONCE: Final = 500
 _END_OF_RESULTS: Final = _RESULT.pack(-1, True, -1)
 _FAILED: Final = struct.Struct(">i?ii")
 """MultiHeader and the error again."""
@@ -147,8 +148,7 @@ def success(token: int, revision: int, body: Body) -> bytes:
     """Frame of a success of any shape but DATA, STAT and HANDSHAKE."""
     shape, xid = token >> _SHAPE_SHIFT & 0xFF, token & XID_MASK
     if shape == _MULTI:
-        # Joined once, because the results of a multiRead can take many megabytes.
-        return _joined(xid, revision, _results(_kinds_of(token), body))
+        return _joined(xid, revision, _all_results(_kinds_of(token), body))
     if body and type(body[0]) is PackedNames:
         return _joined(xid, revision, [*body[0].pieces, b"" if shape == _NAMES else body[1]])
     record = packed_strings(body[0]) if shape == _NAMES else _RECORDS[shape](body)
@@ -210,6 +210,21 @@ def failed_multi(token: int, revision: int, codes: Sequence[int]) -> bytes:
 # --- results of a multi ---------------------------------------------------------------------------
 
 
+def _all_results(kinds: bytes, body: Body) -> list[bytes]:
+    """Many short results are joined in groups, which touches less new memory. Those of a
+    multiRead are not, because they can take many megabytes."""
+    step = _JOINED_AT_ONCE
+    if len(kinds) <= step or kinds[0] in (_GET, GET_CHILDREN):
+        parts = _results(kinds, body)
+    else:
+        parts = [
+            b"".join(_results(kinds[at : at + step], body[at : at + step]))
+            for at in range(0, len(kinds), step)
+        ]
+    parts.append(_END_OF_RESULTS)
+    return parts
+
+
 def _results(kinds: bytes, body: Body) -> list[bytes]:
     """Each result is one part, unless it has a value: joining takes time for every part."""
     parts: list[bytes] = []
@@ -234,5 +249,4 @@ def _results(kinds: bytes, body: Body) -> list[bytes]:
             parts += (head, packed_strings(result[1]))
         else:
             add(head)
-    add(_END_OF_RESULTS)
     return parts

@@ -46,7 +46,7 @@ def end_block(run: Run) -> Steps:
     index = run.index
     run.journal.end_block(index)
     if not index & _FOLD_MASK or _is_oversized(run):
-        _fold(run)
+        yield from _fold(run)
         if run.oldest_ms is None:
             run.oldest_ms = _oldest_ms(run)
         yield from _trim(run)
@@ -62,10 +62,11 @@ def _is_oversized(run: Run) -> bool:
     return record is not None and int(msgpack.unpackb(record[CRC_BYTES:])) >= EARLY_TRIM_LEVEL
 
 
-def _fold(run: Run) -> None:
+def _fold(run: Run) -> Steps:
     """Write the sessions that changed since the last fold."""
     for row in run.sessions.fold(run.index):
         run.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
+        yield from _worked(run, 1)
 
 
 def _trim(run: Run) -> Steps:

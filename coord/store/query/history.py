@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from coord.model import requests
 from coord.model.copying import to_end
-from coord.model.errors import BadArgumentsError, CompactedError
+from coord.model.errors import BadArgumentsError, CompactedError, LimitError
 from coord.model.events import Change, ChangeKind
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES
 from coord.store.engine.kv import ReadTxn
@@ -20,6 +20,7 @@ from coord.store.tables.journal_rows import (
     block_of,
     changes_of,
     changes_to,
+    count_changes,
     rows_of,
     spill_key,
     unpack_changes,
@@ -206,16 +207,29 @@ def _require_kept(journal: JournalReader, revision: int) -> None:
         )
 
 
-def touched_after(journal: JournalReader, revision: int, limit: int) -> Iterator[Touched]:
-    """As ``changes_after``, without the data of nodes."""
+def touched_after(
+    journal: JournalReader, revision: int, limit: int, entry_max: int = 0
+) -> Iterator[Touched]:
+    """As ``changes_after``, without the data of nodes. With ``entry_max``, it raises LimitError
+    instead of decoding a large entry that has more changes."""
     _require_kept(journal, revision)
     given = 0
     for row in journal.rows_after(revision):
         if given >= limit:
             return
+        if entry_max and row.spilled and _exceeds(journal.records(row), entry_max):
+            raise LimitError(f"revision {row.revision} has more than {entry_max} changes")
         for change in journal.each_change(row, lasting=False):
             given += 1
             yield _touched(row.revision, change)
+
+
+def _exceeds(records: Iterator[bytes], room: int) -> bool:
+    for packed in records:
+        room -= count_changes(packed, room + 1)
+        if room < 0:
+            return True
+    return False
 
 
 def touched_page(journal: JournalReader, revision: int) -> tuple[int, Iterator[Touched]]:

@@ -408,9 +408,9 @@ class TreeReader:
         table: Any = self._tables.blobs
         return self._blob(key, self._source.engine_get(key, None, table.base))
 
-    def touched_after(self, revision: int, limit: int) -> Iterator[Touched]:
+    def touched_after(self, revision: int, limit: int, entry_max: int = 0) -> Iterator[Touched]:
         """As ``changes_after``, but briefly: what changed, and what it was before."""
-        return touched_after(self.journal(), revision, limit)
+        return touched_after(self.journal(), revision, limit, entry_max)
 
     def touched_page(self, revision: int) -> tuple[int, Iterator[Touched]]:
         """(last revision, changes) of the next few entries, in an iterator that survives later

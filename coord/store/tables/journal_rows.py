@@ -196,10 +196,20 @@ def unpack_changes(packed: bytes) -> list[ChangeRow]:
     return found
 
 
+def count_changes(packed: bytes, most: int) -> int:
+    """The number of consecutive changes, up to ``most``. None of them is decoded."""
+    at = count = 0
+    while at < len(packed) and count < most:
+        _, _, before, after = CHANGE.unpack_from(packed, at)
+        at, count = at + CHANGE.size + before + after, count + 1
+    return count
+
+
 def changes_to(packed: bytes, path: bytes) -> Iterator[ChangeRow]:
-    """Those of consecutive changes that are to ``path``. Only changes that contain its bytes are
+    """Those of consecutive changes that are to ``path``. Only changes that contain its end are
     decoded."""
-    at, hit = 0, packed.find(path)
+    ending = path[-256:]  # Preparing the search for a long path would take milliseconds.
+    at, hit = 0, packed.find(ending)
     while hit >= 0:
         _, _, before, after = CHANGE.unpack_from(packed, at)
         end = at + CHANGE.size + before + after
@@ -207,7 +217,7 @@ def changes_to(packed: bytes, path: bytes) -> Iterator[ChangeRow]:
             (change,) = unpack_changes(packed[at:end])
             if raw_path_of(change.new or change.old or b"") == path:
                 yield change
-            hit = packed.find(path, end)
+            hit = packed.find(ending, end)
         at = end
 
 

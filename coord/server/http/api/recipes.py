@@ -11,7 +11,7 @@ from aiohttp import web
 
 from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import UNPACED_BYTES_MAX, Acl
+from coord.model.acl import OPEN, READ, UNPACED_BYTES_MAX, Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.instances import WEIGHT_MAX, decode_instance
 from coord.model.limits import KIB, MIB
@@ -58,6 +58,7 @@ NAMES_MAX: Final = 10_000
 """Of one line that are looked at; who stands further back is not counted."""
 NAMES_AT_ONCE: Final = 2_000
 NAME_WORK: Final = 2
+FEW_CHILDREN: Final = 50
 STEP_BYTES: Final = 4 * MIB
 """Of znodes read in one step. A page also ends with the recipe that reaches this."""
 ENTRY_BYTES: Final = 400
@@ -80,8 +81,11 @@ async def _listed(call: Call, kind: str) -> web.StreamResponse:
         look = _Look(call, caller.conn.identities_here)
 
         async def pick(path: str, stat: bytes) -> dict[str, Any] | None:
-            if Stat.unpack(stat).data_length not in _MARK_BYTES:
+            unpacked = Stat.unpack(stat)
+            if unpacked.data_length not in _MARK_BYTES:
                 return None
+            if unpacked.num_children > FEW_CHILDREN:
+                await call.take_turn()  # The walk has just read a page.
             await call.load_acl(path)
             if not look.is_marked(path, kind):
                 return None
@@ -155,6 +159,9 @@ class _Look:
         found = reader.get(path)
         if found is None or not authorization.may_read(reader, path, self._who):
             return None
+        return self._counted(found)
+
+    def _counted(self, found: tuple[bytes, bytes]) -> tuple[bytes, Stat]:
         self.size += ENTRY_BYTES + len(found[0])
         return found[0], Stat.unpack(found[1])
 
@@ -216,7 +223,11 @@ class _Look:
         return service
 
     def _child(self, path: str, name: str) -> Steps[_Child | None]:
-        below = join(path, name)
+        below, reader = join(path, name), self._node.reader
+        stored = reader.get(below)
+        if stored is not None and not reader.is_restricted:  # One lookup instead of three.
+            may_read = authorization.allows(below, OPEN, READ, self._who)
+            return (name, *self._counted(stored)) if may_read else None
         yield from self._load(below)
         found = self._read(below)
         return found and (name, *found)

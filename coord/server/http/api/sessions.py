@@ -37,6 +37,7 @@ from coord.server.http.common.waiting import Pace
 from coord.server.http.context import rights
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
+from coord.store.query.ephemerals import owned_in_steps
 
 if TYPE_CHECKING:
     from coord.node.access import SessionRow
@@ -135,12 +136,13 @@ def _session_of(call: Call) -> int:
 
 
 async def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
+    paths = await call.check(owned_in_steps(lambda: call.node.reader, row.id))
     conn = call.node.gateway.attached.get(row.id)
     return {
         **_open_fields(call, row),
         "attaches": [_attach(*each) for each in row.facts.details.attaches],
         "leaders": _leaders_since(call, row.facts.details.opened_wall_ms),
-        **await _owned(call, call.node.reader.owners(row.id), row.ephemerals),
+        **await _owned(call, paths, row.ephemerals),
         "watches": None if conn is None else await _watched(call, conn),
     }
 

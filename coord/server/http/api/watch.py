@@ -26,12 +26,12 @@ from coord.model.events import Change
 from coord.model.limits import REVISION_MAX
 from coord.protocol.native.client import StreamPush
 from coord.server.http.backend.local_client import SHARED_BYTES_MAX, SHARED_MAX
-from coord.server.http.backend.watch_feed import Feed, wait_turn
+from coord.server.http.backend.watch_feed import SEND_WORK, Feed, wait_turn
 from coord.server.http.common.errors import word_of
 from coord.server.http.common.forms import KINDS, stat_or_none, value_fields
 from coord.server.http.common.json_chunks import CHUNK_WEIGHT, chunks_of, dumps, room_after
 from coord.server.http.common.schemas import FLAG, TEXT
-from coord.server.http.common.waiting import in_turns, send, wait_applied
+from coord.server.http.common.waiting import in_turns, send, take_turn, wait_applied
 from coord.server.http.context.calls import Call, Endpoint
 from coord.watch.registry import StreamMode
 
@@ -147,6 +147,7 @@ async def _tell(
                 async for chunk in in_turns(slices, message):
                     await send(call.request, response, b"".join((*messages, chunk)))
                     messages.clear()
+            await take_turn(slices, SEND_WORK)
             await send(call.request, response, b"".join(messages))
             await asyncio.sleep(PACE_S)
     except ConnectionResetError:

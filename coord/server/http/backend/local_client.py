@@ -45,6 +45,8 @@ ANSWER_S: Final = 10.0
 Push = StreamPush | CancelledPush
 SHARED_BYTES_MAX: Final = 2 * KIB
 SHARED_MAX: Final = 256
+DECODING_WORK: Final = 15
+"""For each change of a push."""
 LAZY_ACL_BYTES: Final = 2 * KIB
 """In a longer reply to a getACL, the entries are an iterator instead of a list."""
 _PUSHED: Final = b"\xff"
@@ -152,6 +154,8 @@ class Caller:
             elif isinstance(message, NoticePush):
                 self._ended = ConnectionLostError(f"{message.reason}: {message.message}")
             elif isinstance(message, Push):
+                if isinstance(message, StreamPush):
+                    self._gateway.slices.charge(DECODING_WORK * len(message.changes))
                 listener = self._listeners.get(message.watch_id)
                 if listener is not None:
                     listener(message)

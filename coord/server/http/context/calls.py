@@ -108,7 +108,7 @@ class Call:
         return await run_steps(self.node.gateway.slices, steps)
 
     async def check(self, steps: Generator[None, None, _Result]) -> _Result:
-        """Take the steps of an access check, which pauses only for long ACLs."""
+        """Take the steps of an access check or another read that seldom pauses."""
         result: _Result = await run_checks(self.node.gateway.slices, steps)
         return result
 

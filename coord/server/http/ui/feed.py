@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import UNPACED_BYTES_MAX, Identity
-from coord.model.errors import CompactedError
+from coord.model.errors import CompactedError, LimitError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.znode import Stat
 from coord.node.time_slices import TURN_WORK
@@ -329,7 +329,7 @@ def gather_steps(
             return None
         before = since
         try:
-            for change in reader.touched_after(since, LOOK_A_STEP):
+            for change in reader.touched_after(since, LOOK_A_STEP, LOOK_MAX):
                 count += 1
                 if count > LOOK_MAX:
                     return None
@@ -337,7 +337,7 @@ def gather_steps(
                 _touch(touched, change.path)
                 if change.old is None or not change.exists:
                     _touch(touched, parent_of(change.path))
-        except CompactedError:
+        except (CompactedError, LimitError):
             return None
         if since == before:
             break

@@ -1,0 +1,136 @@
+"""Reports and bookkeeping over many sessions, znodes or ACL entries take bounded steps."""
+
+from __future__ import annotations
+
+import sys
+from itertools import pairwise
+
+import msgpack
+import pytest
+
+from coord.model import acl as acls
+from coord.model import requests as rq
+from coord.model.copying import to_end
+from coord.model.limits import SESSION_FOLD_ENTRIES
+from coord.model.znode import CreateMode
+from coord.node.admin import SESSIONS_AT_ONCE, Admin
+from coord.node.gateway import catch_up
+from coord.server.http.ui.feed import LOOK_MAX, gather_steps
+from coord.store.apply import retention
+from coord.store.apply.batch import STEP_OPERATIONS
+from coord.store.query import ephemerals, history
+from tests.node.gateway.test_crowds import _sessions
+from tests.node.gateway.test_time_slices import growth, write
+from tests.node.single import Single, create, put
+
+pytestmark = pytest.mark.uncompiled
+
+
+@pytest.fixture
+def single():
+    """A server."""
+    return Single()
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """Records the calls of a function."""
+
+    def watch(owner, name):
+        made, function = [], getattr(owner, name)
+
+        def counted(*arguments):
+            made.append(None)
+            return function(*arguments)
+
+        monkeypatch.setattr(owner, name, counted)
+        return made
+
+    return watch
+
+
+def _owner(single, count):
+    """A client and the paths of its ephemeral znodes."""
+    peer, paths = single.client(), [f"/{number:05}" for number in range(count)]
+    for at in range(0, count, 1_000):
+        write(
+            peer, *(create(it)._replace(mode=CreateMode.EPHEMERAL) for it in paths[at : at + 1_000])
+        )
+    return peer, paths
+
+
+def test_changed_sessions_are_checkpointed_in_steps(single, calls):
+    """All servers stopped for it at the same index."""
+    peers = _sessions(single, 3 * STEP_OPERATIONS)
+    while (single.store.machine.applied_index + 1) % SESSION_FOLD_ENTRIES:
+        peers[0].send(put("/", b""), acked=peers[0].seq)
+        single.run()
+    written = calls(retention, "session_key")
+    applier, counts = single.node.driver.applier, [0]
+    step = applier._apply_step
+    applier._apply_step = lambda: (step(), counts.append(len(written)))[0]
+    peers[1].call(put("/", b""))
+
+    assert max(after - before for before, after in pairwise(counts)) <= STEP_OPERATIONS
+    assert len(written) == len(peers)
+
+
+def test_sessions_are_listed_in_steps(single, calls):
+    """The page is as long as before."""
+    peers = _sessions(single, 3 * SESSIONS_AT_ONCE)
+    listed = calls(Admin, "_open_session")
+    (xid,) = peers[0].send(rq.Admin(rq.SESSIONS, {}))
+
+    assert max(len(listed), *growth(single, listed.__len__)) <= SESSIONS_AT_ONCE
+    assert len(peers[0].reply(xid).body[0]) == len(peers)
+
+
+def test_ephemeral_znodes_are_listed_in_steps(single):
+    """Reading 10,000 took 35 ms."""
+    peer, paths = _owner(single, 2 * ephemerals.READ_AT_ONCE + 1)
+    arguments = (lambda: single.node.reader, peer.conn.session)
+
+    assert len(list(ephemerals.owned_in_steps(*arguments))) == 2
+    assert to_end(ephemerals.owned_in_steps(*arguments)) == paths
+
+
+def test_a_replayed_session_end_is_checked_in_steps(single, calls):
+    """The ACL of each deleted znode comes from history."""
+    (owner, paths), watcher = _owner(single, 1_000), single.client()
+    seen = single.node.reader.revision
+    owner.call(rq.Close())
+    checked = calls(catch_up.HistoryAccess, "may_replay")
+    watcher.send(rq.Watch("/", 2, False, (single.store.machine.history_id, seen)))
+
+    assert max(growth(single, checked.__len__)) == catch_up.DELETED_AT_ONCE
+    assert len(checked) == len(paths)
+
+
+@pytest.mark.parametrize(("count", "decoded_count"), [(LOOK_MAX, LOOK_MAX), (LOOK_MAX + 1, 0)])
+def test_the_web_ui_does_not_decode_more_changes_than_it_shows(single, calls, count, decoded_count):
+    """Pages reload after such an entry."""
+    owner, _ = _owner(single, count)
+    revision = owner.call(rq.Close()).revision
+    decoded = calls(history, "_touched")
+
+    touched = to_end(gather_steps(single.node.reader, revision - 1, revision))
+
+    assert (touched is None, len(decoded)) == (count > LOOK_MAX, decoded_count)
+
+
+def test_an_evicted_acl_is_freed_in_steps():
+    """Each entry is three objects."""
+    count = 4 * acls._FREED_AT_ONCE
+    *cached, last = [
+        msgpack.packb([(acls.READ, "digest", f"{number}-{at}") for at in range(count)])
+        for number in range(acls._LARGE_KEPT + 1)
+    ]
+    for packed in cached:
+        to_end(acls.load_in_steps(packed))
+
+    blocks = [sys.getallocatedblocks()]
+    blocks += [sys.getallocatedblocks() for _ in acls.load_in_steps(last)]
+    blocks.append(sys.getallocatedblocks())
+
+    assert max(before - after for before, after in pairwise(blocks)) <= 4 * acls._FREED_AT_ONCE
+    assert list(acls._large) == [*cached[1:], last]
