@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import MIB
-from coord.store.datadir.check_process import command_of, judge
+from coord.store.datadir.check_process import command_of, judge, lower_priority
 from coord.store.datadir.files import SNAPSHOTS, TREE_PREFIX, snapshot_path
 from coord.store.datadir.open import LOG
 from coord.store.engine.lmdb_kv import DATA_FILE
@@ -164,6 +164,7 @@ async def _check(file: Path, module: str, *arguments: str) -> None:
         env=dict(environment),
     )
     try:
+        lower_priority(child.pid)
         _, said = await child.communicate()
     finally:
         if child.returncode is None:

@@ -82,18 +82,30 @@ def check_in_child(file: Path, module: str, *arguments: str) -> None:
     """Run a check and wait for it. Raises as ``judge`` does."""
     command, environment = command_of(file, module, *arguments)
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
+        child = subprocess.Popen(
+            command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, env=environment
+        )
     except OSError as error:
         raise CheckProcessError(
             f"cannot run the check of {file}: cannot start {command[0]}: {error.strerror}"
         ) from error
-    judge(file, done.returncode, done.stderr)
+    with child:
+        try:
+            lower_priority(child.pid)
+            _, said = child.communicate()
+        finally:
+            child.kill()
+    judge(file, child.returncode, said)
+
+
+def lower_priority(pid: int) -> None:
+    """The parent does this, because a child's imports alone take half a second of CPU."""
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + _NICE)
 
 
 def run_as_check(check: Callable[[Sequence[str]], str], arguments: Sequence[str]) -> int:
     """Be the child: run ``check``, print the line that it returns, answer with the exit status."""
-    with suppress(OSError):
-        os.nice(_NICE)
     _limit_patience()
     try:
         report = check(arguments)

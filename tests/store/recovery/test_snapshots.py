@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import subprocess
 import sys
 import threading
@@ -524,6 +525,18 @@ def test_only_time_spent_computing_counts_as_caught_in_damage(
     monkeypatch.setattr(sys, "executable", str(script))
     monkeypatch.setattr(check_process, "_PATIENCE_S", 0)
     verify_in_child(tmp_path / "whatever")
+
+
+def test_a_check_has_a_lower_priority_before_it_imports_coord(tmp_path, monkeypatch):
+    """The imports of three servers' checks delayed commits."""
+    (tmp_path / "telling.py").write_text(
+        "import os, sys\n"
+        "sys.stderr.write('\\n' * 2**21)  # Blocks until the parent reads.\n"
+        "sys.exit(f'nice {os.nice(0)}')\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(StorageError, match=f"nice {min(19, os.nice(0) + 10)}$"):
+        check_in_child(tmp_path / "whatever", "telling")
 
 
 def test_the_program_explains_its_usage(tmp_path: Path) -> None:
