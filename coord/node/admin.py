@@ -45,6 +45,7 @@ from coord.node.gateway.identity import user_names
 from coord.node.gateway.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
 from coord.node.subtree_history import changed_since_in_steps
+from coord.protocol.native.long_replies import packed_in_steps
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
 from coord.store.query.ephemerals import owned_in_steps
@@ -413,11 +414,12 @@ class Admin:
         limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
         who = conn.identities_here if conn is not None else ()
         if arguments.get("since") is not None:
-            return [(yield from changed_since_in_steps(lambda: self.reader, path, arguments, who))]
+            page = yield from changed_since_in_steps(lambda: self.reader, path, arguments, who)
+            states = [it[when] for it in page.get("znodes", ()) for when in ("then", "now")]
+            return [(yield from _encodable(page, [*states, *page.get("parents", {}).values()]))]
         rows, following = yield from self.history(path, before, limit, who, with_acls=True)
-        if any(len(row["acl"]) > LOADED_AT_ONCE for row in rows):
-            yield  # Encoding a long ACL needs a step of its own.
-        return [[_shown(row) for row in rows], self.reader.floor, following]
+        shown = yield from _encodable([_shown(row) for row in rows], rows)
+        return [shown, self.reader.floor, following]
 
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
@@ -561,6 +563,13 @@ class Admin:
                 return [page, True]
             page.append((yield from self._open_session(session, who)))
         return [page, len(ids) > SESSIONS_LISTED_MAX]
+
+
+def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
+    """A reply's first field, encoded in steps if one of its znodes' states has a long ACL."""
+    if any(it and len(it["acl"]) > LOADED_AT_ONCE for it in states):
+        return (yield from packed_in_steps(field))
+    return field
 
 
 def _has_before(arguments: dict[str, Any]) -> bool:

@@ -79,8 +79,6 @@ def changed_since_in_steps(
                 page["parents"] |= yield from _expiring_ancestors(reader, root, who)
             if page["next"] is None and arguments.get("until"):  # The last of several pages.
                 yield from forget_rows(reader().decoded_rows)
-            if loads:
-                yield  # Encoding a long ACL needs a step of its own.
             return page
         loads += 1
         yield from reader().acl_loader.load(packed)

@@ -70,6 +70,7 @@ Decoded = tuple[int, Request | CoordError, int, int]
 
 _unpack: Final = msgpack.unpackb
 _pack: Final = msgpack.Packer(autoreset=True).pack
+_map_head: Final = msgpack.Packer(autoreset=True).pack_map_header
 _array_head: Final = msgpack.Packer(autoreset=True).pack_array_header
 _length_at: Final = LENGTH.unpack_from
 _new: Final = tuple.__new__
@@ -87,12 +88,13 @@ def _framed(payload: bytes) -> bytes:
 
 
 class PackedArray:
-    """The first field of a reply, already encoded: ``pieces`` come from ``packed_items``."""
+    """The first field of a reply, already encoded: ``pieces`` come from ``packed_items``.
+    With ``is_map``, they hold ``count`` pairs of key and value."""
 
-    __slots__ = ("count", "pieces")
+    __slots__ = ("head", "pieces")
 
-    def __init__(self, count: int, pieces: list[bytes]) -> None:
-        self.count = count
+    def __init__(self, count: int, pieces: list[bytes], *, is_map: bool = False) -> None:
+        self.head: bytes = _map_head(count) if is_map else _array_head(count)
         self.pieces = pieces
 
 
@@ -344,7 +346,7 @@ class NativeCodec:
 
 def _array_reply(xid: int, revision: int, array: PackedArray, rest: tuple[Any, ...]) -> bytes:
     head = _array_head(4 + len(rest)) + packed_items((xid, 0, revision))
-    pieces: list[bytes] = [head + _array_head(array.count), *array.pieces, packed_items(rest)]
+    pieces: list[bytes] = [head + array.head, *array.pieces, packed_items(rest)]
     size = sum(map(len, pieces))
     if size > LISTING_FRAME_BYTES_MAX:
         return _too_large(xid, revision, size)

@@ -15,6 +15,8 @@ from coord.model.limits import SESSION_FOLD_ENTRIES
 from coord.model.znode import CreateMode
 from coord.node.admin import SESSIONS_AT_ONCE, Admin
 from coord.node.gateway import catch_up
+from coord.protocol.native.long_replies import ITEMS_AT_ONCE, packed_in_steps
+from coord.protocol.native.server import NativeCodec
 from coord.server.http.ui.feed import LOOK_MAX, gather_steps
 from coord.store.apply import retention
 from coord.store.apply.batch import STEP_OPERATIONS
@@ -116,6 +118,17 @@ def test_the_web_ui_does_not_decode_more_changes_than_it_shows(single, calls, co
     touched = to_end(gather_steps(single.node.reader, revision - 1, revision))
 
     assert (touched is None, len(decoded)) == (count > LOOK_MAX, decoded_count)
+
+
+@pytest.mark.parametrize("wrap", [lambda it: [it, None], lambda it: {"znodes": [it], "next": ()}])
+def test_a_report_with_a_long_acl_is_encoded_in_steps(wrap):
+    """The frame is the same as if it were encoded at once."""
+    acl = tuple(acls.Acl(acls.READ, "digest", str(at)) for at in range(5 * ITEMS_AT_ONCE))
+    field = wrap({"path": "/é", "now": {"acl": acl, "data": b"x"}})
+
+    assert len(list(packed_in_steps(field))) >= 5
+    packed = to_end(packed_in_steps(field))
+    assert NativeCodec.reply(1, 2, (packed, 3)) == NativeCodec.reply(1, 2, (field, 3))
 
 
 def test_an_evicted_acl_is_freed_in_steps():

@@ -1,0 +1,43 @@
+"""Encodes the first field of a reply in steps, for reports that contain long arrays."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from itertools import chain
+from typing import Any, Final
+
+import msgpack
+
+from coord.protocol.native.server import PackedArray, packed_items
+
+ITEMS_AT_ONCE: Final = 2_000
+_packer: Final = msgpack.Packer(autoreset=True)
+
+
+def packed_in_steps(value: list[Any] | dict[str, Any]) -> Generator[None, None, PackedArray]:
+    """Lists and maps can be nested. The items of tuples must be small."""
+    pieces: list[bytes] = []
+    room = 0
+    for piece, items in _contents(value):
+        pieces.append(piece)
+        room -= items
+        if room <= 0:
+            room = ITEMS_AT_ONCE
+            yield
+    return PackedArray(len(value), pieces, is_map=isinstance(value, dict))
+
+
+def _contents(value: Any) -> Iterator[tuple[bytes, int]]:
+    """What follows a container's header, in pieces, each with its number of items."""
+    if isinstance(value, tuple):
+        for at in range(0, len(value), ITEMS_AT_ONCE):
+            some = value[at : at + ITEMS_AT_ONCE]
+            yield packed_items(some), len(some)
+        return
+    for item in chain.from_iterable(value.items()) if isinstance(value, dict) else value:
+        if isinstance(item, (dict, list, tuple)):
+            head = _packer.pack_map_header if isinstance(item, dict) else _packer.pack_array_header
+            yield head(len(item)), 1
+            yield from _contents(item)
+        else:
+            yield _packer.pack(item), 1
