@@ -110,6 +110,8 @@ class Applier:
         """Told of a read round as soon as a majority has confirmed it."""
         self.is_behind = False
         """The last run left committed entries unapplied, although the tree can be written."""
+        self.blocks_replies = False
+        """Set while no later write can be answered ahead of apply, which then must not rest."""
         self.backlogs = 0
         """How often ``is_behind`` has become true."""
         self.on_behind: Callable[[], bool] = lambda: False
@@ -213,7 +215,7 @@ class Applier:
 
     def _apply_slice(self, began_ms: int) -> None:
         budget_ms, index = APPLY_BUDGET_MS, -1
-        if self._is_long and self._priority.must_wait():
+        if self._is_long and not self.blocks_replies and self._priority.must_wait():
             self._pause_apply(RETRY_MS)
             return
         if self._applying is not None:
@@ -234,7 +236,7 @@ class Applier:
                 took_ms = over_ms + budget_ms
                 if over_ms > 0:
                     self.report(took_ms, self._describe)
-                self._is_long = self._is_long_work(index)
+                self._is_long = not self.blocks_replies and self._is_long_work(index)
                 if self._is_long:
                     self._priority.has_run(took_ms)
                 if has_waited and self._store.tree.is_waiting:

@@ -185,6 +185,7 @@ class EarlyReplies:
     def reset(self) -> None:
         """Drop the lookahead: the tree has reached it, or has been replaced."""
         self.lookahead = self._ahead_reads = self._reads.hold = None
+        self._applier.blocks_replies = False
         self._ahead.clear()
         self._results.clear()
         self._due.clear()
@@ -197,6 +198,7 @@ class EarlyReplies:
             self._settle_doubt(lookahead, deadline_ms)
         else:
             self._advance(lookahead, deadline_ms)
+        self._applier.blocks_replies = lookahead.is_stopped
         reached = self._applier.round_at(lookahead.index)
         if reached > self._round:
             self._round = reached

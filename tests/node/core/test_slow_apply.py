@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from coord.model import commands
 from coord.model import requests as rq
+from coord.model.accounts import EDITS_PER_STEP, KEY_PREFIX
+from coord.model.features import LIMITS_LEVEL
 from coord.node.core.applier import REST_MS_MAX, SLOW_STEP_MS
 from tests.node.single import Peer, Single, create
 
@@ -41,3 +44,28 @@ def test_apply_rests_only_within_a_slow_command(writes, step_ms, rest_ms):
 
     assert peers[-1].reply(xids[-1][-1]).code == 0
     assert max(rests) == rest_ms
+
+
+@pytest.mark.uncompiled
+def test_apply_does_not_rest_in_a_command_that_no_write_can_pass():
+    """The lookahead stops at an account change, so a rest would only make the write wait longer."""
+    single = Single()
+    single.node.driver.propose([commands.raise_feature_level(LIMITS_LEVEL)])
+    peer, applier, rests = single.client(), single.node.driver.applier, []
+    step, pause = applier._apply_step, applier._pause_apply
+
+    def slow_step():
+        single.hands.now_ms += REST_MS_MAX
+        return step()
+
+    applier._apply_step = slow_step
+    applier._pause_apply = lambda delay_ms: (rests.append(delay_ms), pause(delay_ms))
+    edits = [(KEY_PREFIX + b"token/%d" % it, None) for it in range(10 * EDITS_PER_STEP)]
+    single.node.driver.propose([commands.edit_accounts(b"nonce", 0, edits)])
+    (xid,) = peer.send(create("/a"))
+    single.pass_ms(2_000)
+
+    assert peer.reply(xid).code == 0
+    assert len(rests) > 15
+    assert not any(rests[3:])
+    assert not applier.blocks_replies
