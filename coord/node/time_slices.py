@@ -37,6 +37,10 @@ FIRST_SLICE_WORK: Final = 200
 ARRIVAL_WORK: Final = 40
 """What a crowd's request costs before it is served. The loop reads every ready socket, so this is
 taken from the next turn: the longer an iteration, the more requests the next one has to read."""
+CROWD_WRITE_WORK: Final = 150
+"""Applying and answering a write. Single ones pass the write window, so they are paced here."""
+CROWD_WRITES_PER_MS: Final = 2
+"""While earlier writes have a backlog."""
 HEARTBEATS_AT_ONCE: Final = 256
 """Reads as short as a heartbeat that pass a spent budget in one iteration. More are a crowd."""
 JOB_WORK: Final = 20
@@ -87,6 +91,8 @@ class TimeSlices:
         self._is_turn_due = False
         self._is_in_turn = False
         self._is_resting = False
+        self._is_crowd_resting = False
+        self._backlog_writes = 0
         self._heartbeats = 0
         self._arrivals = 0
         """The jobs that have joined the crowd since the last turn."""
@@ -101,6 +107,11 @@ class TimeSlices:
         self.left -= work
         if self.left < RENEWAL_WORK and not self._is_turn_due:
             self._request_turn()
+
+    def charge_crowd_write(self, is_backlogged: bool) -> None:
+        """Count a crowd's write. ``is_backlogged``: many earlier writes are still unanswered."""
+        self.charge(CROWD_WRITE_WORK)
+        self._backlog_writes += is_backlogged and self._is_in_turn
 
     def add(self, job: Job, describe: Describe) -> None:
         """Queue a long job."""
@@ -213,13 +224,27 @@ class TimeSlices:
         self._serve(self._new, FIRST_SLICE_WORK, TURN_WORK)
         work = max(FIRST_SLICE_WORK, TURN_WORK - ARRIVAL_WORK * self._arrivals)
         room, self._arrivals = work // 2 if self._crowd and self._long else work, 0
-        self._serve(self._crowd, FIRST_SLICE_WORK, room)
+        if self._crowd and not self._is_crowd_resting:
+            self._serve_crowd(room)
         if self._long and not self._is_resting:
             self._serve_long(work, room)
         self._is_in_turn = self._is_turn_due = False
         self.left = INLINE_WORK
-        if self._new or self._crowd or (self._long and not self._is_resting):
+        has_crowd = bool(self._crowd) and not self._is_crowd_resting
+        if self._new or has_crowd or (self._long and not self._is_resting):
             self._request_turn()
+
+    def _serve_crowd(self, room: int) -> None:
+        self._backlog_writes = 0
+        self._serve(self._crowd, FIRST_SLICE_WORK, room)
+        if self._crowd and self._backlog_writes >= CROWD_WRITES_PER_MS:
+            self._is_crowd_resting = True
+            rest_ms = self._backlog_writes // CROWD_WRITES_PER_MS
+            self.scheduler.call_later(rest_ms, self._end_crowd_rest)
+
+    def _end_crowd_rest(self) -> None:
+        self._is_crowd_resting = False
+        self._request_turn()
 
     def _serve_long(self, slice_work: int, room: int) -> None:
         if self.priority.must_wait():

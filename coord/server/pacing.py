@@ -51,8 +51,6 @@ WRITE_WORK: Final = 20
 CLOSE_WORK: Final = 100
 CROWD_TIMEOUT_MS_MIN: Final = 10_000
 """Serving a crowd can take seconds, so sessions with a shorter timeout are not slowed further."""
-CROWD_WRITE_WORK: Final = 150
-"""Applying and answering it. Single small writes pass the write window, so only this paces them."""
 
 
 class PacedConnection(ClientConnection):
@@ -128,6 +126,8 @@ class PacedConnection(ClientConnection):
             if slices.left < RENEWAL_WORK:
                 slices.charge(0)
             self._undecoded = 0
+            if reserve:
+                self._count_crowd_write()
             if codec is not None and codec.is_busy and self._is_open():
                 self._hold(b"")
                 slices.add(self._feed_rest, self._describe)
@@ -247,10 +247,14 @@ class PacedConnection(ClientConnection):
         return not self._has_input()
 
     def _feed_in_crowd(self) -> bool:
-        is_done, conn = self._feed_rest(), self._conn
-        if conn is not None and conn.in_flight and conn.timeout_ms >= CROWD_TIMEOUT_MS_MIN:
-            self._slices.charge(CROWD_WRITE_WORK)
+        is_done = self._feed_rest()
+        self._count_crowd_write()
         return is_done
+
+    def _count_crowd_write(self) -> None:
+        conn = self._conn
+        if conn is not None and conn.in_flight and conn.timeout_ms >= CROWD_TIMEOUT_MS_MIN:
+            self._slices.charge_crowd_write(not self._gateway.admission.has_few_writes)
 
     def _read_again(self) -> None:
         if not (self._has_input() or self._is_paused or self._is_answering) and self._is_open():

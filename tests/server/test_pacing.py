@@ -8,11 +8,11 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.limits import KIB, MIB
 from coord.node.gateway.connection import CROWD_READS
-from coord.node.time_slices import HEARTBEATS_AT_ONCE, INLINE_WORK, TURN_WORK
+from coord.node.time_slices import CROWD_WRITE_WORK, HEARTBEATS_AT_ONCE, INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.sniff import HELLO, VERSION
 from coord.server.newcomers import Newcomers
-from coord.server.pacing import CLOSE_WORK, CROWD_WRITE_WORK, PacedConnection, Shared
+from coord.server.pacing import CLOSE_WORK, PacedConnection, Shared
 from tests.node.single import Single, get, put
 
 
@@ -345,6 +345,10 @@ async def test_a_crowd_is_charged_for_applying_its_writes(single):
         before = admission.writes_in_flight
         single.hands.soon.popleft()()
         assert admission.writes_in_flight - before <= TURN_WORK // CROWD_WRITE_WORK
+    assert not admission.has_few_writes
+    assert admission.writes_in_flight < len(sockets), "it rests while there is a backlog"
+    single.hands.disk_works = False
+    single.pass_ms(50)
     assert admission.writes_in_flight == len(sockets)
 
 
