@@ -33,6 +33,8 @@ SHORT_READ_BYTES: Final = 16 * KIB
 POLLED_AT_ONCE: Final = 16
 BUSY_READS: Final = 5
 BUSY_WITHIN_S: Final = 1.0
+_epoll: Final[Any] = getattr(select, "epoll", None)
+_EPOLLIN: Final[int] = getattr(select, "EPOLLIN", 0)
 
 
 class ReadQueues:
@@ -45,7 +47,7 @@ class ReadQueues:
         self.backlog_requests = 0
         """For the protocols to count in. It is reset in each iteration."""
         # Opened now, because descriptors may be short when the queues are needed.
-        self._queues = [_Queue(), _Queue()] if hasattr(select, "epoll") else []
+        self._queues = [_Queue(), _Queue()] if _epoll else []
         self._sockets: set[QueuedTransport] = set()
 
     def queue_for(self, is_busy: bool) -> _Queue | None:
@@ -95,7 +97,7 @@ class _Queue:
 
     def __init__(self) -> None:
         self.has_more = False
-        self._epoll = select.epoll()
+        self._epoll = _epoll()
         self._peek = select.poll()
         """Tells whether any socket is ready, and leaves their order as it is."""
         self._peek.register(self._epoll, select.POLLIN)
@@ -110,7 +112,7 @@ class _Queue:
             asyncio.get_running_loop().remove_reader(self._epoll.fileno())
 
     def add(self, transport: QueuedTransport) -> None:
-        self._epoll.register(transport.fd, select.EPOLLIN)
+        self._epoll.register(transport.fd, _EPOLLIN)
         self._by_fd[transport.fd] = transport
 
     def remove(self, transport: QueuedTransport) -> None:
