@@ -64,7 +64,8 @@ class Liveness:
         self._timeout_ms = timeout_ms
         self._confirmed_ms = sent_ms
         self._attached_ms = now_ms
-        self._next_ping_ms = now_ms + timeout_ms // 3
+        # After a slow handshake, a heartbeat must still be confirmed before ``_leave_ms``.
+        self._next_ping_ms = min(now_ms + timeout_ms // 3, sent_ms + timeout_ms * 2 // 5)
 
     def lost(self) -> None:
         """The connection is gone; what was confirmed stays confirmed."""

@@ -53,6 +53,8 @@ OUTPUT_BYTES: Final = 1 << 20
 """What one take_output encodes at most: a slow socket must not pile up copies in memory."""
 REFUSALS_BEFORE_MOVING: Final = 4
 """So many transient refusals in a row, and another host is tried."""
+BUSY_ATTACH_MS_MAX: Final = 8_000
+"""The longest wait for a busy server's handshake. Half the session timeout also limits it."""
 ENDED_IDS_KEPT: Final = 64
 _PROBE: Final = Admin(MEMBERS, {})
 """A node that is slow answers it too: from memory, ahead of all that waits."""
@@ -120,6 +122,10 @@ class Session:
         self._identify_xid = 0
         """Nonzero until the connection's server has reported the right cluster."""
         self._met_stray = False
+        self._has_quorum = False
+        """As the connection's server has reported."""
+        self._met_busy = False
+        """Since the last attach, a server with a quorum has not answered a handshake in time."""
         self._ended_ids: deque[int] = deque(maxlen=ENDED_IDS_KEPT)
         self._secret = b""
         self._phase = _Phase.DISCONNECTED
@@ -309,7 +315,7 @@ class Session:
         assert self._phase is _Phase.DISCONNECTED, "one connection at a time"
         self._codec = ClientCodec()
         self._urgent = [OPENING]
-        self._identify_xid = 0
+        self._identify_xid, self._has_quorum = 0, False
         if self.cluster:  # First, so that it is answered before anything that we would act on.
             self._xid = self._identify_xid = self._xid + 1
             self._urgent.append(encode_request(self._xid, IDENTIFY))
@@ -390,6 +396,7 @@ class Session:
             self._sweep(now_ms)
         if now_ms >= self._phase_deadline_ms:
             self._phase_deadline_ms = NEVER_MS
+            self._met_busy |= self._has_quorum
             self._drop("the server did not answer the handshake in time")
         if self._phase is not _Phase.ATTACHED:
             return
@@ -415,12 +422,21 @@ class Session:
         """Check the connection's first message, and drop the connection if it is not."""
         if type(message) is not Reply or message.xid != self._identify_xid:
             self._drop("the server did not report its cluster")
-        elif Identity.of(message).cluster != self.cluster:
+        elif (identity := Identity.of(message)).cluster != self.cluster:
             self._met_stray = True
             self._drop(f"the server is not in cluster {self.cluster}")
         else:
-            self._identify_xid = 0
+            self._identify_xid, self._has_quorum = 0, identity.has_quorum
+            if self._has_quorum and self._met_busy:
+                self._wait_longer()
         return not self._identify_xid
+
+    def _wait_longer(self) -> None:
+        """Handshakes are served in order. If thousands of clients all gave up after the same time,
+        each would leave just before its turn."""
+        most_ms = min(self.timeout_ms // 2, BUSY_ATTACH_MS_MAX)
+        until_ms = self._connect_sent_ms + round(most_ms * (1 - self._spread() / 2))
+        self._phase_deadline_ms = max(self._phase_deadline_ms, until_ms)
 
     def _is_rolled_back(self, refusal: Reply) -> bool:
         """Whether a refused CONNECT proves that our own cluster has lost history that we saw.
@@ -475,6 +491,7 @@ class Session:
         self._phase = _Phase.ATTACHED
         self._phase_deadline_ms = NEVER_MS
         self._refusals = self._paused_until_ms = 0
+        self._met_busy = False
         self.state = ConnectionState.CONNECTED
         self.attaches += 1
 

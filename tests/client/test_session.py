@@ -462,6 +462,41 @@ def test_unanswered_attach_drops_the_connection() -> None:
     assert world.session.drop_reason is not None
 
 
+@pytest.mark.parametrize(
+    ("leaders", "waits_ms"),
+    [((1, 1, None, 0), [1_500, 5_000, 1_500, 1_500]), ((None, 0, 1), [1_500] * 3)],
+)
+def test_only_a_busy_cluster_gets_longer_for_a_handshake(leaders, waits_ms):
+    """A server reports its leader, has none (0), or is frozen (None)."""
+    session, now_ms, waited_ms = World(timeout_ms=10_000).session, 0, []
+    session.cluster = "ours"
+    for leader in leaders:
+        session.opened(now_ms)
+        if leader is not None:
+            status = {"cluster": "ours", "leader": leader}
+            session.receive(NativeCodec.reply(session._identify_xid, 0, (status,)), now_ms)
+        waited_ms.append(session.wake_at_ms - now_ms)
+        now_ms = session.wake_at_ms
+        session.tick(now_ms)
+        session.lost(session.drop_reason)
+
+    assert waited_ms == waits_ms
+
+
+def test_a_slow_handshake_is_followed_by_an_early_heartbeat():
+    """The client left the server before its first heartbeat was due."""
+    world = World(timeout_ms=4_000)
+    world.connect()
+    world.now_ms += 1_400
+    for _ in range(10):
+        world.serve(2)
+        world.deliver()
+        world.now_ms = world.session.wake_at_ms
+        world.session.tick(world.now_ms)
+        assert world.session.drop_reason is None
+        world.flush()
+
+
 def test_hold_counts_from_the_send_time_of_what_was_confirmed() -> None:
     """An attach confirms from when CONNECT left, a heartbeat from when it left."""
     world = World(timeout_ms=10_000, drift_ppm=1_000)
