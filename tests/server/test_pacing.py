@@ -368,3 +368,13 @@ async def test_a_heartbeat_does_not_wait_behind_its_sessions_request_in_a_crowd(
     single.run()
     assert [reply.xid for reply in last.replies] == [1, 2, 3]
     assert last.is_reading
+
+
+async def test_a_crowds_probes_are_answered_within_one_iteration(single):
+    """A client that waits 0.3 s for that answer reconnects, which adds to the load."""
+    sockets = [Socket(single) for _ in range(100)]
+    single.pass_ms(20)
+    for socket in sockets:
+        socket.send(rq.Admin(rq.MEMBERS, {}))
+
+    assert [len(socket.replies) for socket in sockets] == [1] * len(sockets)

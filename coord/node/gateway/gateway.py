@@ -77,6 +77,8 @@ LARGE_FRAME_BYTES: Final = 16 * KIB
 _SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.SESSIONS})
 """Admin requests whose answers a stream that is catching up must not be behind."""
 _LONG_ADMIN: Final = frozenset({rq.LOG_TAIL, rq.ACCOUNTS, rq.DIAGNOSTICS, rq.ACTIVITY})
+PROBE_WORK: Final = 30
+"""Clients probe a slow server by listing its members, and leave it if the answer is late."""
 ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
@@ -432,7 +434,8 @@ class Gateway(Dispatcher):
             steps = self._admin.call_in_steps(conn, xid, request)
             self._turns.add(conn, partial(self._admin_step, steps), request)
         else:
-            self.slices.charge(LONG_ADMIN_WORK if request.op in _LONG_ADMIN else ADMIN_WORK)
+            work = LONG_ADMIN_WORK if request.op in _LONG_ADMIN else ADMIN_WORK
+            self.slices.charge(PROBE_WORK if request.op == rq.MEMBERS else work)
             self._admin.call(conn, xid, request)
 
     def _admin_step(self, steps: Iterator[None]) -> bool:
