@@ -143,7 +143,7 @@ class CatchUp:
         readable: list[WatchEvent] = []
         acl_bytes, deleted, is_long = 0, 0, len(missed.changes) >= LONG_REVISION_CHANGES
         for at in range(0, len(missed.changes), CHECKED_AT_ONCE):
-            if is_long:
+            if at or is_long:
                 deleted = 0
                 yield
             for change in missed.changes[at : at + CHECKED_AT_ONCE]:

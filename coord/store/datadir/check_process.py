@@ -99,7 +99,7 @@ def check_in_child(file: Path, module: str, *arguments: str) -> None:
 
 
 def lower_priority(pid: int) -> None:
-    """The parent does this, because a child's imports alone take half a second of CPU."""
+    """The parent does this, so that the child's imports also run at the lower priority."""
     with suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + _NICE)
 
