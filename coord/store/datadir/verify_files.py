@@ -17,7 +17,13 @@ from pathlib import Path
 
 from coord.model.errors import CorruptionError, MisuseError
 from coord.store.datadir.check_process import check_in_child, run_as_check
-from coord.store.engine.lmdb_kv import DATA_FILE, damage_of, open_reader, structural_problems
+from coord.store.engine.lmdb_kv import (
+    DATA_FILE,
+    damage_of,
+    live_structural_problems,
+    open_reader,
+    structural_problems,
+)
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
 from coord.store.tables.tree_metadata import check_records
@@ -29,12 +35,12 @@ def verify_environment(kind: str, directory: Path, *, live: bool = False) -> Non
     """Raise CorruptionError unless the environment is whole. ``kind``: "log" or "tree"."""
     file = directory / DATA_FILE
     if not live:
-        _check_structure(file)
+        _refuse(file, structural_problems(file))
     env = (open_log_reader if kind == "log" else open_reader)(directory, live=live)
     try:
         with env.read():
             if live:
-                _check_structure(file)
+                _refuse(file, live_structural_problems(file))
             if kind == "log":
                 RaftLog(env).check_vote()
             else:
@@ -48,8 +54,7 @@ def verify_environment(kind: str, directory: Path, *, live: bool = False) -> Non
         env.close()
 
 
-def _check_structure(file: Path) -> None:
-    problems = structural_problems(file)
+def _refuse(file: Path, problems: list[str]) -> None:
     if problems:
         raise CorruptionError(f"{file}: {problems[0]} ({len(problems)} problems)")
 

@@ -37,6 +37,7 @@ _TABLES_MAX: Final = 32
 _READERS_MAX: Final = 256
 _META_PAGES: Final = 2
 _SPARE_TXNS: Final = 4
+_LIVE_PASSES: Final = 3
 WRITEBACK_BYTES: Final = 2 * MIB
 WRITEBACK_WAIT_S: Final = 1.5
 DAMAGE: Final[tuple[type[Exception], ...]] = (
@@ -373,6 +374,23 @@ def structural_problems(file: Path) -> list[str]:
         return _verify(str(file))
     except (lmdb.verify.VerifyError, OSError) as error:
         raise CorruptionError(f"{file}: {error}") from error
+
+
+def live_structural_problems(file: Path) -> list[str]:
+    """``structural_problems`` of a file that another process writes. The caller holds a read
+    transaction, so that no page is reused. Raises StorageError if the check is inconclusive.
+
+    py-lmdb's verifier expects a file at rest. It takes the file's size and then reads the meta
+    pages, without a lock, so a commit at that moment looks like damage. Real damage persists.
+    """
+    for _ in range(_LIVE_PASSES):
+        size = file.stat().st_size
+        problems = structural_problems(file)
+        if not problems:
+            return []
+    if file.stat().st_size > size and any("beyond EOF" in it for it in problems):
+        raise StorageError(f"{file}: the file grew at the start of each attempt to verify it")
+    return problems
 
 
 def sync_directory(directory: Path) -> None:

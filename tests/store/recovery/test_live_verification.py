@@ -1,0 +1,67 @@
+"""The scrub checks files while another process commits to them."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import lmdb.verify
+import pytest
+
+from coord.model.errors import CorruptionError, StorageError
+from coord.store.datadir.verify_files import verify_environment
+from tests.store.store_fixtures import DirectoryMachine
+
+GROW = """
+import lmdb, os, sys
+env = lmdb.open(sys.argv[1], map_size=2**30, max_dbs=32, sync=False, lib_version=0)
+with env.begin(write=True) as txn:
+    txn.put(os.urandom(8), bytes(200_000), db=env.open_db(b"filler", txn=txn))
+"""
+
+
+@pytest.fixture(params=["log", "tree"])
+def environment(request, tmp_path):
+    """The kind and the directory of an intact environment."""
+    DirectoryMachine(tmp_path / "data").open().close(clean=True)
+    (directory,) = tmp_path.glob(f"data/{request.param}*")
+    return request.param, directory
+
+
+def commit_during_passes(monkeypatch, directory, count):
+    """Commit after the verifier has taken the file's size. Returns the commits still to be made."""
+    left, verify = list(range(count)), lmdb.verify._Verifier.verify
+
+    def after_a_commit(verifier):
+        if left:
+            left.pop()
+            subprocess.run([sys.executable, "-c", GROW, directory], check=True)
+        return verify(verifier)
+
+    monkeypatch.setattr(lmdb.verify._Verifier, "verify", after_a_commit)
+    return left
+
+
+@pytest.mark.parametrize("commits", [1, 2])
+def test_a_commit_that_grows_the_file_is_not_damage(environment, monkeypatch, commits):
+    """Its meta page names pages beyond the size that the verifier has taken."""
+    left = commit_during_passes(monkeypatch, environment[1], commits)
+    verify_environment(*environment, live=True)
+    assert not left
+
+
+def test_a_commit_in_every_pass_is_inconclusive(environment, monkeypatch):
+    """The server logs a warning and keeps running."""
+    commit_during_passes(monkeypatch, environment[1], 100)
+    with pytest.raises(StorageError, match="grew") as raised:
+        verify_environment(*environment, live=True)
+    assert not isinstance(raised.value, CorruptionError)
+
+
+def test_a_truncated_file_is_damage(environment):
+    """The same finding counts if the file has not grown."""
+    subprocess.run([sys.executable, "-c", GROW, environment[1]], check=True)
+    with (environment[1] / "data.mdb").open("r+b") as file:
+        file.truncate(file.seek(0, 2) - 204_800)
+    with pytest.raises(CorruptionError, match="beyond EOF"):
+        verify_environment(*environment, live=True)
