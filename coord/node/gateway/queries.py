@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
+from heapq import merge
+from itertools import islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
@@ -103,27 +105,30 @@ class Questions:
         """Yields None between steps, then the body. The paused session creates none meanwhile."""
         slices, found, cursor = self._turns.slices, Found(), b""
         self._turns.found[conn] = found
+        runs: list[list[str]] = []
         while True:
             page, cursor = self._reads.reader.owned_page(conn.session, cursor, OWNED_AT_ONCE)
-            found.paths.update([it for it in page if it.startswith(prefix)])
+            runs.append(sorted([it for it in page if it.startswith(prefix)]))
+            found.paths.update(runs[-1])
             slices.charge(2 * len(page))
             if not cursor:
                 break
             yield None
-        if len(found.paths) > OWNED_AT_ONCE:
-            yield None
-        paths = sorted(found.paths)
-        slices.charge(len(paths))
-        if not conn.is_zookeeper:  # The HTTP backend asks for a session's locks.
-            yield (paths,)
-            return
-        parts = [paths[at : at + OWNED_AT_ONCE] for at in range(0, len(paths), OWNED_AT_ONCE)]
+        merged = merge(*runs)
+        paths: list[str] = []
+        parts: list[list[str]] = []
         pieces: list[bytes | bytearray] = []
-        for part in parts:
-            if len(parts) > 1:
+        while part := list(islice(merged, OWNED_AT_ONCE)):
+            paths += part
+            parts.append(part)
+            if conn.is_zookeeper:
+                pieces.append(packed_strings(part)[INT.size :])
+            slices.charge(2 * len(part))
+            if len(runs) > 1:
                 yield None
-            pieces.append(packed_strings(part)[INT.size :])
-            slices.charge(len(part))
+        if not conn.is_zookeeper:  # The HTTP backend asks for a session's locks.
+            yield (list(filter(found.paths.__contains__, paths)),)
+            return
         if len(found.paths) < len(paths):
             for at, part in enumerate(parts):
                 if not found.paths.issuperset(part):

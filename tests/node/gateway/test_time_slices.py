@@ -537,6 +537,22 @@ def test_ephemerals_are_listed_in_slices(monkeypatch, iterations):
     assert not single.node.turns.found
 
 
+@pytest.mark.uncompiled
+def test_ephemerals_are_sorted_a_page_at_a_time(monkeypatch):
+    """They are stored by the hash of their directory, and the reply is in the order of paths."""
+    sizes = []
+    monkeypatch.setattr(queries, "OWNED_AT_ONCE", 5)
+    monkeypatch.setitem(vars(queries), "sorted", lambda it: sizes.append(len(it)) or sorted(it))
+    owner = zk.zoo(Single())
+    for n in range(40):
+        owner.ok(zk.multi(zk.create(f"/{n:02}"), zk.create(f"/{n:02}/e", flags=1)))
+
+    reader = owner.call(zk.ephemerals("/")).reader()
+
+    assert [reader.text() for _ in range(reader.i32())] == [f"/{n:02}/e" for n in range(40)]
+    assert max(sizes) == 5
+
+
 def test_heartbeats_do_not_wait_for_apply():
     """A backlog of large commands used to look like a lost quorum, and clients were closed."""
     single = Single()
