@@ -323,6 +323,8 @@ class EarlyReplies:
         if conn.pause_reasons & ~_MAY_BE_PAUSED_FOR or not self.gateway.has_all_events(conn):
             self._due[conn] = None
             return False
+        if not lookahead.knows_rights(conn.identities):
+            return False
         watches = self._registry.count_of(conn)
         if not watches:
             return True

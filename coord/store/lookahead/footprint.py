@@ -153,7 +153,11 @@ class CommandReader:
         and the path are read."""
         if self.kind != requests.MULTI:
             yield [(self.kind, self.argument())]
-            return
+        else:
+            yield from self.items()
+
+    def items(self) -> Iterator[list[Any]]:
+        """The next argument, which is a list, a step's worth at a time."""
         count = self._unpacker.read_array_header()
         step = max(1, min(DECODED_OPERATIONS, DECODED_BYTES * count // self._size))
         for at in range(0, count, step):

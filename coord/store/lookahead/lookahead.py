@@ -11,11 +11,12 @@ the layer, because it changes only records that the layer hides or that a skippe
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Final, cast
 
 from coord.model import commands, requests
-from coord.model.acl import STEP_BYTES
+from coord.model.accounts import keys_changed
+from coord.model.acl import STEP_BYTES, Identity
 from coord.model.commands import STAMP
 from coord.model.copying import joined_in_steps
 from coord.model.errors import CorruptionError, StorageError
@@ -108,6 +109,7 @@ class Lookahead:
         self._part_marks: Marks[_PartKey] = Marks()
         self._skipped_sessions: Marks[int] = Marks()
         self._ending: Marks[int] = Marks()
+        self._account_keys: Marks[bytes] = Marks()
         self._losing_children: set[str] = set()
         self._results: dict[int, Applied] = {}
         self._steps: _Steps | None = None
@@ -147,6 +149,7 @@ class Lookahead:
         self._skipped.expire(applied)
         self.long.expire(applied)
         self._skipped_sessions.expire(applied)
+        self._account_keys.expire(applied)
         if self._ending.expire(applied):
             self._losing_children.clear()
         for table, key in self._records.expire(applied):
@@ -163,6 +166,13 @@ class Lookahead:
         """Whether the session is open and no skipped entry belongs to it."""
         is_skipped = session in self._skipped_sessions.last
         return not is_skipped and self._machine.sessions.get(session) is not None
+
+    def knows_rights(self, identities: Iterable[Identity] | None) -> bool:
+        """Whether no skipped change of the accounts concerns these identities."""
+        changed = self._account_keys.last
+        if not changed or identities is None:
+            return True
+        return not any(key in changed for key in self._machine.accounts.keys_behind(identities))
 
     def ephemerals_of(self, session: int) -> int:
         """About how many ephemeral znodes a session has after its executed writes."""
@@ -234,7 +244,7 @@ class Lookahead:
                     while self.long.decode_some():
                         yield
                     is_executable = self._is_executable(index, session, operations)
-                if is_executable:
+                if is_executable and self.knows_rights(fields[HEAD_FIELDS - 1]):
                     self.executed.add(index, operations)
                     return (yield from self._execute(index, kind, session, payload))
                 self._skipped_sessions.add(index, (session,))
@@ -307,6 +317,13 @@ class Lookahead:
                 yield from self._skip_parts(index, write, command.argument())
             else:
                 yield from self._skip_write(index, payload, command)
+        elif kind == commands.EDIT_ACCOUNTS:
+            if len(payload) > SHORT_BYTES:
+                self.last_long = index
+            _nonce, _version = command.argument(), command.argument()
+            for edits in command.items():
+                self._account_keys.add(index, keys_changed(edits))
+                yield
         elif kind not in _CHANGE_NO_ZNODE:
             raise _UnknownEffectsError
 

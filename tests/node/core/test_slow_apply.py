@@ -48,7 +48,7 @@ def test_apply_rests_only_within_a_slow_command(writes, step_ms, rest_ms):
 
 @pytest.mark.uncompiled
 def test_apply_does_not_rest_in_a_command_that_no_write_can_pass():
-    """The lookahead stops at an account change, so a rest would only make the write wait longer."""
+    """The lookahead stops at a feature level, so a rest would only make the write wait longer."""
     single = Single()
     single.node.driver.propose([commands.raise_feature_level(LIMITS_LEVEL)])
     peer, applier, rests = single.client(), single.node.driver.applier, []
@@ -62,6 +62,7 @@ def test_apply_does_not_rest_in_a_command_that_no_write_can_pass():
     applier._pause_apply = lambda delay_ms: (rests.append(delay_ms), pause(delay_ms))
     edits = [(KEY_PREFIX + b"token/%d" % it, None) for it in range(10 * EDITS_PER_STEP)]
     single.node.driver.propose([commands.edit_accounts(b"nonce", 0, edits)])
+    single.node.driver.propose([commands.raise_feature_level(LIMITS_LEVEL)])
     (xid,) = peer.send(create("/a"))
     single.pass_ms(2_000)
 
