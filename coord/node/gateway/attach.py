@@ -34,6 +34,7 @@ from coord.model.errors import (
 from coord.model.features import LEVEL_1_SESSION_TIMEOUT_MS_MAX, LIMITS_LEVEL
 from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS, SESSIONS_MAX, TICK_MS
 from coord.model.types import NO_SESSION, SessionId
+from coord.node.core.apply_cost import SHARE_MIN
 from coord.node.gateway import read_only
 from coord.node.gateway.connection import Pause, Phase
 
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
 HANDSHAKES_PER_TICK: Final = 32
-"""1,600 a second, and fewer while the event loop runs late or apply is slow."""
+"""1,600 a second, and fewer while the event loop runs late, or commits or apply are slow."""
 CROWDED: Final = 256
 """With so many of a crowd's requests unserved, handshakes get a quarter of that rate."""
 HANDSHAKE_BURST: Final = 128
@@ -261,7 +262,9 @@ class Attachments:
         is_crowded = self._gateway.slices.crowd > CROWDED
         batch = self._apply_cost.batch(HANDSHAKES_PER_TICK)
         burst = 4 * batch if batch < HANDSHAKES_PER_TICK else HANDSHAKE_BURST
-        added = HANDSHAKES_PER_TICK // 4 if is_crowded else batch
+        # Unapplied handshakes show that the followers are slow, which the cost of apply does not.
+        room = max(batch - len(self._sent), int(SHARE_MIN * HANDSHAKES_PER_TICK))
+        added = HANDSHAKES_PER_TICK // 4 if is_crowded else room
         # A late loop runs several ticks at once. A larger batch would make it later still.
         if self._now() >= self._refill_ms:
             self._refill_ms = self._now() + TICK_MS // 2

@@ -159,13 +159,27 @@ def test_handshakes_slow_down_while_a_crowd_waits(waiting, rate):
     gateway, peers = single.node.gateway, [Peer(single) for _ in range(2 * HANDSHAKE_BURST)]
     for peer in peers:
         peer.send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.run()
     for _ in range(waiting):
         gateway.slices.defer(lambda: True, dict, is_crowd=True)
     single.hands.now_ms += TICK_MS
 
     gateway.attachments.tick()
 
-    assert len(gateway.attachments.unapplied()) == HANDSHAKE_BURST + rate
+    assert len(gateway.attachments.unapplied()) == rate
+
+
+def test_handshakes_slow_down_while_earlier_ones_are_unapplied():
+    """Slow followers got a full batch per tick, and other clients' writes queued behind those."""
+    single = Single()
+    attachments = single.node.gateway.attachments
+    for _ in range(2 * HANDSHAKE_BURST):
+        Peer(single).send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.hands.now_ms += TICK_MS
+
+    attachments.tick()
+
+    assert len(attachments.unapplied()) == HANDSHAKE_BURST + 3 * HANDSHAKES_PER_TICK // 8
 
 
 def test_the_ticks_of_a_late_loop_admit_one_batch_of_handshakes():
@@ -174,12 +188,13 @@ def test_the_ticks_of_a_late_loop_admit_one_batch_of_handshakes():
     attachments = single.node.gateway.attachments
     for _ in range(3 * HANDSHAKE_BURST):
         Peer(single).send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.run()
     single.hands.now_ms += 5 * TICK_MS
 
     for _ in range(5):
         attachments.tick()
 
-    assert len(attachments.unapplied()) == HANDSHAKE_BURST + HANDSHAKES_PER_TICK
+    assert len(attachments.unapplied()) == HANDSHAKES_PER_TICK
 
 
 def test_batches_of_expiries_follow_the_speed_of_apply():
