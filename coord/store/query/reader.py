@@ -44,6 +44,7 @@ from coord.store.tables.schema import (
     successor,
     unseal,
     verify,
+    verify_in_steps,
 )
 from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import BehindTable, LiveView, PinnedView, WriteBehind
@@ -383,8 +384,7 @@ class TreeReader:
             record = self._get(key, None, self._tables.blobs)
             if record is None or len(record) <= COPIED_AT_ONCE:
                 return self._blob(key, record)
-            yield
-            verify("blobs", key, record)
+            yield from verify_in_steps("blobs", key, record)
             yield
         return (yield from joined_in_steps([memoryview(record)[CRC_BYTES:]]))
 
