@@ -92,7 +92,8 @@ def keys_changed(edits: list[Edit]) -> list[bytes]:
     keys = [key for key, _ in edits]
     for key, body in edits:
         if body is not None and key.startswith(_key("user", "")):
-            keys.append(_key("subject", _decoded("user", msgpack.unpackb(body)).certificate))
+            user = _decoded("user", msgpack.unpackb(body, use_list=False))
+            keys.append(_key("subject", user.certificate))
     return keys
 
 

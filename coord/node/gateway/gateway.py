@@ -691,13 +691,14 @@ class Gateway(Dispatcher):
         if touched:
             self._forwarder.progress += 1
         for conn in touched:
-            if conn.waiting and not conn.in_flight:
+            if conn.waiting and not conn.in_flight and conn not in revoked:
                 if self.admission.has_few_writes and self.admission.let_pass(conn):
                     conn.unpause(Pause.ADMISSION)
                 self._pump(conn)
             self._resume(conn)
         for conn in reached:
-            self.unpause(conn, Pause.AHEAD)
+            if conn not in revoked:
+                self.unpause(conn, Pause.AHEAD)
         for conn in revoked:
             self.end(conn, "revoked", _REVOKED)
         self.attachments.review_behind()

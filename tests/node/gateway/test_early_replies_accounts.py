@@ -86,3 +86,16 @@ def test_a_revoked_write_is_not_shown_to_another_client():
     assert reply is None
     single.resume()
     assert peers["bob"].reply(xid).body[0] != b"new"
+
+
+@pytest.mark.parametrize("writes_first", [False, True])
+def test_a_waiting_read_of_a_revoked_client_is_not_served(writes_first):
+    """The batch with the revocation also contains a later write."""
+    single, peers, _ = cluster()
+    single.stall(request("add_user", name="cy"))
+    assert single.ask(peers["bob"], put("/app/key", b"new"))[0].code == 0
+    if writes_first:
+        single.ask(peers["digest"], put("/app/digest", b""))
+    _, xid = single.ask(peers["digest"], get("/app/key"))
+    single.resume()
+    assert peers["digest"].reply(xid) is None
