@@ -583,18 +583,19 @@ def _page(
     revision made to the path are on one page. ACLs stay packed, and the ids of long ones are left
     for the caller to count."""
     rows: list[dict[str, Any]] = []
-    size, acl_bytes, journal = 0, 0, reader.journal()
-    for row in reader.packed_past(path, before, journal):
-        is_costly = bool(rows) and journal.spilled_bytes > HISTORY_READ_BYTES_MAX
-        is_costly |= acl_bytes > HISTORY_ACL_BYTES_MAX
-        is_full = len(rows) >= limit or size > HISTORY_BYTES_MAX or is_costly
-        if is_full and row["revision"] != rows[-1]["revision"]:
-            return rows, rows[-1]["revision"]
-        rows.append(row)
-        size += len(row["data"] or b"")
-        acl_bytes += len(row["acl"])
-        if len(row["acl"]) <= UNPACED_BYTES_MAX:
-            size += _id_bytes(unpack(row["acl"]))
+    size = acl_bytes = 0
+    try:
+        for row in reader.packed_past(path, before, HISTORY_READ_BYTES_MAX):
+            is_large = size > HISTORY_BYTES_MAX or acl_bytes > HISTORY_ACL_BYTES_MAX
+            if (len(rows) >= limit or is_large) and row["revision"] != rows[-1]["revision"]:
+                return rows, rows[-1]["revision"]
+            rows.append(row)
+            size += len(row["data"] or b"")
+            acl_bytes += len(row["acl"])
+            if len(row["acl"]) <= UNPACED_BYTES_MAX:
+                size += _id_bytes(unpack(row["acl"]))
+    except LimitError:
+        return rows, rows[-1]["revision"]
     return rows, 0
 
 

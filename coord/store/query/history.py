@@ -265,13 +265,14 @@ def node_before(
 
 
 def history_of(
-    journal: JournalReader, path: str, head: int, before: int | None
+    journal: JournalReader, path: str, head: int, before: int | None, read_bytes_max: int = 0
 ) -> Iterator[dict[str, Any]]:
     """What happened to a path, newest first, following the links from revision ``head``. Values
     are read as they are asked for.
 
     Raises BadArgumentsError at the first step if ``before`` did not change the path and is too far
-    back to be found."""
+    back to be found. With ``read_bytes_max``, raises LimitError instead of reading another revision
+    after so many bytes of large entries."""
     if before is not None:
         if before <= journal.floor:
             return
@@ -288,6 +289,8 @@ def history_of(
         for change in reversed(changes):
             yield _describe(journal, row, change)
         head = changes[0].previous
+        if head > journal.floor and 0 < read_bytes_max < journal.spilled_bytes:
+            raise LimitError(f"a page of history reads at most {read_bytes_max} bytes")
 
 
 def page_start(
@@ -298,6 +301,8 @@ def page_start(
     and commits may happen meanwhile. Raises as ``history_of`` does."""
     journal, oldest = new_journal(), before
     if before <= journal.floor or _previous(journal, path, before) is not None:
+        if journal.spilled_bytes >= SEARCHED_BYTES:
+            yield
         return before
     for _ in range(SKIPPED_MAX + 1):
         if journal.spilled_bytes >= SEARCHED_BYTES:
