@@ -714,7 +714,8 @@ class Client:
         if self._session.state is ConnectionState.CLOSED:
             if self.failure is not None:
                 raise self.failure.with_traceback(None)
-            raise MisuseError("the client is closed")
+            hint = " because start() failed; call start() again" if self._start_failed else ""
+            raise MisuseError(f"the client is closed{hint}")
 
     def _full(self, path: str) -> str:
         if not self._chroot:

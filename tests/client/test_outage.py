@@ -72,6 +72,8 @@ async def test_failed_start_can_be_retried(cluster):
     for _ in range(2):
         with pytest.raises(errors.OperationTimeoutError):
             await client.start()
+        with pytest.raises(errors.MisuseError, match=r"call start\(\) again"):
+            await client.get("/")
     cluster.down.clear()
     async with client:
         assert (await client.create("/a")).path == "/a"
