@@ -20,7 +20,8 @@ from typing import Final
 
 from coord.raft.types import EntryKind, HardState, Index, LogSlice, Term
 from coord.store.datadir.open import LOG, MemberStore, open_member_store
-from coord.store.engine.lmdb_kv import DATA_FILE, structural_problems
+from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.engine.lmdb_structure import structural_problems
 from coord.store.log.raft_log import LogWrite
 from tests.crash.member import DATA, check_here, judged_options
 from tests.crash.oracle import (

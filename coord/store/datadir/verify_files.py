@@ -17,13 +17,8 @@ from pathlib import Path
 
 from coord.model.errors import CorruptionError, MisuseError
 from coord.store.datadir.check_process import check_in_child, run_as_check
-from coord.store.engine.lmdb_kv import (
-    DATA_FILE,
-    damage_of,
-    live_structural_problems,
-    open_reader,
-    structural_problems,
-)
+from coord.store.engine.lmdb_kv import DATA_FILE, damage_of, open_reader
+from coord.store.engine.lmdb_structure import live_structural_problems, structural_problems
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
 from coord.store.tables.tree_metadata import check_records

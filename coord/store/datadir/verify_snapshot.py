@@ -20,7 +20,8 @@ from pathlib import Path
 
 from coord.model.errors import CorruptionError, MisuseError
 from coord.store.datadir.check_process import check_in_child, run_as_check
-from coord.store.engine.lmdb_kv import open_image, structural_problems
+from coord.store.engine.lmdb_kv import open_image
+from coord.store.engine.lmdb_structure import structural_problems
 from coord.store.recovery.snapshot_file import SnapshotFile
 from coord.store.tables.tree_metadata import check_facts
 

@@ -22,7 +22,6 @@ from types import TracebackType
 from typing import Any, BinaryIO, Final, Self, cast
 
 import lmdb
-import lmdb.verify
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import MAP_BYTES, MIB
@@ -37,7 +36,6 @@ _TABLES_MAX: Final = 32
 _READERS_MAX: Final = 256
 _META_PAGES: Final = 2
 _SPARE_TXNS: Final = 4
-_LIVE_PASSES: Final = 3
 WRITEBACK_BYTES: Final = 2 * MIB
 WRITEBACK_WAIT_S: Final = 1.5
 DAMAGE: Final[tuple[type[Exception], ...]] = (
@@ -55,7 +53,6 @@ DAMAGE: Final[tuple[type[Exception], ...]] = (
 )
 """What LMDB raises when it meets a page that is not what it wrote. The last four would else be
 answers to mistakes of ours."""
-_verify: Final[Callable[[str], list[str]]] = lmdb.verify.verify
 
 
 class LmdbReadTxn:
@@ -364,33 +361,6 @@ class LmdbEnvironment:
         """Close; all transactions must have ended."""
         self._tables.clear()
         self._env.close()
-
-
-def structural_problems(file: Path) -> list[str]:
-    """What is wrong with an LMDB file's pages, found without handing it to LMDB (which may abort
-    the process on damage). Reads every page in Python: for child processes. Raises
-    CorruptionError if it is no LMDB file at all."""
-    try:
-        return _verify(str(file))
-    except (lmdb.verify.VerifyError, OSError) as error:
-        raise CorruptionError(f"{file}: {error}") from error
-
-
-def live_structural_problems(file: Path) -> list[str]:
-    """``structural_problems`` of a file that another process writes. The caller holds a read
-    transaction, so that no page is reused. Raises StorageError if the check is inconclusive.
-
-    py-lmdb's verifier expects a file at rest. It takes the file's size and then reads the meta
-    pages, without a lock, so a commit at that moment looks like damage. Real damage persists.
-    """
-    for _ in range(_LIVE_PASSES):
-        size = file.stat().st_size
-        problems = structural_problems(file)
-        if not problems:
-            return []
-    if file.stat().st_size > size and any("beyond EOF" in it for it in problems):
-        raise StorageError(f"{file}: the file grew at the start of each attempt to verify it")
-    return problems
 
 
 def sync_directory(directory: Path) -> None:

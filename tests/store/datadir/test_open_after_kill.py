@@ -9,7 +9,8 @@ from pathlib import Path
 
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.state_machine import StateMachine
-from coord.store.engine.lmdb_kv import DATA_FILE, structural_problems
+from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.engine.lmdb_structure import structural_problems
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.write_behind import WriteBehind
 from tests.store.log_fixtures import MEMBERS, read_all

@@ -15,7 +15,8 @@ import pytest
 
 from coord.model.errors import StorageError
 from coord.raft.types import HardState, Index, Term
-from coord.store.engine.lmdb_kv import DATA_FILE, structural_problems
+from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.engine.lmdb_structure import structural_problems
 from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log

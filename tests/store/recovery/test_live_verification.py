@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import subprocess
 import sys
 
@@ -56,6 +57,21 @@ def test_a_commit_in_every_pass_is_inconclusive(environment, monkeypatch):
     with pytest.raises(StorageError, match="grew") as raised:
         verify_environment(*environment, live=True)
     assert not isinstance(raised.value, CorruptionError)
+
+
+@pytest.mark.parametrize(
+    ("number", "is_damage"), [(errno.ENFILE, False), (errno.ENOMEM, False), (errno.EIO, True)]
+)
+def test_a_shortage_on_the_host_is_not_damage(environment, monkeypatch, number, is_damage):
+    """A read error of the disk is."""
+
+    def fail(_verifier):
+        raise OSError(number, "failed")
+
+    monkeypatch.setattr(lmdb.verify._Verifier, "verify", fail)
+    with pytest.raises(StorageError) as raised:
+        verify_environment(*environment, live=True)
+    assert isinstance(raised.value, CorruptionError) == is_damage
 
 
 def test_a_truncated_file_is_damage(environment):

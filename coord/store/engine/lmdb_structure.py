@@ -1,0 +1,73 @@
+"""Checks the pages of an LMDB file with py-lmdb's verifier, and removes its false findings."""
+
+from __future__ import annotations
+
+import errno
+import re
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import lmdb.verify
+
+from coord.model.errors import CorruptionError, StorageError
+
+_LIVE_PASSES: Final = 3
+_PAST_THE_END: Final = ("beyond EOF", "unreadable (overflow)")
+"""How the verifier reports a page after the end of the file."""
+_SHORTAGES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
+_EXTENT: Final = re.compile(r"(.+) DB: overflow page \d+ header mp_pages (\d+) != \S+=(\d+)")
+_TOTAL: Final = re.compile(r"(.+) DB: walked (\d+) overflow pages, record says (\d+)")
+_LEAK: Final = re.compile(r"(\d+) page\(s\) are neither reachable nor in the freeDB")
+_verify: Final[Callable[[str], list[str]]] = lmdb.verify.verify
+
+
+def structural_problems(file: Path) -> list[str]:
+    """What is wrong with an LMDB file's pages, found without handing it to LMDB (which may abort
+    the process on damage). Reads every page in Python: for child processes. Raises
+    CorruptionError if it is no LMDB file at all, and StorageError if resources are short."""
+    try:
+        problems = _verify(str(file))
+    except (lmdb.verify.VerifyError, OSError) as error:
+        is_shortage = isinstance(error, OSError) and error.errno in _SHORTAGES
+        raise (StorageError if is_shortage else CorruptionError)(f"{file}: {error}") from error
+    return [] if _are_spare_pages(problems) else problems
+
+
+def live_structural_problems(file: Path) -> list[str]:
+    """``structural_problems`` of a file that another process writes. The caller holds a read
+    transaction, so that no page is reused. Raises StorageError if the check is inconclusive.
+
+    py-lmdb's verifier expects a file at rest. It takes the file's size and then reads the meta
+    pages, without a lock, so a commit at that moment looks like damage. Real damage persists.
+    """
+    for _ in range(_LIVE_PASSES):
+        size = file.stat().st_size
+        problems = structural_problems(file)
+        if not problems:
+            return []
+    if file.stat().st_size > size and any(text in it for it in problems for text in _PAST_THE_END):
+        raise StorageError(f"{file}: the file grew at the start of each attempt to verify it")
+    return problems
+
+
+def _are_spare_pages(problems: list[str]) -> bool:
+    """Whether the findings only describe values that occupy more pages than they need.
+
+    LMDB keeps a value's pages when it shrinks within a transaction, as the free list does after a
+    large delete. The page headers, the tables' totals and the unlisted pages must all agree.
+    """
+    spare: Counter[str] = Counter()
+    uncounted: Counter[str] = Counter()
+    leaked = 0
+    for problem in problems:
+        if (found := _EXTENT.match(problem)) and int(found[2]) > int(found[3]):
+            spare[found[1]] += int(found[2]) - int(found[3])
+        elif found := _TOTAL.match(problem):
+            uncounted[found[1]] += int(found[3]) - int(found[2])
+        elif found := _LEAK.match(problem):
+            leaked = int(found[1])
+        else:
+            return False
+    return spare == uncounted and leaked == spare.total()
