@@ -9,6 +9,7 @@ import hmac
 from collections.abc import Callable, Generator
 from functools import partial
 from hashlib import sha256
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import authorization, commands
@@ -49,9 +50,11 @@ from coord.protocol.native.long_replies import packed_in_steps
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, NodeId
 from coord.store.query.ephemerals import owned_in_steps
-from coord.store.query.history import JournalReader, page_start
+from coord.store.query.history import JournalReader, history_of, page_start
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from coord.node.account_admin import AccountAdmin
     from coord.node.core.driver import Driver
     from coord.node.core.housekeeping import Housekeeping
@@ -68,10 +71,12 @@ CALL_MS_MAX: Final = 5_000
 SESSIONS_AT_ONCE: Final = 200
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
+HISTORY_ROWS_AT_ONCE: Final = 500
+"""A page can be far longer: it has all changes that one transaction made to the znode."""
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
 """Of the large transactions that one page searches for the znode's changes."""
 HISTORY_BYTES_MAX: Final = 512 * KIB
-"""Of values; the change that goes beyond is the answer's last. A page is read in one step."""
+"""Of values; the change that goes beyond is the answer's last."""
 HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
 """Of the stored ACLs that are read for one page, before the size of their ids is known."""
 RECONFIGURE: Final = "reconfigure"
@@ -418,8 +423,12 @@ class Admin:
             states = [it[when] for it in page.get("znodes", ()) for when in ("then", "now")]
             return [(yield from _encodable(page, [*states, *page.get("parents", {}).values()]))]
         rows, following = yield from self.history(path, before, limit, who, with_acls=True)
-        shown = yield from _encodable([_shown(row) for row in rows], rows)
-        return [shown, self.reader.floor, following]
+        for at in range(0, len(rows), HISTORY_ROWS_AT_ONCE):
+            if at:
+                yield
+            some = slice(at, at + HISTORY_ROWS_AT_ONCE)
+            rows[some] = map(_shown, rows[some])
+        return [(yield from _encodable(rows, rows)), self.reader.floor, following]
 
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
@@ -457,19 +466,23 @@ class Admin:
             if today is None:
                 return [], 0
             raise NoAuthError(f"the ACL of {path} does not allow reading its history")
-        found, following = _page(self.reader, path, before, limit)
+        # As in ``visible_acl``. Only history is read after this, as pauses let the tree change.
+        is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
+        head = self.reader.last_revision(path)
+        past = history_of(self._journal, path, head, before, HISTORY_READ_BYTES_MAX)
+        found, following = yield from _page(past, limit, lambda: self.reader.floor)
         if not found and today is None:
             raise NoNodeError(f"{path} does not exist and has no retained history")
-        # As in ``visible_acl``. Nothing after this depends on the tree, which pauses let change.
-        is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
-        if len(path) > REMEMBERED_MAX:
-            yield  # Each change that was read holds the path twice.
         allowed: list[dict[str, Any]] = []
-        size = revision = 0
+        size = revision = work = 0
         for row in found:
             if size > HISTORY_BYTES_MAX and row["revision"] != revision:
                 return allowed, revision
             packed, revision = row.pop("acl"), row["revision"]
+            work += 1 + (len(packed) >> 8)
+            if work > HISTORY_ROWS_AT_ONCE:
+                work = 0
+                yield
             yield from self.reader.acl_loader.load(packed)
             acl = unpack(packed)
             size += len(row["data"] or b"") + _id_bytes(acl)
@@ -566,8 +579,8 @@ class Admin:
 
 
 def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
-    """A reply's first field, encoded in steps if one of its znodes' states has a long ACL."""
-    if any(it and len(it["acl"]) > LOADED_AT_ONCE for it in states):
+    """A reply's first field, encoded in steps if its znodes' states have many ACL entries."""
+    if any(it > LOADED_AT_ONCE for it in accumulate(len(it["acl"]) for it in states if it)):
         return (yield from packed_in_steps(field))
     return field
 
@@ -577,25 +590,31 @@ def _has_before(arguments: dict[str, Any]) -> bool:
 
 
 def _page(
-    reader: TreeReader, path: str, before: int | None, limit: int
-) -> tuple[list[dict[str, Any]], int]:
+    past: Iterator[dict[str, Any] | None], limit: int, floor: Callable[[], int]
+) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
     """(rows, the revision before which to go on; 0: there are no more). All changes that one
     revision made to the path are on one page. ACLs stay packed, and the ids of long ones are left
     for the caller to count."""
     rows: list[dict[str, Any]] = []
     size = acl_bytes = 0
     try:
-        for row in reader.packed_past(path, before, HISTORY_READ_BYTES_MAX):
+        for row in past:
+            if row is None:
+                yield
+                continue
             is_large = size > HISTORY_BYTES_MAX or acl_bytes > HISTORY_ACL_BYTES_MAX
             if (len(rows) >= limit or is_large) and row["revision"] != rows[-1]["revision"]:
                 return rows, rows[-1]["revision"]
             rows.append(row)
             size += len(row["data"] or b"")
             acl_bytes += len(row["acl"])
-            if len(row["acl"]) <= UNPACED_BYTES_MAX:
+            if not is_large and len(row["acl"]) <= UNPACED_BYTES_MAX:
                 size += _id_bytes(unpack(row["acl"]))
     except LimitError:
         return rows, rows[-1]["revision"]
+    except CompactedError:
+        trimmed = floor()
+        return [it for it in rows if it["revision"] > trimmed], 0
     return rows, 0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from subprocess import DEVNULL, PIPE
 
@@ -79,3 +80,13 @@ async def past_changes(world, root, size):
         process = await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=PIPE)
         _, errors = await process.communicate()
         assert process.returncode == 0, errors.decode()
+
+
+@case(500, 20_000)
+async def repeated_sets(world, root, size):
+    """Two multis each set one znode SIZE times. Its history is read natively and over HTTP."""
+    (session,), client = await world.sessions(1), await world.client()
+    await session.call(zk.create(root), *[zk.multi(*[zk.put(root, b"x")] * size)] * 2)
+    async with _http(world) as http, world.measured():
+        assert len(await client.history(root, limit=3 * size)) == 2 * size + 1
+        assert len(json.loads(await _ask(http, f"/v1/history{root}"))["changes"]) >= size

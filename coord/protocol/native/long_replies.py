@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgpack
 
+from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
 from coord.protocol.native.server import PackedArray, packed_items
 
 ITEMS_AT_ONCE: Final = 2_000
@@ -17,14 +18,18 @@ _packer: Final = msgpack.Packer(autoreset=True)
 def packed_in_steps(value: list[Any] | dict[str, Any]) -> Generator[None, None, PackedArray]:
     """Lists and maps can be nested. The items of tuples must be small."""
     pieces: list[bytes] = []
-    room = 0
+    room = joined = 0
     for piece, items in _contents(value):
         pieces.append(piece)
-        room -= items
+        room -= items + (len(piece) >> 10)
         if room <= 0:
-            room = ITEMS_AT_ONCE
+            pieces[joined:] = [b"".join(pieces[joined:])]  # The reply joins them all in one step.
+            room, joined = ITEMS_AT_ONCE, len(pieces)
             yield
-    return PackedArray(len(value), pieces, is_map=isinstance(value, dict))
+    packed = PackedArray(len(value), pieces, is_map=isinstance(value, dict))
+    if isinstance(value, list):  # A page of history cannot be made smaller.
+        packed.frame_bytes_max = REPLY_FRAME_BYTES_MAX
+    return packed
 
 
 def _contents(value: Any) -> Iterator[tuple[bytes, int]]:

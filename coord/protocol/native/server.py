@@ -91,11 +91,12 @@ class PackedArray:
     """The first field of a reply, already encoded: ``pieces`` come from ``packed_items``.
     With ``is_map``, they hold ``count`` pairs of key and value."""
 
-    __slots__ = ("head", "pieces")
+    __slots__ = ("frame_bytes_max", "head", "pieces")
 
     def __init__(self, count: int, pieces: list[bytes], *, is_map: bool = False) -> None:
         self.head: bytes = _map_head(count) if is_map else _array_head(count)
         self.pieces = pieces
+        self.frame_bytes_max: int = LISTING_FRAME_BYTES_MAX
 
 
 def packed_items(items: Sequence[object]) -> bytes:
@@ -348,7 +349,7 @@ def _array_reply(xid: int, revision: int, array: PackedArray, rest: tuple[Any, .
     head = _array_head(4 + len(rest)) + packed_items((xid, 0, revision))
     pieces: list[bytes] = [head + array.head, *array.pieces, packed_items(rest)]
     size = sum(map(len, pieces))
-    if size > LISTING_FRAME_BYTES_MAX:
+    if size > array.frame_bytes_max:
         return _too_large(xid, revision, size)
     pieces.insert(0, LENGTH.pack(size))
     return b"".join(pieces)

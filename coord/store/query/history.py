@@ -41,6 +41,8 @@ DECODED_BYTES: Final = 64 * 1_024
 """Of a row's changes at a time. The end of one session can have made 50,000."""
 SKIPPED_MAX: Final = 500
 """Changes of a path passed over to find where its history is to begin: some 50 ms."""
+CHANGE_WEIGHT: Final = 4_096
+"""What decoding or describing a change counts toward SEARCHED_BYTES."""
 SEARCHED_BYTES: Final = 1_024 * 1_024
 """Of large transactions, in one step of that search."""
 
@@ -110,9 +112,11 @@ class JournalReader:
 
     def records(self, row: Row) -> Iterator[bytes]:
         """The row's changes in their stored form, one record at a time."""
-        if not row.spilled:
-            return iter((row.tail,))
-        return (self._spilled(spill_key(row.revision, n)) for n in range(row.spilled))
+        return (self.record(row, number) for number in range(row.spilled or 1))
+
+    def record(self, row: Row, number: int) -> bytes:
+        """One of ``records``."""
+        return self._spilled(spill_key(row.revision, number)) if row.spilled else row.tail
 
     def data_of(self, record: bytes | None) -> bytes | None:
         """The data of a node as a row holds it, or None."""
@@ -257,7 +261,9 @@ def node_before(
     row = journal.row_at(revision)
     if row is None:
         raise CompactedError(f"history no longer goes back to revision {revision}")
-    old = _changes_of_path(journal, row, path)[0].old
+    change = _first_change(journal, row, path)
+    assert change is not None, f"revision {revision} did not change {path}"
+    old = change.old
     stat, data = _stat_of(old), journal.data_of(old)
     if old is None or stat is None or data is None:
         return None
@@ -265,31 +271,53 @@ def node_before(
 
 
 def history_of(
-    journal: JournalReader, path: str, head: int, before: int | None, read_bytes_max: int = 0
-) -> Iterator[dict[str, Any]]:
+    new_journal: Callable[[], JournalReader],
+    path: str,
+    head: int,
+    before: int | None,
+    read_bytes_max: int = 0,
+) -> Iterator[dict[str, Any] | None]:
     """What happened to a path, newest first, following the links from revision ``head``. Values
-    are read as they are asked for.
+    are read as they are asked for. None marks a pause, during which commits may happen.
 
     Raises BadArgumentsError at the first step if ``before`` did not change the path and is too far
-    back to be found. With ``read_bytes_max``, raises LimitError instead of reading another revision
-    after so many bytes of large entries."""
+    back to be found, and CompactedError if a revision is trimmed while it is read. With
+    ``read_bytes_max``, raises LimitError instead of reading another revision after so many bytes of
+    large entries."""
+    journal, work, searched = new_journal(), 0, 0
     if before is not None:
         if before <= journal.floor:
             return
         previous = _previous(journal, path, before)
         if previous is None and head >= before:
-            oldest = to_end(page_start(lambda: journal, path, head, before))
+            oldest = to_end(page_start(new_journal, path, head, before))
             previous = _previous(journal, path, oldest)
         head = head if previous is None else previous
+
+    def spend(size: int) -> Iterator[None]:
+        nonlocal journal, work, searched
+        work += size
+        if work + journal.spilled_bytes >= SEARCHED_BYTES:
+            yield None
+            journal, work, searched = new_journal(), 0, searched + journal.spilled_bytes
+            _require_kept(journal, head - 1)
+
     while head > journal.floor:
-        row = journal.row_at(head)
+        row, previous = journal.row_at(head), None
         assert row is not None, f"history of {path} names revision {head}, which has no row"
-        changes = _changes_of_path(journal, row, path)
-        assert changes, f"revision {head} did not change {path}"
-        for change in reversed(changes):
-            yield _describe(journal, row, change)
-        head = changes[0].previous
-        if head > journal.floor and 0 < read_bytes_max < journal.spilled_bytes:
+        for number in reversed(range(row.spilled or 1)):
+            yield from spend(0)
+            changes = []
+            for change in changes_to(journal.record(row, number), path.encode()):
+                changes.append(change)
+                yield from spend(CHANGE_WEIGHT)
+            for change in reversed(changes):
+                described, previous = _describe(journal, row, change), change.previous
+                yield described
+                yield from spend(CHANGE_WEIGHT + len(described["data"] or b""))
+        assert previous is not None, f"revision {head} did not change {path}"
+        head = previous
+        if head > journal.floor and 0 < read_bytes_max < searched + journal.spilled_bytes:
             raise LimitError(f"a page of history reads at most {read_bytes_max} bytes")
 
 
@@ -322,11 +350,9 @@ def page_start(
 
 def _previous(journal: JournalReader, path: str, revision: int) -> int | None:
     """The path's change before the one at ``revision``; None if history has none there."""
-    row, raw = journal.row_at(revision), path.encode()
-    for packed in () if row is None else journal.records(row):
-        for change in changes_to(packed, raw):
-            return change.previous
-    return None
+    row = journal.row_at(revision)
+    change = None if row is None else _first_change(journal, row, path)
+    return None if change is None else change.previous
 
 
 class LastAcls:
@@ -366,9 +392,12 @@ def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> i
     return revision
 
 
-def _changes_of_path(journal: JournalReader, row: Row, path: str) -> list[ChangeRow]:
+def _first_change(journal: JournalReader, row: Row, path: str) -> ChangeRow | None:
     raw = path.encode()
-    return [change for packed in journal.records(row) for change in changes_to(packed, raw)]
+    for packed in journal.records(row):
+        for change in changes_to(packed, raw):
+            return change
+    return None
 
 
 def _stat_of(record: bytes | None) -> bytes | None:

@@ -312,12 +312,12 @@ class TreeReader:
             yield {**row, "acl": acls.unpack(row["acl"])}
 
     def packed_past(
-        self, path: str, before_revision: int | None = None, read_bytes_max: int = 0
+        self, path: str, before_revision: int | None = None
     ) -> Iterator[dict[str, Any]]:
-        """``past``, with each ACL as it is stored. Raises as ``history_of`` does."""
+        """``past``, with each ACL as it is stored."""
         key = self._keys.key(path.encode())
         head = head_of(self._txn, self._tables, key, self._find(path))
-        return history_of(self.journal(), path, head, before_revision, read_bytes_max)
+        return filter(None, history_of(self.journal, path, head, before_revision))
 
     def last_revision(self, path: str) -> int:
         """The newest revision that changed or deleted the znode; 0 if history has none."""

@@ -5,26 +5,29 @@ from __future__ import annotations
 import pytest
 
 from coord.model import requests as rq
+from coord.model.copying import to_end
 from coord.node import admin
+from coord.protocol.native.long_replies import packed_in_steps
+from coord.protocol.native.server import NativeCodec
 from coord.store.query import history
 from tests.node.gateway.test_time_slices import iterate
 from tests.node.single import Single, create, put
 
 
 @pytest.mark.uncompiled
-def test_a_step_reads_at_most_two_large_entries(monkeypatch):
-    """One gives the page's start and the other its content. No change is lost between pages."""
+def test_a_step_reads_one_record_of_a_large_entry(monkeypatch):
+    """No change is lost between pages."""
     single, paths = Single(), [f"/{n}" for n in range(200)]
     peer = single.client()
     batches = [tuple(map(create, paths)), *[tuple(put(it, b"x") for it in paths)] * 3]
     revisions = [peer.call(rq.Multi(it)).revision for it in batches]
-    reads, records = [0], history.JournalReader.records
+    reads, record = [0], history.JournalReader.record
 
-    def counted(journal, row):
+    def counted(journal, row, number):
         reads[-1] += 1
-        return records(journal, row)
+        return record(journal, row, number)
 
-    monkeypatch.setattr(history.JournalReader, "records", counted)
+    monkeypatch.setattr(history.JournalReader, "record", counted)
     monkeypatch.setattr(history, "SEARCHED_BYTES", 1)
     monkeypatch.setattr(admin, "HISTORY_READ_BYTES_MAX", 1)
     seen, before = [], 0
@@ -37,4 +40,59 @@ def test_a_step_reads_at_most_two_large_entries(monkeypatch):
         seen += [row["revision"] for row in rows]
 
     assert (seen, before) == (revisions[::-1], 0)
-    assert max(reads) == 2
+    assert max(reads) == 1
+
+
+def repeated_sets():
+    """A server on which one transaction, and then one write, has changed /a."""
+    single = Single()
+    peer = single.client()
+    peer.call(create("/a"))
+    revision = peer.call(rq.Multi(tuple(put("/a", b"%d" % n) for n in range(1_000)))).revision
+    peer.call(put("/a", b"last"))
+    return single, peer, revision
+
+
+@pytest.mark.uncompiled
+def test_many_changes_in_one_revision_are_read_in_steps(monkeypatch):
+    """They still come on one page, in order, also beside other writes."""
+    monkeypatch.setattr("coord.store.tables.journal.SPILL_BYTES", 100_000)
+    single, peer, _ = repeated_sets()
+    other, counts, describe = single.client(), [0], history._describe
+
+    def counted(*arguments):
+        counts[-1] += 1
+        return describe(*arguments)
+
+    monkeypatch.setattr(history, "_describe", counted)
+    (xid,) = peer.send(rq.Admin(rq.HISTORY, {"path": "/a", "limit": 2}))
+    while peer.reply(xid) is None:
+        counts.append(0)
+        other.send(put("/", b""))
+        iterate(single)
+
+    values = [row["data"] for row in peer.reply(xid).body[0]]
+    assert values == [b"last", *(b"%d" % n for n in reversed(range(1_000)))]
+    assert max(counts) <= history.SEARCHED_BYTES // history.CHANGE_WEIGHT
+
+
+@pytest.mark.parametrize("pauses", [1, 5])
+def test_a_revision_that_is_trimmed_while_it_is_read_is_left_out(pauses):
+    """A page never has only some changes of a revision."""
+    single, _, revision = repeated_sets()
+    steps = single.node.admin.history("/a", None, 100, ())
+    for _ in range(pauses):
+        next(steps)
+    single.node.admin.reader.floor = revision
+
+    rows, following = to_end(steps)
+
+    assert ([row["data"] for row in rows], following) == ([b"last"], 0)
+
+
+def test_a_page_that_is_encoded_in_steps_can_hold_the_largest_value():
+    """The lower size limit of listings does not apply."""
+    rows = [{"data": bytes(size)} for size in (1, 2**24, 2)]
+    frame = NativeCodec.reply(1, 2, (to_end(packed_in_steps(rows)), 0, 0))
+    assert len(frame) > 2**24
+    assert frame == NativeCodec.reply(1, 2, (rows, 0, 0))

@@ -131,7 +131,7 @@ def test_a_page_before_all_that_is_kept_is_empty(log: Log) -> None:
     log.set("/a", b"")
     journal = log.reader.journal()
     journal.floor = 1
-    assert list(history_of(journal, "/a", 2, 1)) == []
+    assert list(history_of(lambda: journal, "/a", 2, 1)) == []
 
 
 def test_changes_are_read_back_as_they_were_told(log: Log) -> None:

@@ -15,6 +15,7 @@ from coord.model.limits import MIB
 from coord.model.types import ReadLevel
 from coord.node.gateway.identity import user_names
 from coord.server.http.common.forms import stat_or_none, value_fields
+from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.schemas import (
     FLAG,
     INTEGER,
@@ -54,11 +55,12 @@ async def history(call: Call) -> web.StreamResponse:
             await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
         rows, following = await _rows(call, caller, path, before, limit, with_values=with_values)
     reader = call.node.reader
+    changes = map(_change, rows)
     return answer({
         "path": path,
         "revision": reader.revision,
         "floor": reader.floor,
-        "changes": [_change(row) for row in rows],
+        "changes": Items(changes) if len(rows) > CHANGES_MAX else list(changes),
         "more": following > 0,
         "next": following or None,
     })  # fmt: skip
@@ -79,7 +81,8 @@ async def _rows(
         steps = with_current_grants(lambda: caller.conn.identities_here, page)
         found, before = await call.check(steps)
         if not with_values:
-            found = [{**row, "data": None} for row in found]
+            for row in found:
+                row["data"] = None
         rows += found
         size += sum(len(row["data"] or b"") for row in found)
         if not before or len(rows) >= limit or size > VALUES_BYTES_MAX:
