@@ -42,11 +42,11 @@ def live_structural_problems(file: Path) -> list[str]:
     py-lmdb's verifier expects a file at rest. It takes the file's size and then reads the meta
     pages, without a lock, so a commit at that moment looks like damage. Real damage persists.
     """
-    for _ in range(_LIVE_PASSES):
-        size = file.stat().st_size
-        problems = structural_problems(file)
-        if not problems:
+    for _ in range(_LIVE_PASSES - 1):
+        if not structural_problems(file):
             return []
+    size = file.stat().st_size
+    problems = structural_problems(file)
     if file.stat().st_size > size and any(text in it for it in problems for text in _PAST_THE_END):
         raise StorageError(f"{file}: the file grew at the start of each attempt to verify it")
     return problems
