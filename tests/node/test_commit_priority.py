@@ -117,3 +117,29 @@ def test_a_long_command_waits_for_a_small_write(monkeypatch):
 
     single.pass_ms(200)
     assert (small.reply(xid).code, long.reply(multi).code) == (0, 0)
+
+
+def test_counting_a_subtree_waits_for_a_small_write(monkeypatch):
+    """The write is applied at once, and the count then continues."""
+    single, slices = Single(feature_level=2), []
+    peer, counts = single.client(), single.store.machine.counts
+    peer.call(create("/a"))
+
+    def step():
+        slices.append(single.hands.now_ms)
+        single.hands.now_ms += SLICE_MS
+
+    monkeypatch.setattr(counts, "step", step)
+    counts.has_work = True
+    single.node.driver.wake()
+    spend(single, 2 * CREDIT_MS_MAX)
+    slices.clear()
+
+    (xid,) = peer.send(put("/a", b"x"))
+    spend(single, CREDIT_MS_MAX // 2)
+    assert slices == []
+
+    iterate(single)
+    spend(single, SLICE_MS + 1)
+    assert peer.reply(xid).code == 0
+    assert slices

@@ -48,7 +48,7 @@ APPLY_BYTES_MAX: Final = 64 * KIB
 APPLY_CHANGES_MAX: Final = 1_000
 """A short command that ends a session can make 10,000 changes."""
 FLUSH_POLL_MS: Final = 2
-"""How often an otherwise idle loop checks on a flush that waits for a thread."""
+"""How often an otherwise idle loop checks on a flush or a count that is waiting."""
 APPLY_RETRY_MS: Final = 200
 APPLY_FAILURES_TO_LEAVE: Final = 10
 """After 2 s of failed applies a leader hands over."""
@@ -85,6 +85,7 @@ class Applier:
         """The batch ``_current`` on its way into the tree."""
         self._is_long = False
         """The last slice was long work, which gives way to small writes."""
+        self._is_count_waiting = False
         self._apply_pause_due = False
         self._is_poll_due = False
         self._reads: deque[tuple[int, Index]] = deque()
@@ -239,8 +240,8 @@ class Applier:
                 self._is_long = not self.blocks_replies and self._is_long_work(index)
                 if self._is_long:
                     self._priority.has_run(took_ms)
-                if has_waited and self._store.tree.is_waiting:
-                    self._poll_flush()
+                if has_waited and (self._store.tree.is_waiting or self._is_count_waiting):
+                    self._poll()
                 elif self._is_long and over_ms + CONTINUED_BUDGET_MS >= SLOW_STEP_MS:
                     self._pause_apply(min(took_ms, REST_MS_MAX))
                 elif self.has_work():
@@ -255,7 +256,7 @@ class Applier:
             return True
         return bool(self._committed) and machine.meets_long_acls
 
-    def _poll_flush(self) -> None:
+    def _poll(self) -> None:
         """Unlike a pause, this lets entries that are committed meanwhile be applied at once."""
         if not self._is_poll_due:
             self._is_poll_due = True
@@ -278,7 +279,7 @@ class Applier:
     def _apply_step(self) -> bool:
         """A step of the batch on its way; between two batches, one of the fold. True: there was
         only a fold to go on with, which nobody waits for or which waits for a thread."""
-        machine = self._store.machine
+        machine, self._is_count_waiting = self._store.machine, False
         if self._flush_waiters and self._applying is None:
             self._serve_flush_waiters()
             if not self.has_work():
@@ -288,7 +289,7 @@ class Applier:
             if not self._committed or machine.must_fold:
                 return not machine.must_fold or self._store.tree.is_waiting
         if self._applying is None and machine.counts.has_work:
-            machine.counts.step()
+            self._count_step()
             if not self._committed:
                 return True
         if self._applying is None:
@@ -300,6 +301,14 @@ class Applier:
             self._applying = None
             self._applied(end.value)
         return False
+
+    def _count_step(self) -> None:
+        """A count gives way to small writes. Pausing apply for that would delay them instead."""
+        self._is_count_waiting = self._priority.must_wait()
+        if not self._is_count_waiting:
+            began_ms = self._clock.monotonic_ms()
+            self._store.machine.counts.step()
+            self._priority.has_run(self._clock.monotonic_ms() - began_ms)
 
     def _apply_failed(self, error: Exception) -> None:
         """A local failure is never a result: nothing was applied, stall and try again."""

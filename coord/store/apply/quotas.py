@@ -34,7 +34,7 @@ from coord.store.tables.schema import (
 from coord.store.tables.write_behind import BehindWriter
 from coord.store.tables.znode_record import Node, is_at, raw_path_of
 
-COUNTED_AT_ONCE: Final = 500
+COUNTED_AT_ONCE: Final = 200
 _COUNTED_BYTES: Final = 1_024
 """Each this many bytes of a record count as one more znode in a step."""
 _SHORT_PATH_BYTES: Final = 256
