@@ -423,11 +423,13 @@ class Admin:
             states = [it[when] for it in page.get("znodes", ()) for when in ("then", "now")]
             return [(yield from _encodable(page, [*states, *page.get("parents", {}).values()]))]
         rows, following = yield from self.history(path, before, limit, who, with_acls=True)
-        for at in range(0, len(rows), HISTORY_ROWS_AT_ONCE):
-            if at:
+        work = 0
+        for at, row in enumerate(rows):
+            if work >= HISTORY_ROWS_AT_ONCE:
+                work = 0
                 yield
-            some = slice(at, at + HISTORY_ROWS_AT_ONCE)
-            rows[some] = map(_shown, rows[some])
+            rows[at] = _shown(row)
+            work += 1 + len(row["who"] or ()) // 8
         return [(yield from _encodable(rows, rows)), self.reader.floor, following]
 
     def history_start(
@@ -579,8 +581,9 @@ class Admin:
 
 
 def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
-    """A reply's first field, encoded in steps if its znodes' states have many ACL entries."""
-    if any(it > LOADED_AT_ONCE for it in accumulate(len(it["acl"]) for it in states if it)):
+    """A reply's first field, encoded in steps if its znodes' states have many identities."""
+    counts = (len(it["acl"]) + len(it.get("who") or ()) for it in states if it)
+    if any(it > LOADED_AT_ONCE for it in accumulate(counts)):
         return (yield from packed_in_steps(field))
     return field
 
@@ -606,7 +609,7 @@ def _page(
             if (len(rows) >= limit or is_large) and row["revision"] != rows[-1]["revision"]:
                 return rows, rows[-1]["revision"]
             rows.append(row)
-            size += len(row["data"] or b"")
+            size += len(row["data"] or b"") + sum(len(it[1]) for it in row["who"] or ())
             acl_bytes += len(row["acl"])
             if not is_large and len(row["acl"]) <= UNPACED_BYTES_MAX:
                 size += _id_bytes(unpack(row["acl"]))

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 SCANNED_MAX: Final = 2_000
 """Entries and changes examined for one page."""
-DECODED_MAX: Final = 2_000
+DECODED_MAX: Final = 1_000
 """Changes of large entries decoded for one page."""
 LISTED_MAX: Final = 60
 """Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
@@ -183,7 +183,8 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
 
 def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
     """Whether the entry's changes in the subtree are deletes; None if it has none."""
-    inside = [it for it in islice(journal.each_change(row), _SAMPLED) if _is_inside(it, root)]
+    sample = islice(journal.each_change(row, lasting=False), _SAMPLED)
+    inside = [it for it in sample if _is_inside(it, root)]
     return all(change.new is None for change in inside) if inside else None
 
 

@@ -10,7 +10,7 @@ from subprocess import DEVNULL, PIPE
 from coord.model import limits
 from tests.integration.processes import four_letter_word
 from tests.node import zookeeper as zk
-from tests.stress.cases import _fill, _paths, case
+from tests.stress.cases import CLOSE, _fill, _paths, case
 from tests.stress.http_cases import _ask, _http
 
 WORDS = (b"cons", b"dump", b"mntr", b"stat", b"wchc", b"wchp", b"wchs")
@@ -90,3 +90,17 @@ async def repeated_sets(world, root, size):
     async with _http(world) as http, world.measured():
         assert len(await client.history(root, limit=3 * size)) == 2 * size + 1
         assert len(json.loads(await _ask(http, f"/v1/history{root}"))["changes"]) >= size
+
+
+@case(100, limits.EPHEMERALS_PER_SESSION_MAX)
+async def deleted_history(world, root, size):
+    """After three sessions with SIZE ephemeral znodes end, the history of some is read."""
+    sessions, client = await world.sessions(3), await world.client()
+    filled = [await _fill(it, f"{root}-{it.id}", size, flags=1) for it in sessions]
+    for session in sessions:
+        await session.call(CLOSE)
+    async with _http(world) as http, world.measured():
+        for path in (paths[at] for at in (-1, size // 2, 0) for paths in filled):
+            deleted, created = await client.history(path)
+            assert await client.history(path, before=deleted["revision"]) == [created]
+            assert len(json.loads(await _ask(http, f"/v1/history{path}"))["changes"]) == 2

@@ -152,8 +152,10 @@ class CatchUp:
                         acl_bytes = deleted = 0
                         yield
                     deleted += change.stat is None
-                    is_known = self._history_access().knows(event.path)
-                    latest = None if is_known else self._reader().last_packed_acl(event.path)
+                    latest = None
+                    if not self._history_access().knows(event.path):
+                        yield from self._reader().find_last_acl(event.path)
+                        latest = self._reader().last_packed_acl(event.path)
                     for packed in filter(None, (change.acl, latest)):
                         acl_bytes += len(packed)
                         # A stream that paused for every event would never catch up with a writer.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model import acl as acls
 from coord.model.limits import KIB, MIB
+from coord.store.query.history import changes_on_demand
 from coord.store.tables.znode_record import packed_acl_of
 
 if TYPE_CHECKING:
@@ -121,7 +122,8 @@ class BudgetedHistory:
         if decoded is None or not decoded.is_complete:
             if self._left <= 0:
                 raise BudgetSpentError
-            decoded = decoded or DecodedRow(self._journal.each_change(row))
+            decoded = decoded or DecodedRow(changes_on_demand(self._reader.journal, row))
+            self._kept.pop(row.revision, None)  # After an error it would appear to be complete.
             self._left -= decoded.advance(self._left)
         self._keep(row.revision, decoded)
         if not decoded.is_complete:

@@ -6,8 +6,6 @@ from collections.abc import Callable, Generator, Iterator
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from coord.model import requests
-from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError, CompactedError, LimitError
 from coord.model.events import Change, ChangeKind
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES
@@ -40,9 +38,11 @@ _ACL: Final = int(ChangeKind.ACL)
 DECODED_BYTES: Final = 64 * 1_024
 """Of a row's changes at a time. The end of one session can have made 50,000."""
 SKIPPED_MAX: Final = 500
-"""Changes of a path passed over to find where its history is to begin: some 50 ms."""
+"""Changes of a path passed over to find where its history is to begin."""
 CHANGE_WEIGHT: Final = 4_096
 """What decoding or describing a change counts toward SEARCHED_BYTES."""
+IDENTITY_WEIGHT: Final = 128
+"""The same for each identity of its writer."""
 SEARCHED_BYTES: Final = 1_024 * 1_024
 """Of large transactions, in one step of that search."""
 
@@ -139,14 +139,26 @@ class JournalReader:
         return unseal("journal", key, record)
 
 
+def changes_on_demand(new_journal: Callable[[], JournalReader], row: Row) -> Iterator[ChangeRow]:
+    """A row's changes, reading each record when it is reached. Commits may happen meanwhile, but
+    the caller must not continue after the row has been trimmed."""
+    for number in range(row.spilled or 1):
+        yield from _in_pieces(new_journal().record(row, number))
+
+
 def _in_pieces(packed: bytes) -> Iterator[ChangeRow]:
+    return chain.from_iterable(map(unpack_changes, pieces_of(packed)))
+
+
+def pieces_of(packed: bytes) -> Iterator[bytes]:
+    """Consecutive changes, cut after every DECODED_BYTES."""
     start = 0
     while start < len(packed):
-        end = start
-        while end < min(len(packed), start + DECODED_BYTES):
+        end, enough = start, min(len(packed), start + DECODED_BYTES)
+        while end < enough:
             _, _, before, after = CHANGE.unpack_from(packed, end)
             end += CHANGE.size + before + after
-        yield from unpack_changes(packed[start:end])
+        yield packed[start:end]
         start = end
 
 
@@ -280,44 +292,42 @@ def history_of(
     """What happened to a path, newest first, following the links from revision ``head``. Values
     are read as they are asked for. None marks a pause, during which commits may happen.
 
-    Raises BadArgumentsError at the first step if ``before`` did not change the path and is too far
+    Raises BadArgumentsError before any change if ``before`` did not change the path and is too far
     back to be found, and CompactedError if a revision is trimmed while it is read. With
     ``read_bytes_max``, raises LimitError instead of reading another revision after so many bytes of
     large entries."""
-    journal, work, searched = new_journal(), 0, 0
+    walk = _Walk(new_journal)
     if before is not None:
-        if before <= journal.floor:
-            return
-        previous = _previous(journal, path, before)
+        previous = yield from walk.previous(path, before)
         if previous is None and head >= before:
-            oldest = to_end(page_start(new_journal, path, head, before))
-            previous = _previous(journal, path, oldest)
+            oldest = yield from _page_start(walk, path, head, before)
+            previous = yield from walk.previous(path, oldest)
+        if before <= walk.journal.floor:
+            return
         head = head if previous is None else previous
 
     def spend(size: int) -> Iterator[None]:
-        nonlocal journal, work, searched
-        work += size
-        if work + journal.spilled_bytes >= SEARCHED_BYTES:
-            yield None
-            journal, work, searched = new_journal(), 0, searched + journal.spilled_bytes
-            _require_kept(journal, head - 1)
+        yield from walk.spend(size)
+        _require_kept(walk.journal, head - 1)
 
-    while head > journal.floor:
-        row, previous = journal.row_at(head), None
+    while head > walk.journal.floor:
+        row, previous = walk.journal.row_at(head), None
         assert row is not None, f"history of {path} names revision {head}, which has no row"
+        who = row.who
+        weight = CHANGE_WEIGHT + IDENTITY_WEIGHT * len(who or ())
         for number in reversed(range(row.spilled or 1)):
             yield from spend(0)
             changes = []
-            for change in changes_to(journal.record(row, number), path.encode()):
+            for change in changes_to(walk.journal.record(row, number), path.encode()):
                 changes.append(change)
                 yield from spend(CHANGE_WEIGHT)
             for change in reversed(changes):
-                described, previous = _describe(journal, row, change), change.previous
+                described, previous = _describe(walk.journal, row, who, change), change.previous
                 yield described
-                yield from spend(CHANGE_WEIGHT + len(described["data"] or b""))
+                yield from spend(weight + len(described["data"] or b""))
         assert previous is not None, f"revision {head} did not change {path}"
         head = previous
-        if head > journal.floor and 0 < read_bytes_max < searched + journal.spilled_bytes:
+        if head > walk.journal.floor and 0 < read_bytes_max < walk.searched_bytes:
             raise LimitError(f"a page of history reads at most {read_bytes_max} bytes")
 
 
@@ -327,18 +337,19 @@ def page_start(
     """An equivalent ``before`` for which ``history_of`` has nothing to search: the oldest revision
     from ``before`` on that changed the path, if there is one. It pauses after every SEARCHED_BYTES,
     and commits may happen meanwhile. Raises as ``history_of`` does."""
-    journal, oldest = new_journal(), before
-    if before <= journal.floor or _previous(journal, path, before) is not None:
-        if journal.spilled_bytes >= SEARCHED_BYTES:
-            yield
+    return _page_start(_Walk(new_journal), path, head, before)
+
+
+def _page_start(walk: _Walk, path: str, head: int, before: int) -> Generator[None, None, int]:
+    oldest = before
+    if before <= walk.journal.floor or (yield from walk.previous(path, before)) is not None:
+        yield from walk.spend(0)
         return before
     for _ in range(SKIPPED_MAX + 1):
-        if journal.spilled_bytes >= SEARCHED_BYTES:
-            yield
-            journal = new_journal()
+        yield from walk.spend(CHANGE_WEIGHT)
         if head < before:
             return oldest
-        previous = _previous(journal, path, head)
+        previous = yield from walk.previous(path, head)
         if previous is None:  # History was trimmed past ``before``.
             return before
         oldest, head = head, previous
@@ -348,36 +359,43 @@ def page_start(
     )
 
 
-def _previous(journal: JournalReader, path: str, revision: int) -> int | None:
-    """The path's change before the one at ``revision``; None if history has none there."""
-    row = journal.row_at(revision)
-    change = None if row is None else _first_change(journal, row, path)
-    return None if change is None else change.previous
+class _Walk:
+    """Reads history across pauses, after each of which ``journal`` is a new one."""
+
+    def __init__(self, new_journal: Callable[[], JournalReader]) -> None:
+        self.journal = new_journal()
+        self._new_journal = new_journal
+        self._work = self._searched = 0
+
+    @property
+    def searched_bytes(self) -> int:
+        """Read from the records of large entries, in all steps."""
+        return self._searched + self.journal.spilled_bytes
+
+    def spend(self, work: int) -> Iterator[None]:
+        """Count work, and pause if the step has reached SEARCHED_BYTES."""
+        self._work += work
+        if self._work + self.journal.spilled_bytes >= SEARCHED_BYTES:
+            yield
+            self.journal, self._work, self._searched = self._new_journal(), 0, self.searched_bytes
+
+    def previous(self, path: str, revision: int) -> Generator[None, None, int | None]:
+        """The path's change before the one at ``revision``; None if history has none there."""
+        row = self.journal.row_at(revision)
+        if row is None:
+            return None
+        for number in range(row.spilled or 1):
+            yield from self.spend(0)
+            if revision <= self.journal.floor:
+                return None
+            for change in changes_to(self.journal.record(row, number), path.encode()):
+                return change.previous
+        return None
 
 
-class LastAcls:
-    """The packed ACLs of the znodes that one entry deleted, decoded as far as they are needed."""
-
-    def __init__(self, journal: JournalReader, revision: int) -> None:
-        self.revision = revision
-        row = journal.row_at(revision)
-        self._rest: Iterator[ChangeRow] = iter(()) if row is None else journal.each_change(row)
-        self._found: dict[str, bytes] = {}
-        self._may_repeat = (
-            row is not None and row.kind == requests.MULTI and requests.CREATE in row.detail
-        )
-        """A transaction that also creates znodes may delete a path twice."""
-
-    def get(self, path: str) -> bytes | None:
-        """None if the entry did not delete the znode, or history does not go back as far."""
-        if path not in self._found:
-            for change in self._rest:
-                if change.new is None:
-                    deleted, acl = _path_and_acl(change)
-                    self._found[deleted] = acl
-                    if deleted == path and not self._may_repeat:
-                        break
-        return self._found.get(path)
+def deleted_acls(packed: bytes) -> list[tuple[str, bytes]]:
+    """(path, packed ACL) of each delete among consecutive changes."""
+    return [_path_and_acl(it) for it in unpack_changes(packed) if it.new is None]
 
 
 def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> int:
@@ -404,7 +422,7 @@ def _stat_of(record: bytes | None) -> bytes | None:
     return None if record is None else record[STAT_AT:STAT_END]
 
 
-def _describe(journal: JournalReader, row: Row, change: ChangeRow) -> dict[str, Any]:
+def _describe(journal: JournalReader, row: Row, who: object, change: ChangeRow) -> dict[str, Any]:
     return {
         "revision": row.revision,
         "kind": ChangeKind(change.kind).name.lower(),
@@ -412,7 +430,7 @@ def _describe(journal: JournalReader, row: Row, change: ChangeRow) -> dict[str, 
         "wall_ms": row.wall_ms,
         "session": row.session,
         "address": row.address,
-        "who": row.who,
+        "who": who,
         "stat": _stat_of(change.new),
         "data": journal.data_of(change.new),
         "acl": packed_acl_of(change.new or change.old or b""),

@@ -22,7 +22,6 @@ from coord.store.engine.kv import Environment, ReadTxn, Table
 from coord.store.query.acl_loader import AclLoader
 from coord.store.query.history import (
     JournalReader,
-    LastAcls,
     Touched,
     Unread,
     changes_after,
@@ -33,6 +32,7 @@ from coord.store.query.history import (
     touched_after,
     touched_page,
 )
+from coord.store.query.last_acls import LastAcls
 from coord.store.tables.schema import (
     CRC_BYTES,
     U64,
@@ -97,6 +97,7 @@ class TreeReader:
         "_base",
         "_env",
         "_get",
+        "_is_closed",
         "_keys",
         "_left",
         "_nodes",
@@ -121,6 +122,7 @@ class TreeReader:
         self._tables = open_tables(env)
         self._nodes: Any = self._tables.nodes
         self.is_restricted = False
+        self._is_closed = False
         self.acl_loader = AclLoader()
         self._keys = PathKeys()
         self._prefixes = self._keys.cache
@@ -144,6 +146,8 @@ class TreeReader:
 
     def close(self) -> None:
         """Let go of the transaction. Idempotent."""
+        self._is_closed = True
+        self.decoded_rows.clear()  # A partly decoded row refers to this reader.
         self._txn.close()
 
     # -- nodes ------------------------------------------------------------------------------------
@@ -206,8 +210,10 @@ class TreeReader:
         return self.acl_loader.load(self.packed_acl(path) or b"")
 
     def load_last_acl(self, path: str) -> Iterator[None]:
-        """The same for ``last_acl``."""
-        return self.acl_loader.load(self.last_packed_acl(path) or b"")
+        """``find_last_acl``, and then ``AclLoader.load`` for the result."""
+        yield from self.find_last_acl(path)
+        if not self._is_closed:
+            yield from self.acl_loader.load(self.last_packed_acl(path) or b"")
 
     def children(
         self, path: str, after: str = "", limit: int = 0, bytes_max: int = 0
@@ -315,8 +321,7 @@ class TreeReader:
         self, path: str, before_revision: int | None = None
     ) -> Iterator[dict[str, Any]]:
         """``past``, with each ACL as it is stored."""
-        key = self._keys.key(path.encode())
-        head = head_of(self._txn, self._tables, key, self._find(path))
+        head = self.last_revision(path)
         return filter(None, history_of(self.journal, path, head, before_revision))
 
     def last_revision(self, path: str) -> int:
@@ -348,11 +353,32 @@ class TreeReader:
         packed = self.packed_acl(path)
         if packed is not None:
             return packed
-        # Whoever asks for one that a large transaction has deleted asks for the others too.
+        deleted = self._deleted_with(path)
+        if deleted is None:
+            return None
+        for _ in deleted.search(self.journal, path):
+            pass
+        return deleted.found.get(path)
+
+    def find_last_acl(self, path: str) -> Iterator[None]:
+        """The pauses after which ``last_packed_acl`` is quick. They end if the reader is closed."""
+        deleted = None if self._find(path) else self._deleted_with(path)
+        if deleted is not None:
+            for _ in deleted.search(self.journal, path):
+                yield
+                if self._is_closed or deleted.row.revision <= self.floor:
+                    return
+            self._left = deleted
+
+    def _deleted_with(self, path: str) -> LastAcls | None:
+        # A caller that asks for one znode of a large delete usually asks for the others too.
         revision = self.last_revision(path)
-        if self._left is None or self._left.revision != revision:
-            self._left = LastAcls(self.journal(), revision)
-        return self._left.get(path)
+        if revision <= self.floor:
+            return None
+        if self._left is None or self._left.row.revision != revision:
+            row = self.journal().row_at(revision)
+            self._left = None if row is None else LastAcls(row)
+        return self._left
 
     def changes_after(
         self, revision: int, limit: int = 0, unread: Unread | None = None

@@ -53,6 +53,7 @@ CHANGE_INLINE_BYTES_MAX: Final = 256 * 1_024
 ADDRESS_CHARS_MAX: Final = 63
 """Its UTF-8 form fits the byte that holds the length."""
 
+_PATTERN_BYTES_MAX: Final = 1_024
 _SPILL_KEY: Final = struct.Struct(">QQ")
 _SHIFT: Final = JOURNAL_BLOCK_ENTRIES.bit_length() - 1
 assert 1 << _SHIFT == JOURNAL_BLOCK_ENTRIES
@@ -205,11 +206,22 @@ def count_changes(packed: bytes, most: int) -> int:
     return count
 
 
+def search_pattern(path: bytes) -> bytes:
+    """Bytes that every record of the znode contains. The length in front of a path keeps those of
+    its descendants from matching."""
+    # Preparing the search for a long path would take milliseconds.
+    return (
+        path[-_PATTERN_BYTES_MAX:]
+        if len(path) > _PATTERN_BYTES_MAX
+        else len(path).to_bytes(2) + path
+    )
+
+
 def changes_to(packed: bytes, path: bytes) -> Iterator[ChangeRow]:
-    """Those of consecutive changes that are to ``path``. Only changes that contain its end are
-    decoded."""
-    ending = path[-256:]  # Preparing the search for a long path would take milliseconds.
-    at, hit = 0, packed.find(ending)
+    """Those of consecutive changes that are to ``path``. Only those that match its
+    ``search_pattern`` are decoded."""
+    pattern = search_pattern(path)
+    at, hit = 0, packed.find(pattern)
     while hit >= 0:
         _, _, before, after = CHANGE.unpack_from(packed, at)
         end = at + CHANGE.size + before + after
@@ -217,7 +229,7 @@ def changes_to(packed: bytes, path: bytes) -> Iterator[ChangeRow]:
             (change,) = unpack_changes(packed[at:end])
             if raw_path_of(change.new or change.old or b"") == path:
                 yield change
-            hit = packed.find(ending, end)
+            hit = packed.find(pattern, end)
         at = end
 
 

@@ -96,3 +96,20 @@ def test_a_page_that_is_encoded_in_steps_can_hold_the_largest_value():
     frame = NativeCodec.reply(1, 2, (to_end(packed_in_steps(rows)), 0, 0))
     assert len(frame) > 2**24
     assert frame == NativeCodec.reply(1, 2, (rows, 0, 0))
+
+
+def test_the_identities_of_writers_count_toward_a_page():
+    """A writer can have 256, of 500 bytes each."""
+    single = Single()
+    peer = single.client()
+    for number in range(200):
+        assert peer.call(rq.Auth("digest", b"%0500d:password" % number)).code == 0
+    revisions = [peer.call(it).revision for it in [create("/a"), *[put("/a", b"")] * 20]]
+
+    seen, before = [], 0
+    while not seen or before:
+        rows, _, before = peer.call(rq.Admin(rq.HISTORY, {"path": "/a", "before": before})).body
+        assert 0 < len(rows) <= 6
+        assert all(len(row["who"]) >= 200 for row in rows)
+        seen += [row["revision"] for row in rows]
+    assert seen == revisions[::-1]

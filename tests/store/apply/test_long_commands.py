@@ -72,7 +72,7 @@ def test_a_long_revision_is_decoded_as_far_as_it_is_read(tmp_path, monkeypatch):
     changes = log.reader.changes_at(revision, {})
 
     assert [it.path for it in islice(changes, 3)] == PATHS[:3]
-    assert history.LastAcls(log.reader.journal(), revision).get("/2") == b""
+    assert log.reader.last_packed_acl("/2") == b""
     assert len(decoded) < 30
     assert [it.path for it in changes] == PATHS[3:]
 

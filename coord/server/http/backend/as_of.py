@@ -145,7 +145,11 @@ class Past:
 
     async def read(self, path: str, conn: Connection) -> tuple[bytes, bytes]:
         """(data, packed Stat), if its ACL then and today let the caller read it. Pauses only to
-        load those two. Raises NoNodeError, NoAuthError, CompactedError, LimitError."""
+        find and load those two. Raises NoNodeError, NoAuthError, CompactedError, LimitError."""
+        revision = self._node.reader.revision
+        await run_checks(self._node.gateway.slices, self._node.reader.find_last_acl(path))
+        if self._node.reader.revision != revision:
+            await self.caught_up()
         for _ in range(2):
             try:
                 return self._read(path, conn.identities_here, can_load=True)

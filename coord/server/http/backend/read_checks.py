@@ -31,6 +31,7 @@ class ReadChecks:
 
     def prepare(self, path: str, who: Who) -> Generator[None, None, None]:
         """The pauses after which ``may_read`` is quick."""
+        yield from self._node.reader.find_last_acl(path)
         packed = self._node.reader.last_packed_acl(path) or b""
         if len(packed) > UNPACED_BYTES_MAX and self._known(path, who) is None:
             yield from self._node.reader.acl_loader.load(packed)

@@ -1,0 +1,173 @@
+"""The history of a znode that was deleted with many others is read without decoding them all."""
+
+from __future__ import annotations
+
+from itertools import zip_longest
+
+import pytest
+
+from coord.model import commands
+from coord.model.acl import OPEN, READ, Acl
+from coord.model.errors import CorruptionError
+from coord.model.requests import Create, Delete
+from coord.store.query import history
+from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError
+from coord.store.tables import journal_rows
+from tests.store.tree_fixtures import Log, make_lmdb
+
+pytestmark = pytest.mark.uncompiled
+PATHS = ["/d", *(f"/d/{number}" for number in range(600))]
+RECREATED = (Create("/d", b"", OPEN, 0, 0), Delete("/d", -1))
+
+
+def acl_of(path):
+    """A different ACL for each znode."""
+    return (*OPEN, Acl(READ, "digest", f"{path}:hash"))
+
+
+@pytest.fixture
+def log(tmp_path, monkeypatch):
+    """A tree with PATHS. A large entry has about ten records of ten pieces."""
+    for module in ("tables.journal", "apply.batch", "apply.multi"):
+        monkeypatch.setattr(f"coord.store.{module}.SPILL_BYTES", 10_000)
+    monkeypatch.setattr(history, "DECODED_BYTES", 1_000)
+    monkeypatch.setattr(history, "SEARCHED_BYTES", 1)  # The last record can be short.
+    made = Log(make_lmdb(tmp_path / "env"))
+    made.apply(commands.raise_feature_level(2))
+    assert made.multi(*(Create(it, b"", acl_of(it), 0, 0) for it in PATHS)).code == 0
+    yield made
+    made.env.close()
+
+
+def delete_all(log, *more):
+    """The row of a transaction that deletes PATHS, the parent last."""
+    revision = log.multi(*(Delete(it, -1) for it in reversed(PATHS)), *more).index
+    row = log.reader.journal().row_at(revision)
+    assert row.spilled > 5
+    return row
+
+
+def results_of(monkeypatch, owner, name):
+    """A list that receives the result of each call."""
+    results, function = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *it: results.append(x := function(*it)) or x)
+    return results
+
+
+def most_per_step(log, steps, results):
+    """The most results in one step. The tree is written and flushed between steps."""
+    most = 0
+    for _ in steps:
+        most = max(most, len(results))
+        log.set("/", b"")
+        log.machine.fold()
+        log.reader.refresh()
+        results.clear()
+    return max(most, len(results))
+
+
+@pytest.mark.parametrize("path", ["/d", "/d/1", "/d/300", "/d/599"])
+def test_a_lookup_decodes_one_piece(log, path, monkeypatch):
+    """That also holds for a path that is a prefix of others."""
+    delete_all(log)
+    pieces = results_of(monkeypatch, history, "unpack_changes")
+    changes = results_of(monkeypatch, journal_rows, "unpack_changes")
+
+    assert log.reader.last_acl(path) == acl_of(path)
+    assert [it["kind"] for it in log.reader.past(path)] == ["deleted", "created"]
+    assert (len(pieces), len(changes)) == (1, 2)
+
+
+def test_each_change_is_decoded_once_in_any_order(log, monkeypatch):
+    """A replayed watch asks in the order of creation."""
+    delete_all(log)
+    pieces = results_of(monkeypatch, history, "unpack_changes")
+
+    for path in PATHS[::7] + PATHS:
+        assert log.reader.last_acl(path) == acl_of(path)
+    assert sum(map(len, pieces)) == len(PATHS)
+
+
+@pytest.mark.parametrize(("more", "acl"), [((), acl_of("/d")), (RECREATED, OPEN)])
+def test_a_caller_that_can_pause_reads_one_record_per_step(log, more, acl, monkeypatch):
+    """The check that follows reads nothing."""
+    delete_all(log, *more)
+    records = results_of(monkeypatch, history.JournalReader, "record")
+
+    assert most_per_step(log, log.reader.load_last_acl("/d"), records) == 1
+    records.clear()
+    assert (log.reader.last_acl("/d"), records) == (acl, [])
+
+
+def test_searches_at_the_same_time_find_the_last_of_two_deletes(log):
+    """They share the decoded pieces."""
+    again = (RECREATED[0], Create("/d/599", b"", OPEN, 0, 0), Delete("/d/599", -1))
+    delete_all(log, *again)
+    both = zip_longest(*map(log.reader.find_last_acl, ("/d/599", "/d/5")))
+    for _ in range(5):
+        next(both)
+
+    assert log.reader.last_acl("/d/599") == OPEN
+    list(both)
+    assert [log.reader.last_acl(it) for it in ("/d/599", "/d/5")] == [OPEN, acl_of("/d/5")]
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_search_ends_when_its_row_is_trimmed_or_its_reader_closed(log, is_closed, monkeypatch):
+    """Installing a snapshot closes the reader."""
+    row = delete_all(log)
+    steps = log.reader.load_last_acl("/d")
+    next(steps)
+    records = results_of(monkeypatch, history.JournalReader, "record")
+    if is_closed:
+        log.reader.close()
+    else:
+        log.reader.floor = row.revision
+
+    assert (list(steps), records) == ([], [])
+
+
+@pytest.mark.parametrize("ahead", [0, 1])
+def test_the_start_of_a_page_is_searched_one_record_per_step(log, ahead, monkeypatch):
+    """``before`` may or may not be a revision that changed the znode."""
+    log.set("/", b"")
+    head = delete_all(log).revision
+    records, seen = results_of(monkeypatch, history.JournalReader, "_spilled"), []
+    steps = history.history_of(log.reader.journal, "/d", head, head - ahead)
+    pauses = (it for it in steps if it is None or seen.append(it["kind"]))
+
+    assert most_per_step(log, pauses, records) == 1
+    assert seen == ["created"]
+
+
+def test_a_revert_reads_records_as_it_decodes_them(log, monkeypatch):
+    """Each request continues in the tree's latest transaction."""
+    row, changes = delete_all(log), []
+    records = results_of(monkeypatch, history.JournalReader, "record")
+
+    def requests():
+        while not changes:
+            try:
+                changes.extend(BudgetedHistory(log.reader, 20).changes(row))
+            except BudgetSpentError:
+                yield
+
+    assert most_per_step(log, requests(), records) == 1
+    assert [it.path for it in changes] == PATHS[::-1]
+
+
+def test_a_failed_read_does_not_leave_a_truncated_row(log, monkeypatch):
+    """A revert would then restore only some znodes."""
+    row = delete_all(log)
+    with pytest.raises(BudgetSpentError):
+        BudgetedHistory(log.reader, 20).changes(row)
+
+    def fail(*_arguments):
+        raise CorruptionError("bad checksum")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(history.JournalReader, "record", fail)
+        with pytest.raises(CorruptionError):
+            BudgetedHistory(log.reader, 1_000).changes(row)
+
+    assert len(BudgetedHistory(log.reader, 1_000).changes(row)) == len(PATHS)
