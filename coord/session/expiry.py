@@ -15,7 +15,7 @@ What the log decided comes back through ``opened`` and ``closed``, at apply, on 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from coord.model.limits import ELECTION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN
@@ -33,6 +33,12 @@ PAUSE_MS: Final = 400
 PAUSES_KEPT: Final = 8
 EXPIRIES_AT_ONCE: Final = 64
 """Every server applies each expiry, and other clients' writes wait behind them in the log."""
+LOADED_AT_ONCE: Final = 2_000
+"""Sessions that a new leader starts to track in one step. At one step per tick, SESSIONS_MAX are
+tracked before the first can be overdue."""
+
+Lookup = Callable[[int], tuple[int, int] | None]
+"""Returns a session's (generation, timeout_ms), or None unless it is open."""
 
 assert 2 * CHECK_INTERVAL_MS <= PAUSE_MS < GRACE_MS
 assert 2 * ELECTION_TIMEOUT_MS_MAX < GRACE_MS <= 2 * SESSION_TIMEOUT_MS_MIN
@@ -60,6 +66,8 @@ class ExpiryPolicy:
       * inactive ⇒ no session is tracked, no contact accepted, no end proposed.
       * a session whose end is proposed accepts no contact until ``opened`` (its generation moved),
         ``closed`` or ``withdrawn``.
+      * active ⇒ every open session is tracked or in ``_unloaded``. When it is loaded makes no
+        difference to its deadline.
     """
 
     def __init__(self, leader: int, grace_ms: int = GRACE_MS, pause_ms: int = PAUSE_MS) -> None:
@@ -70,11 +78,21 @@ class ExpiryPolicy:
         self._active = False
         self._seen_ms = 0
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_KEPT)
+        self._unloaded: list[int] = []
+        """Sessions open at activation that no step has reached yet, the next one last."""
+        self._lookup: Lookup = lambda _session: None
+        self._started_ms = 0
+        """When their timeouts began: the activation, moved by the pauses since."""
 
     @property
     def is_active(self) -> bool:
         """Whether contact counts here."""
         return self._active
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether ``check`` has more sessions to load, and should be called on every tick."""
+        return bool(self._unloaded)
 
     @property
     def pauses(self) -> tuple[Pause, ...]:
@@ -83,27 +101,54 @@ class ExpiryPolicy:
 
     def deadlines(self) -> Iterator[tuple[int, int]] | None:
         """(session, when its timeout ends unless it is heard); None while inactive."""
-        return self._tracker.deadlines() if self._active else None
+        return self._deadlines() if self._active else None
+
+    def _deadlines(self) -> Iterator[tuple[int, int]]:
+        yield from self._tracker.deadlines()
+        for session in reversed(self._unloaded):
+            found = self._untracked(session)
+            if found is not None:
+                yield session, self._started_ms + found[1]
 
     # --- leadership ------------------------------------------------------------------------------
 
-    def activate(self, sessions: Iterable[tuple[int, int, int]], now_ms: int) -> None:
+    def activate(self, sessions: Iterable[int], lookup: Lookup, now_ms: int) -> None:
         """This node leads and has applied its own term's first entry.
 
-        ``sessions``: (id, generation, timeout_ms) of every open session. Each gets its whole
-        timeout: what an earlier leader acknowledged is unknown, but cannot reach further.
+        ``sessions``: the ids of all open sessions. Each gets its whole timeout: what an earlier
+        leader acknowledged is unknown, but cannot reach further. They are loaded through ``lookup``
+        in steps, or when heard, so its changes must reach ``opened`` before the next ``check``.
         """
         self._tracker.clear()
         self._pauses.clear()
         self._active = True
-        self._seen_ms = now_ms
-        for session, generation, timeout_ms in sessions:
-            self._tracker.opened(session, generation, timeout_ms, now_ms)
+        self._seen_ms = self._started_ms = now_ms
+        self._lookup = lookup
+        self._unloaded = list(sessions)
+        self._unloaded.reverse()
+        self._load_some()
+
+    def _load_some(self) -> None:
+        for _ in range(min(LOADED_AT_ONCE, len(self._unloaded))):
+            self._load(self._unloaded.pop())
+
+    def _load(self, session: int) -> None:
+        found = self._untracked(session)
+        if found is not None:
+            self._tracker.opened(session, found[0], found[1], self._started_ms)
+
+    def _untracked(self, session: int) -> tuple[int, int] | None:
+        return None if session in self._tracker else self._lookup(session)
 
     def deactivate(self) -> None:
         """This node no longer leads, or knows that it slept: forget all deadlines and proposals."""
         self._active = False
         self._tracker.clear()
+        self._unloaded.clear()
+
+    def free_some(self) -> None:
+        """Free a part of what ``deactivate`` has forgotten. Call it regularly, active or not."""
+        self._tracker.free_some()
 
     # --- what apply says -------------------------------------------------------------------------
 
@@ -119,7 +164,7 @@ class ExpiryPolicy:
 
     # --- contact ---------------------------------------------------------------------------------
 
-    def touch(self, heard: Iterable[tuple[int, int]], now_ms: int) -> list[int] | None:
+    def touch(self, heard: Sequence[tuple[int, int]], now_ms: int) -> list[int] | None:
         """A gateway's batch of (session, ago_ms). None: do not acknowledge it.
 
         Returns the sessions refused: ending, or not known (any more, or yet).
@@ -127,6 +172,9 @@ class ExpiryPolicy:
         if not self._active:
             return None
         self._observe(now_ms)
+        if self._unloaded:
+            for session, _ in heard:
+                self._load(session)
         tracker = self._tracker
         return [
             session
@@ -142,6 +190,7 @@ class ExpiryPolicy:
         if not self._active:
             return []
         self._observe(now_ms)
+        self._load_some()
         return [
             Expiry(
                 overdue.session,
@@ -175,3 +224,4 @@ class ExpiryPolicy:
         if gap_ms >= self._pause_ms:
             self._pauses.append(Pause(now_ms, gap_ms))
             self._tracker.shift(gap_ms)
+            self._started_ms += gap_ms

@@ -38,6 +38,7 @@ class _Row:
 
 LOOKED_AT_ONCE: Final = 2_000
 """Heap entries: about 5 ms. After an election the deadlines of all sessions are one moment."""
+FREED_AT_ONCE: Final = 10_000
 TIMEOUT_MS_MAX: Final = SESSION_TIMEOUT_MS_CEILING
 """A timeout beyond it is a defect of the caller."""
 
@@ -57,6 +58,7 @@ class SessionTracker:
         self._heap: list[tuple[int, int]] = []
         self._shift_ms = 0
         """Sum of the pauses; rows and heap hold times less this, so that a pause moves all."""
+        self._forgotten: list[tuple[dict[int, _Row], list[tuple[int, int]]]] = []
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -163,7 +165,20 @@ class SessionTracker:
             yield session, row.deadline_ms + self._shift_ms
 
     def clear(self) -> None:
-        """Forget everything."""
-        self._rows.clear()
-        self._heap.clear()
+        """Forget everything. Freeing many sessions is slow, so :meth:`free_some` completes it."""
+        if self._rows or self._heap:
+            self._forgotten.append((self._rows, self._heap))
+            self._rows, self._heap = {}, []
+            self.free_some()
         self._shift_ms = 0
+
+    def free_some(self) -> None:
+        """Free up to FREED_AT_ONCE of the sessions that :meth:`clear` has forgotten."""
+        if not self._forgotten:
+            return
+        rows, heap = self._forgotten[-1]
+        del heap[-FREED_AT_ONCE:]
+        for _ in range(min(FREED_AT_ONCE, len(rows))):
+            rows.popitem()
+        if not rows and not heap:
+            self._forgotten.pop()

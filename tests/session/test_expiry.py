@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.session.expiry import CHECK_INTERVAL_MS, GRACE_MS, PAUSE_MS, ExpiryPolicy
+from coord.session.expiry import CHECK_INTERVAL_MS, GRACE_MS, LOADED_AT_ONCE, PAUSE_MS, ExpiryPolicy
 
 TIMEOUT_MS = 10_000
 
@@ -12,7 +12,8 @@ TIMEOUT_MS = 10_000
 def active(now_ms: int = 0, *sessions: int) -> ExpiryPolicy:
     """A leader's policy at work, with sessions of generation 1."""
     policy = ExpiryPolicy(leader=1)
-    policy.activate([(session, 1, TIMEOUT_MS) for session in sessions or (7,)], now_ms)
+    table = dict.fromkeys(sessions or (7,), (1, TIMEOUT_MS))
+    policy.activate(table, table.get, now_ms)
     return policy
 
 
@@ -55,7 +56,7 @@ def test_a_new_leader_gives_the_whole_timeout_again() -> None:
 def test_the_end_names_generation_and_reason() -> None:
     """A proposal carries what makes it void and what the post-mortem says."""
     policy = ExpiryPolicy(leader=3)
-    policy.activate([(7, 4, 1_000)], 0)
+    policy.activate([7], {7: (4, 1_000)}.get, 0)
     policy.touch([(7, 100)], 300)
     run(policy, 300, 3_100)
     (expiry,) = policy.check(3_200)
@@ -147,7 +148,7 @@ def test_a_deposed_leader_forgets() -> None:
     assert policy.check(TIMEOUT_MS + GRACE_MS) == []
     assert policy.touch([(7, 0)], TIMEOUT_MS + GRACE_MS) is None
     start_ms = TIMEOUT_MS + GRACE_MS + 1
-    policy.activate([(7, 1, TIMEOUT_MS)], start_ms)
+    policy.activate([7], {7: (1, TIMEOUT_MS)}.get, start_ms)
     due_ms = start_ms + TIMEOUT_MS + GRACE_MS
     assert run(policy, start_ms, due_ms) == [(due_ms, 7)]
 
@@ -197,3 +198,37 @@ def test_the_clock_must_not_go_back() -> None:
     policy = active(1_000)
     with pytest.raises(AssertionError):
         policy.check(999)
+
+
+def test_a_new_leader_loads_sessions_in_steps() -> None:
+    """All of them are still due at the same moment."""
+    count, loaded = 3 * LOADED_AT_ONCE, []
+    policy = ExpiryPolicy(leader=1)
+    policy.activate(range(count), lambda it: loaded.append(it) or (1, TIMEOUT_MS), 0)
+    for step in (1, 2, 3):
+        assert (len(loaded), policy.is_loading) == (step * LOADED_AT_ONCE, step < 3)
+        assert policy.check(step) == []
+
+    due_ms = TIMEOUT_MS + GRACE_MS
+    assert run(policy, 99, due_ms - 1) == []
+    assert [it.session for _ in range(3) for it in policy.check(due_ms, count)] == [*range(count)]
+
+
+def test_the_rules_hold_for_sessions_that_are_not_loaded_yet() -> None:
+    """Contact, attach, close and a pause count at once, and loading does not undo them."""
+    table = dict.fromkeys(range(3 * LOADED_AT_ONCE), (1, TIMEOUT_MS))
+    *_, heard, heard_earlier, attached, closed = table
+    policy = ExpiryPolicy(leader=1)
+    policy.activate(table, table.get, 0)
+    table[attached] = (2, 5_000)
+    policy.opened(attached, 2, 5_000, 10)
+    del table[closed]
+    policy.closed(closed)
+    assert policy.touch([(heard, 5), (heard_earlier, 900), (closed, 0)], 20) == [closed]
+
+    expected = dict.fromkeys(table, TIMEOUT_MS + PAUSE_MS)
+    expected |= {heard: 15 + TIMEOUT_MS + PAUSE_MS, attached: 5_010 + PAUSE_MS}
+    for is_loading in (True, False):
+        assert policy.check(20 + PAUSE_MS) == []
+        assert policy.is_loading == is_loading
+        assert sorted(policy.deadlines()) == sorted(expected.items())

@@ -65,10 +65,8 @@ class LivenessMachine(RuleBasedStateMachine):
 
     def _lead(self) -> None:
         self.leader = ExpiryPolicy(leader=self.term)
-        self.leader.activate(
-            [(number, generation, TIMEOUTS_MS[number]) for number, generation in self.open.items()],
-            self.now_ms,
-        )
+        table = {it: (generation, TIMEOUTS_MS[it]) for it, generation in self.open.items()}
+        self.leader.activate(table, table.get, self.now_ms)
         self.ends_by_ms = {number: self._end_ms(number, self.now_ms) for number in self.open}
 
     def _end_ms(self, session: int, heard_ms: int) -> int:
@@ -244,7 +242,7 @@ TestLiveness = LivenessMachine.TestCase
 def test_a_live_client_on_a_good_network_never_ends() -> None:
     """Heartbeats at a third of the timeout through prompt batches keep a session for good."""
     leader, gateway = ExpiryPolicy(leader=1), HeartbeatBatch(0)
-    leader.activate([(1, 1, 1_000)], 0)
+    leader.activate([1], {1: (1, 1_000)}.get, 0)
     answered = 0
     for now_ms in range(0, 60_000, 50):
         if now_ms % 300 == 0:

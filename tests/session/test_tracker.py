@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from coord.session.tracker import LOOKED_AT_ONCE, Overdue, SessionTracker
+from coord.session.tracker import FREED_AT_ONCE, LOOKED_AT_ONCE, Overdue, SessionTracker
 
 
 def test_a_silent_session_is_overdue_at_its_deadline() -> None:
@@ -243,3 +243,19 @@ class TrackerMachine(RuleBasedStateMachine):
 
 TrackerMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=30)
 TestTracker = TrackerMachine.TestCase
+
+
+def test_cleared_sessions_are_freed_in_steps() -> None:
+    """They are forgotten at once, and one that is tracked again stays."""
+    tracker = SessionTracker()
+    for session in range(3 * FREED_AT_ONCE):
+        tracker.opened(session, 1, 1_000, 0)
+    rows, heap = tracker._rows, tracker._heap
+    tracker.clear()
+    tracker.opened(1, 1, 1_000, 5)
+
+    for left in (2, 1, 0):
+        assert len(rows) == len(heap) == left * FREED_AT_ONCE
+        assert dict(tracker.deadlines()) == {1: 1_005}
+        tracker.free_some()
+    assert not tracker._forgotten

@@ -58,7 +58,7 @@ class LeaderExpiry:
         self._unconfirmed: list[_Unconfirmed] = []
         """Batches counted, not yet acknowledged. Invariant: rounds do not fall."""
         self.has_more = False
-        """The last check may have left overdue sessions, so the next tick checks again."""
+        """Overdue or unloaded sessions may be left, so the next tick checks again."""
         self._last_proposed = 0
 
     def on_touches(self, peer: NodeId, message: Touches) -> None:
@@ -102,9 +102,13 @@ class LeaderExpiry:
         """After each batch: the moment this leader's own first entry is applied, contact counts,
         and every session has its whole timeout again."""
         if not self._policy.is_active and self._driver.accepts_proposals:
-            rows = self._store.machine.sessions
-            sessions = ((row.id, row.generation, row.timeout_ms) for row in rows)
-            self._policy.activate(sessions, self._clock.monotonic_ms())
+            sessions = self._store.machine.sessions.rows
+            self._policy.activate(sessions, self._lookup, self._clock.monotonic_ms())
+            self.has_more = self.has_more or self._policy.is_loading
+
+    def _lookup(self, session: int) -> tuple[int, int] | None:
+        row = self._store.machine.sessions.get(session)
+        return None if row is None else (row.generation, row.timeout_ms)
 
     def on_control(self, applied: Applied) -> None:
         """A session was opened, attached or ended successfully."""
@@ -118,6 +122,7 @@ class LeaderExpiry:
 
     def check(self) -> None:
         """Propose the end of sessions that were silent too long; called every CHECK_INTERVAL_MS."""
+        self._policy.free_some()
         if self.has_more and self._policy.is_ending(self._last_proposed):
             return
         self.has_more = False
@@ -125,7 +130,7 @@ class LeaderExpiry:
             return
         most = self._driver.applier.cost.batch(EXPIRIES_AT_ONCE)
         ends = self._policy.check(self._clock.monotonic_ms(), most)
-        self.has_more = len(ends) == most
+        self.has_more = len(ends) == most or self._policy.is_loading
         if not ends:
             return
         self._last_proposed = ends[-1].session

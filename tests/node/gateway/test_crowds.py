@@ -223,3 +223,22 @@ def test_fewer_handshakes_are_proposed_while_apply_is_slow():
     single.pass_ms(TICK_MS)
 
     assert (burst, len(single.node.gateway.attachments.unapplied())) == (48, 60)
+
+
+@pytest.mark.uncompiled
+def test_a_new_leader_loads_some_sessions_on_every_tick(monkeypatch):
+    """None is forgotten: all expire."""
+    monkeypatch.setattr("coord.session.expiry.LOADED_AT_ONCE", 2)
+    single = Single()
+    _sessions(single, 20, 4_000)
+    expiry = single.node.liveness.expiry
+    expiry.deactivate()
+    expiry.on_applied()
+    tracker = expiry._policy._tracker
+    assert len(tracker) == 2
+    while (before := len(tracker)) < 20:
+        single.pass_ms(TICK_MS)
+        assert len(tracker) - before in (2, 4)  # The periodic check can fall on the same tick.
+
+    single.pass_ms(7_000)
+    assert not len(single.store.machine.sessions)
