@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from coord.model import inherit_rules
@@ -49,6 +49,8 @@ from coord.model.recipes import (
     may_be_foreign_contender,
     queue_of,
     refuse_beside_line,
+    refuse_beside_members,
+    sequence_of,
     wrong_content,
 )
 from coord.model.types import ReadLevel
@@ -63,6 +65,12 @@ _COMBINED_DATA_BYTES_MAX: Final = 64 << 10
 """Taking a free lock sends the data twice, which has to fit into one transaction."""
 _NESTED_READS_MAX: Final = 64
 """How many descendants of an unmarked path are read to find out whether they are recipes."""
+NAMES_PER_STEP: Final = 1_000
+_NAME_WORK: Final = 4
+"""About the microseconds that checking one name takes."""
+
+TakeTurn = Callable[[int], Awaitable[None]]
+"""Waits until the event loop has room for this much work."""
 
 
 class Channel(Protocol):
@@ -98,16 +106,25 @@ class Contender(NamedTuple):
 
 
 class RecipeSteps:
-    """The operations on one recipe path. With ``acl`` None, new znodes inherit their ACL."""
+    """The operations on one recipe path. With ``acl`` None, new znodes inherit their ACL.
+
+    A server passes ``take_turn``, which is awaited before each step through a listing.
+    """
 
     def __init__(
-        self, channel: Channel, path: str, kind: str, acl: tuple[Acl, ...] | None = None
+        self,
+        channel: Channel,
+        path: str,
+        kind: str,
+        acl: tuple[Acl, ...] | None = None,
+        take_turn: TakeTurn | None = None,
     ) -> None:
         self.channel = channel
         self.path = path
         self._kind = kind
         self._mark = MARK_PREFIX + kind.encode()
         self._acl = acl
+        self._take_turn = take_turn
         self._server_inherits = True
         self._persistent: set[str] = set()
 
@@ -133,11 +150,20 @@ class RecipeSteps:
                     await self._create_path(mark, parents_max)
                 return
 
+    async def _pace(self, names: list[str]) -> None:
+        if self._take_turn is not None:
+            await self._take_turn(_NAME_WORK * len(names))
+
     async def _has_only_nested_recipes(self, names: list[str]) -> bool:
         """Whether the unmarked path is merely a parent of recipes, so that a lock may use it."""
-        if not _has_queue(self._mark) or any(is_reserved(n) or kind_of(n) for n in names):
+        if not _has_queue(self._mark):
             return False
-        pending, level = [join(self.path, name) for name in names], ReadLevel.SESSION
+        for some in _chunks(names):
+            await self._pace(some)
+            if any(is_reserved(name) or kind_of(name) for name in some):
+                return False
+        pending = [join(self.path, name) for name in names[-_NESTED_READS_MAX:]]
+        level = ReadLevel.SESSION
         for _ in range(_NESTED_READS_MAX):
             if not pending:
                 break
@@ -217,12 +243,24 @@ class RecipeSteps:
         A stale listing is safe, because the set of contenders ahead only shrinks.
         """
         names = await self._names(level)
-        queue = queue_of(names)
+        queue = await self._queue_of(names)
         if contender not in queue:
             raise PlaceLostError
         if ahead := queue[: queue.index(contender)]:
             return Position(ahead, ahead[-1])
         return Position([], HOLDER if HOLDER in names else None)
+
+    async def _queue_of(self, names: list[str]) -> list[str]:
+        """Listings are sorted by name, so contenders with one prefix need no final sort."""
+        queue: list[str] = []
+        is_sorted = True
+        for some in _chunks(names):
+            await self._pace(some)
+            part = queue_of(some)
+            if queue and part and sequence_of(part[0]) < sequence_of(queue[-1]):
+                is_sorted = False
+            queue += part
+        return queue if is_sorted else sorted(queue, key=sequence_of)
 
     async def grant(self, contender: str, data: bytes, ahead: Sequence[str] = ()) -> Stat | None:
         """Create the holder znode; None if it or one of ``ahead`` exists. Raises PlaceLostError.
@@ -251,9 +289,13 @@ class RecipeSteps:
             names = await self.channel.children(self.path, level)
         except NoNodeError:
             raise PlaceLostError from None
-        refuse_beside_line(self.path, self._kind, names)
+        suspects: list[str] = []
+        for some in _chunks(names):
+            await self._pace(some)
+            refuse_beside_line(self.path, self._kind, some)
+            suspects += filter(may_be_foreign_contender, some)
         # Nested locks may have such names too, but only a contender is ephemeral.
-        for name in filter(may_be_foreign_contender, names):
+        for name in suspects:
             if name not in self._persistent:
                 request = rq.GetAcl(join(self.path, name), int(ReadLevel.SESSION))
                 try:
@@ -266,6 +308,12 @@ class RecipeSteps:
                     raise wrong_content(self.path, self._kind, b"", [name])
                 self._persistent.add(name)
         return names
+
+    async def check_members(self) -> None:
+        """Raise ForeignPathError if the group's children are contenders of another recipe."""
+        for some in _chunks(await self.channel.children(self.path, ReadLevel.LINEARIZABLE)):
+            await self._pace(some)
+            refuse_beside_members(self.path, some)
 
     async def add_member(self, name: str, data: bytes) -> Stat:
         """Create a group member. Raises NodeExistsError."""
@@ -331,6 +379,10 @@ class RecipeSteps:
             return (rule,)
         visible = tuple(Acl(*entry) for entry in entries)
         return visible if inherit_rules.is_exact_copy(visible, rule) else (rule,)
+
+
+def _chunks(names: list[str]) -> Iterator[list[str]]:
+    return (names[at : at + NAMES_PER_STEP] for at in range(0, len(names), NAMES_PER_STEP))
 
 
 def _has_queue(mark: bytes) -> bool:

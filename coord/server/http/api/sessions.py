@@ -6,6 +6,7 @@ from dataclasses import asdict
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final
 
+import msgpack
 from aiohttp import web
 
 from coord.model import requests as rq
@@ -47,6 +48,10 @@ LISTED_MAX: Final = 1_000
 CLIENT_BYTES_MAX: Final = 256
 TIMEOUT_MS_MAX: Final = 2**31 - 1
 _ID_DIGITS_MAX: Final = 20
+_EPHEMERAL_BYTES: Final = 10
+"""An ephemeral's path counts as this many bytes of stored results."""
+STEP_BYTES: Final = _EPHEMERAL_BYTES * EPHEMERALS_LISTED_MAX
+"""Of ended sessions decoded between two pauses."""
 
 
 async def listed(call: Call) -> web.StreamResponse:
@@ -83,13 +88,14 @@ async def ended(call: Call) -> web.StreamResponse:
     """A page of the sessions that ended within the last ten minutes, newest first."""
     limit = call.query.number("limit", 100, 1, LISTED_MAX)
     after = call.query.number("after", 0, 0, SESSION_ID_MAX)
+    await call.take_turn()
     ids = call.node.sessions_ended(RESULTS_AFTER_END_MS, limit + 1, after)
     sessions, read, pace = [], 0, Pace(call.node)
     for session in ids[:limit]:
         if (found := call.node.ended_session(session)) is not None:
             sessions.append(_ended_briefly(found))
-            read += len(found["ephemerals"])
-        if read >= EPHEMERALS_LISTED_MAX:
+            read += _decoded_bytes(found)
+        if read >= STEP_BYTES:
             read = 0
             await pace.pause()
     return answer({
@@ -97,6 +103,16 @@ async def ended(call: Call) -> web.StreamResponse:
         "more": len(ids) > limit,
         "next": ids[limit - 1] if len(ids) > limit else None,
     })  # fmt: skip
+
+
+def _decoded_bytes(found: dict[str, Any]) -> int:
+    """What reading a post-mortem has cost. Measuring is work too, so it stops at STEP_BYTES."""
+    size = _EPHEMERAL_BYTES * len(found["ephemerals"])
+    for result in found["results"]:
+        if size >= STEP_BYTES:
+            break
+        size += len(msgpack.packb(result))
+    return size
 
 
 def _ended_briefly(found: dict[str, Any]) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.paths import join, name_of, parent_of
-from coord.model.recipe_steps import PlaceLostError, RecipeSteps, release
+from coord.model.recipe_steps import PlaceLostError, RecipeSteps, TakeTurn, release
 from coord.model.recipes import (
     CONTENDER,
     HOLDER,
@@ -84,11 +84,17 @@ class Line:
     """One recipe's line, for one session."""
 
     def __init__(
-        self, caller: Caller, path: str, kind: str, data: bytes, acl: tuple[Acl, ...] | None = None
+        self,
+        caller: Caller,
+        take_turn: TakeTurn,
+        path: str,
+        kind: str,
+        data: bytes,
+        acl: tuple[Acl, ...] | None = None,
     ) -> None:
         self._caller = caller
         self._path = path
-        self._steps = RecipeSteps(CallerChannel(caller), path, kind, acl)
+        self._steps = RecipeSteps(CallerChannel(caller), path, kind, acl, take_turn)
         self._data = data
         self._record = join(path, HOLDER)
 

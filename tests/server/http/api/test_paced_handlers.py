@@ -1,0 +1,87 @@
+"""Joining a recipe and listing ended sessions do bounded work between two turns."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from coord.model import recipe_steps
+from coord.model import requests as rq
+from coord.model.recipes import MARKS
+from coord.model.znode import CreateMode
+from coord.node.access import NodeAccess
+from coord.server.http.api import sessions
+from coord.server.http.common.waiting import Pace
+from coord.server.http.context.calls import Call
+from tests.node.single import create
+
+
+def _steps(monkeypatch, pause, measured, size):
+    """A list that gets the ``size`` of the calls to ``measured`` between those to ``pause``."""
+    steps, wait = [0], getattr(*pause)
+
+    async def paused(*arguments):
+        await wait(*arguments)
+        steps.append(0)
+
+    def counting(function):
+        def counted(*arguments):
+            steps[-1] += size(arguments[-1])
+            return function(*arguments)
+
+        return counted
+
+    monkeypatch.setattr(*pause, paused)
+    for target in measured:
+        monkeypatch.setattr(*target, counting(getattr(*target)))
+    return steps
+
+
+@pytest.mark.parametrize(
+    ("word", "kind"), [("locks", "lock"), ("elections", "election"), ("services", "group")]
+)
+async def test_a_join_checks_names_in_turns(api, monkeypatch, word, kind):
+    """A foreign name in the last step is still found."""
+    monkeypatch.setattr(recipe_steps, "NAMES_PER_STEP", 10)
+    client = api.single.client()
+    contender = create("/r/c-")._replace(mode=CreateMode.PERSISTENT_SEQUENTIAL)
+    assert client.call(rq.Multi((create("/r", MARKS[kind]), *[contender] * 35))).code == 0
+    checks = ("queue_of", "refuse_beside_line", "refuse_beside_members")
+    steps = _steps(monkeypatch, (Call, "take_turn"), [(recipe_steps, it) for it in checks], len)
+    url, body = f"/v1/{word}/r", {"name": "m"} if kind == "group" else {}
+
+    joined = await api.post(url, body, headers=await api.lease())
+
+    assert joined["path"] == "/r/m" if kind == "group" else joined["before"] == 35
+    assert (steps[0], max(steps)) == (0, 10)
+    client.call(create("/r/lock-0000000001"))
+    refused = await api.refused("POST", url, body, headers=await api.lease())
+    assert "Curator" in str(refused.json)
+
+
+async def test_readers_and_writers_are_ordered_across_steps():
+    """A listing has all writers before all readers."""
+    queue = [f"{'cr'[n % 2]}-{n:010}" for n in range(3 * recipe_steps.NAMES_PER_STEP)]
+    channel = SimpleNamespace(children=AsyncMock(return_value=sorted(queue)))
+    steps = recipe_steps.RecipeSteps(channel, "/r", "read-write lock")
+
+    assert await steps.position(queue[-1]) == (queue[:-1], queue[-2])
+
+
+async def test_stored_results_count_when_ended_sessions_are_listed(api, monkeypatch):
+    """They are decoded with the rest of the record, although the listing omits them."""
+    monkeypatch.setattr(sessions, "STEP_BYTES", 1_000)
+    ids = []
+    for n in range(6):
+        own = await api.lease(1_000)
+        ids.append(int(own["Coord-Session"].partition(".")[0]))
+        await api.post(f"/v1/nodes/{n}{'x' * 200}", {}, headers=own)
+    api.single.pass_ms(5_000)
+    steps = _steps(monkeypatch, (Pace, "pause"), [(NodeAccess, "ended_session")], lambda _: 1)
+
+    listed = await api.get("/v1/sessions/ended")
+
+    assert sorted(it["session"] for it in listed["sessions"]) == ids
+    assert steps == [4, 2]
