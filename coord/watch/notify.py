@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from coord.model.events import WatchEvent
 from coord.model.limits import KIB, MIB
 from coord.model.znode import Stat
-from coord.watch.registry import Stream, WatchRegistry
+from coord.watch.registry import Stream
 
 PART_BYTES_MAX: Final = 256 * KIB
 """Where a revision is cut. A part is longer only if its one change is."""
@@ -156,10 +156,10 @@ def _length(value: bytes | None, stat: bytes | None) -> int:
     return 0 if stat is None else Stat.unpack(stat).data_length
 
 
-def idle_streams(registry: WatchRegistry, since_revision: int) -> Iterator[Stream]:
+def idle_streams(streams: Iterable[Stream], since_revision: int) -> Iterator[Stream]:
     """Streams that have heard nothing after ``since_revision``: to be sent a bookmark.
 
     Called every half BOOKMARK_MS with the revision applied at the call before, it leaves no stream
     without a message for longer than BOOKMARK_MS.
     """
-    return (stream for stream in registry.streams() if stream.revision <= since_revision)
+    return (stream for stream in streams if stream.revision <= since_revision)

@@ -177,9 +177,10 @@ class WatchRegistry:
         return streams is not None and streams.get(stream.watch_id) is stream
 
     def streams(self) -> Iterator[Stream]:
-        """Every open stream, owner by owner."""
-        for streams in self._streams.values():
-            yield from streams.values()
+        """Every open stream, owner by owner. The registry may change during the iteration, which
+        may then miss new streams and include closed ones."""
+        for streams in list(self._streams.values()):
+            yield from list(streams.values())
 
     def watchers_of(self, path: str) -> dict[Owner, bool]:
         """Who hears of changes of a node, and whether only because it watches all below a path."""

@@ -145,10 +145,10 @@ def test_only_idle_streams_need_a_bookmark() -> None:
     registry = WatchRegistry()
     busy = registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
     idle = registry.add_stream("c", 2, "/b", StreamMode.PERSISTENT)
-    assert list(idle_streams(registry, 5)) == [busy, idle]
+    assert list(idle_streams(registry.streams(), 5)) == [busy, idle]
     match(registry, [change(ChangeKind.DATA, "/a", 6)])
-    assert list(idle_streams(registry, 5)) == [idle]
-    assert list(idle_streams(registry, 6)) == [busy, idle]
+    assert list(idle_streams(registry.streams(), 5)) == [idle]
+    assert list(idle_streams(registry.streams(), 6)) == [busy, idle]
 
 
 def test_the_bound_is_as_documented() -> None:

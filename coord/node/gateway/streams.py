@@ -7,6 +7,7 @@ exactly the changes after R, and a listing taken with it shows the tree at R.
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from coord.model import requests as rq
@@ -148,25 +149,24 @@ class Streams:
 
     def bookmark(self, send: Callable[[Connection, bytes], None]) -> None:
         """Tell idle streams how far they have got: called every half BOOKMARK_MS."""
-        idle = list(idle_streams(self.registry, self._bookmarked))
+        job = partial(self._send_bookmarks, self.registry.streams(), self._bookmarked, send)
         self._bookmarked = self.reader.revision
-        if self._turns.slices.is_exclusive or not self._send_bookmarks(idle, send):
-            job = partial(self._send_bookmarks, idle, send)
+        if self._turns.slices.is_exclusive or not job():
             self._turns.slices.add(job, lambda: {"request": "bookmarks"})
         self._catch_up.expire()
         self._subtrees.expire()
         self._turns.listings.expire()
 
     def _send_bookmarks(
-        self, idle: list[Stream], send: Callable[[Connection, bytes], None]
+        self, streams: Iterator[Stream], since: int, send: Callable[[Connection, bytes], None]
     ) -> bool:
-        for stream in idle[:BOOKMARKS_AT_ONCE]:
+        some = list(islice(streams, BOOKMARKS_AT_ONCE))
+        for stream in idle_streams(some, since):
             conn: Connection = stream.owner  # type: ignore[assignment]  # owners are connections
             if self.registry.is_open(stream):
                 send(conn, bookmark_frame(conn, stream.watch_id, self.reader.revision))
-        del idle[:BOOKMARKS_AT_ONCE]
         self.gateway.flush()
-        return not idle
+        return len(some) < BOOKMARKS_AT_ONCE
 
     def has_any(self, conn: Connection) -> bool:
         """Whether the connection watches anything."""

@@ -9,6 +9,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import NoAuthError, TooLargeError
+from coord.node.gateway import streams
 from coord.node.gateway.watch_replay import REPLAY_CHANGES
 from coord.protocol.native.client import OneShotPush, StreamPush
 from coord.store.query.history import JournalReader
@@ -170,3 +171,30 @@ def test_who_hears_of_deleted_directories_is_decided_without_history(
     assert not looks
     pushes = [message for message in watcher.link.received if isinstance(message, OneShotPush)]
     assert [push.path for push in pushes] == ["/a", "/c"]
+
+
+@pytest.mark.uncompiled
+def test_bookmarks_examine_streams_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Busy streams count towards a step, and streams may close between steps."""
+    single, count = Single(), streams.BOOKMARKS_AT_ONCE
+    registry, idle_streams = single.node.registry, streams.idle_streams
+    busy, idle, gone = (single.client().conn for _ in range(3))
+    for watch_id in range(1, count + 2):
+        registry.add_stream(busy, watch_id, "/a", 1).revision = 1_000
+        registry.add_stream(idle, watch_id, "/a", 1)
+    registry.add_stream(gone, 1, "/a", 1)
+    examined, sent = [], []
+    monkeypatch.setattr(
+        streams,
+        "idle_streams",
+        lambda some, at: examined.append(len(some)) or idle_streams(some, at),
+    )
+
+    single.node.streams.bookmark(lambda conn, _frame: sent.append(conn))
+    assert examined == [count]
+    for conn in (busy, idle, gone):
+        registry.remove_stream(conn, 1)
+    single.pass_ms(100)
+
+    assert examined == [count, count, 1]
+    assert sent == [idle] * count
