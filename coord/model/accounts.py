@@ -161,7 +161,12 @@ class Accounts:
 
         The tokens of a user who is among them are left out: their logins depend on that user too.
         """
-        roles = {name for name, grants in self.roles.items() if grants != old.roles.get(name)}
+        # An edit shares the grants of untouched roles, and dicts compare item by item even then.
+        roles = {
+            name
+            for name, grants in self.roles.items()
+            if grants is not old.roles.get(name) and grants != old.roles.get(name)
+        }
         changed = old.users.keys() - self.users.keys()
         for name, user in self.users.items():
             if user != old.users.get(name) or not roles.isdisjoint(user.roles):

@@ -256,3 +256,21 @@ def test_a_deleted_user_stands_for_its_tokens():
     new = old.edited([edit("user", "ann", None), *gone])
 
     assert new.changes_since(old) == {"ann", "token:bob1"}
+
+
+def test_only_the_grants_of_edited_roles_are_compared():
+    """A role that is rewritten with the same grants has not changed."""
+    compared = []
+
+    class Grants(dict):
+        def __ne__(self, other):
+            compared.append(dict(self))
+            return super().__ne__(other)
+
+    old = Accounts().edited([edit("user", name, User(roles=(name,))) for name in "abc"])
+    old.roles |= {name: Grants({f"/{name}": 1}) for name in "abc"}
+    new = old.edited([])
+    new.roles |= {"a": Grants({"/a": 1}), "b": Grants({"/b": 3})}
+
+    assert new.changes_since(old) == {"b"}
+    assert compared == [{"/a": 1}, {"/b": 3}]
