@@ -37,6 +37,8 @@ from coord.store.tables.znode_record import Node, is_at, raw_path_of
 COUNTED_AT_ONCE: Final = 200
 _COUNTED_BYTES: Final = 1_024
 """Each this many bytes of a record count as one more znode in a step."""
+_COPY_WEIGHT: Final = 3
+"""In ``acl_bytes``, of copying one entry of ``limited``."""
 _SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _HOME: Final = QUOTA.encode()
@@ -65,6 +67,7 @@ class QuotaTree(Protocol):
     keys: PathKeys
     nodes: Records
     limited: frozenset[bytes]
+    acl_bytes: int
     over_quota: dict[str, str]
     measured: tuple[bytes, int, int] | None
 
@@ -113,7 +116,7 @@ def node_came(tree: QuotaTree, raw: bytes) -> None:
     """A node was created below /zookeeper/quota: a limit takes force, or is counted against."""
     root, name = _split(raw)
     if root and name == _LIMITS:
-        tree.limited |= {root}
+        _set_limited(tree, tree.limited | {root})
     elif root and name == _STATS:
         if tree.measured is None or tree.measured[0] != root:
             for _ in _measure(tree, root):
@@ -144,7 +147,14 @@ def node_went(tree: QuotaTree, raw: bytes) -> None:
     """A node was deleted below /zookeeper/quota."""
     root, name = _split(raw)
     if name == _LIMITS:
-        tree.limited -= {root}
+        _set_limited(tree, tree.limited - {root})
+
+
+def _set_limited(tree: QuotaTree, limited: frozenset[bytes]) -> None:
+    """Charge the copy to ``acl_bytes``, which apply already tests after every write to decide on a
+    pause. A counter of its own would slow down all writes."""
+    tree.limited = limited
+    tree.acl_bytes += _COPY_WEIGHT * len(limited)
 
 
 def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[bytes]:

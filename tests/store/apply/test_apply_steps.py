@@ -26,6 +26,7 @@ from coord.model.limits import (
     DIGEST_SAMPLE_ENTRIES,
     RESULTS_AFTER_END_MS,
 )
+from coord.model.paths import QUOTA
 from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind
 from coord.store.apply import long_commands, writes
@@ -401,3 +402,18 @@ def test_comparisons_do_not_read_large_values_without_a_pause(log):
     assert log.multi(requests.Compare("/large", "value", "=", bytes(99_999))).code != 0
     assert log.multi(requests.Compare("/large", "value", "!=", bytes(100_000))).code != 0
     assert log.apply(comparing("!=")).code == 0
+
+
+@pytest.mark.parametrize("is_multi", [True, False])
+def test_each_change_among_many_quotas_takes_a_step(log: Log, is_multi: bool) -> None:
+    """Each copies the set of all quotas."""
+    others = log.machine.limited = frozenset(b"/other%d" % n for n in range(100_000))
+    log.apply_all(*creating(10, f"{QUOTA}/n"))
+    paths = [f"{QUOTA}/n{n}/zookeeper_limits" for n in range(10)]
+    creates = [requests.Create(path, b"count=1", OPEN, 0, 0) for path in paths]
+    deletes = [requests.Delete(path, -1) for path in paths]
+
+    for operations, added in (creates, {b"/n%d" % n for n in range(10)}), (deletes, set()):
+        sent = [requests.Multi(tuple(operations))] if is_multi else operations
+        assert steps_of(log, *[log.command(0, it) for it in sent]) >= len(paths) - 1
+        assert log.machine.limited ^ others == added
