@@ -104,3 +104,27 @@ async def deleted_history(world, root, size):
             deleted, created = await client.history(path)
             assert await client.history(path, before=deleted["revision"]) == [created]
             assert len(json.loads(await _ask(http, f"/v1/history{path}"))["changes"]) == 2
+
+
+@case(100, limits.EPHEMERALS_PER_SESSION_MAX)
+async def polled_close(world, root, size):
+    """A session with SIZE ephemeral znodes ends while their parent and the server are polled."""
+    (session,), client = await world.sessions(1), await world.client()
+    await _fill(session, root, size, flags=1)
+    await client.create(f"{root}/stays")
+
+    async def poll_counts():
+        while True:
+            answer = await asyncio.to_thread(four_letter_word, world.leader.client, b"mntr")
+            if "zk_ephemerals_count\t0\n" in answer:
+                return
+            await asyncio.sleep(0.05)
+
+    async def close_and_list():
+        await session.call(CLOSE)
+        for _ in range(20):
+            assert await client.children(root) == ["stays"]
+            await client.set(root, b"")  # Otherwise the listing is served from a cache.
+
+    async with world.measured():
+        await asyncio.gather(poll_counts(), close_and_list())

@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from itertools import islice
+from operator import countOf
 from struct import Struct
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
@@ -30,6 +31,7 @@ from zlib import crc32
 from coord.model.copying import joined_in_steps, to_end
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, MIB
+from coord.store.engine.gaps import find_gaps, scan_ranges, split_gaps
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
 from coord.store.engine.scatter import rewritten_bytes
@@ -122,8 +124,8 @@ class BehindTable:
         self.fresh: Layer = {}
         self.committed, self.written = SortedLayer(self.dirty), SortedLayer(self.fresh)
         """The same two, for scans."""
-        self.merged: tuple[Layer, int] | None = None
-        """From ``merge_ahead``: the next ``dirty``, and the bytes of ``fresh``."""
+        self.merged: tuple[SortedLayer, int] | None = None
+        """From ``merge_ahead``: the next ``committed``, and the bytes of ``fresh``."""
         self.clean: dict[bytes, bytes] = {}
         """Invariant: unless ``dirty`` hides it, a record is the engine's, but for the checksum."""
         self.clean_bytes = 0
@@ -151,7 +153,7 @@ class BehindTable:
         self.fresh.update(records)
         self.written.forget()
 
-    def merge_ahead(self) -> Steps:
+    def merge_ahead(self, engine: Callable[[], ReadTxn]) -> Steps:
         """Prepare ``dirty`` as it will be after the commit. ``fresh`` must not change any more.
         A record that is settled meanwhile only becomes dirty again."""
         merged: Layer = {}
@@ -162,7 +164,10 @@ class BehindTable:
                 merged.update(some)
                 size += sum(map(len, filter(None, some.values())))
                 yield
-        self.merged = (merged, size)
+        committed = SortedLayer(merged)
+        if _deletes_many(merged):
+            committed.gaps = yield from find_gaps(engine, self.base, committed)
+        self.merged = (committed, size)
 
     def settle(self, folded: Changed) -> None:
         """These records are in the engine now; what has changed since stays dirty."""
@@ -393,6 +398,8 @@ class WriteBehind:
                 changed = _pairs(keys, records, at, SETTLED_RECORDS)
                 table.settle(changed)
                 settled += len(changed)
+            if table.committed.gaps and not _deletes_many(table.dirty):
+                table.committed.gaps = []
         self.folds += 1
 
     def _on_thread(self, steps: Steps, *, after_writeback: bool) -> Steps:
@@ -473,7 +480,7 @@ class WriteBehind:
         """Do most of a large commit's work in steps. Only ``commit`` or ``abort`` may follow."""
         for table in self._tables.values():
             if len(table.fresh) > SETTLED_RECORDS and table.late is None:
-                yield from table.merge_ahead()
+                yield from table.merge_ahead(lambda: self._txn)
 
     def commit(self) -> None:
         """What the writer left in ``fresh`` is committed, and ``head`` with it."""
@@ -485,9 +492,11 @@ class WriteBehind:
                 if table.merged is None:
                     self._bytes += sum(map(len, filter(None, fresh.values())))
                     table.dirty.update(fresh)
+                    if table.committed.gaps:
+                        split_gaps(table.committed.gaps, fresh)
                 else:
-                    table.dirty, size = table.merged
-                    table.committed, table.merged = SortedLayer(table.dirty), None
+                    table.committed, size = table.merged
+                    table.dirty, table.merged = table.committed.records, None
                     self._bytes += size
                 fresh.clear()
                 table.written.forget()
@@ -499,6 +508,10 @@ class WriteBehind:
                 table.merged = None
                 table.fresh.clear()
                 table.written.forget()
+
+
+def _deletes_many(layer: Layer) -> bool:
+    return countOf(layer.values(), None) > SETTLED_RECORDS
 
 
 def _pairs(keys: list[bytes], records: list[bytes | None], at: int, count: int) -> Changed:
@@ -590,8 +603,17 @@ class LiveView:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Records with start <= key < stop, ascending."""
         table = cast("BehindTable", db)
-        changed = table.changed(start, stop, self.layers(table))
-        base = self.base().scan(table.base, start, stop)
+        layers = self.layers(table)
+        if layers[0].gaps:
+            ranges = layers[0].around_gaps(start, stop)
+            base = scan_ranges(self.base(), table.base, ranges)
+            changed = {
+                key: layers[0].records[key] for it in ranges for key in layers[0].within(*it)
+            }
+            changed.update(table.changed(start, stop, layers[1:]))
+        else:
+            changed = table.changed(start, stop, layers)
+            base = self.base().scan(table.base, start, stop)
         if not changed:
             return base
         return merged(base, sorted(changed.items()), descending=False, finish=table.sealed)

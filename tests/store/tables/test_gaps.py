@@ -1,0 +1,103 @@
+"""Scans and counts do not read the records that a large unflushed commit has deleted."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from coord.model.acl import OPEN
+from coord.model.requests import Create, Delete
+from coord.store.engine import gaps
+from coord.store.engine.lmdb_kv import LmdbReadTxn
+from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.query import counts
+from coord.store.tables import write_behind
+from tests.store.tree_fixtures import Log, make_lmdb
+
+pytestmark = pytest.mark.uncompiled
+KEYS = [b"%02d" % number for number in range(40)]
+NAMES = [f"{number:03}" for number in range(900)]
+KEPT = NAMES[100::300]
+
+
+def advance_flush(env, draw):
+    """Begin, continue or drop a flush, or do nothing."""
+    if draw.random() < 0.1:
+        env.drop_fold()
+    elif not env.is_folding and draw.random() < 0.3:
+        env.begin_fold()
+    for _ in range(draw.randrange(8)):
+        if env.is_folding:
+            env.fold_step()
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_scans_match_a_model_beside_flushes(seed, monkeypatch):
+    """Records are also written into gaps, and flushes run while gaps are being found."""
+    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 4)
+    monkeypatch.setattr(write_behind, "STEP_RECORDS", 4)
+    monkeypatch.setattr(gaps, "STEP_KEYS", 6)
+    draw, env = random.Random(seed), write_behind.WriteBehind(MemoryEnvironment())
+    table, model, with_gaps = env.table("journal"), {}, 0
+
+    def check(view, expected):
+        start, stop = sorted(draw.sample(KEYS, 2))
+        records = sorted(expected.items())
+        assert list(view.scan(table, b"")) == records
+        assert list(view.scan(table, start, stop)) == [r for r in records if start <= r[0] < stop]
+
+    for number in range(400):
+        pin, txn, before = env.pinned(), env.write(), dict(model)
+        is_delete, at = draw.random() < 0.5, draw.randrange(len(KEYS))
+        for key in KEYS[at : at + draw.choice((1, 1, 3, 10, 25))]:
+            if is_delete and draw.random() < 0.9:
+                txn.discard(key, db=table)
+                model.pop(key, None)
+            elif not is_delete:
+                model[key] = b"%d" % number
+                txn.put(key, model[key], db=table)
+        check(txn, model)
+        for _ in env.prepare_commit():
+            if seed % 2:
+                advance_flush(env, draw)
+        txn.commit()
+        advance_flush(env, draw)
+        check(env.read(), model)
+        check(pin, before)
+        pin.close()
+        with_gaps += bool(table.committed.gaps)
+    assert with_gaps > 50
+
+
+@pytest.fixture
+def emptied(tmp_path, monkeypatch):
+    """A tree whose file still has the deleted children of /d."""
+    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 100)
+    log = Log(make_lmdb(tmp_path / "env"))
+    log.create("/d")
+    log.multi(*(Create(f"/d/{it}", b"", OPEN, 0, 0) for it in NAMES))
+    log.machine.fold()
+    log.multi(*(Delete(f"/d/{it}", -1) for it in NAMES if it not in KEPT))
+    yield log
+    log.env.close()
+
+
+def test_a_listing_skips_the_deleted_children(emptied, monkeypatch):
+    """Reading 50,000 of them takes long enough for an election."""
+    read, scan = [], LmdbReadTxn.scan
+    monkeypatch.setattr(LmdbReadTxn, "scan", lambda *it: (read.append(r) or r for r in scan(*it)))
+
+    assert emptied.reader.children("/d")[0] == KEPT
+    assert len(KEPT) <= len(read) <= len(KEPT) + 1
+
+
+def test_counts_follow_a_large_commit_with_its_flush(emptied, monkeypatch):
+    """After a smaller one they are exact at once."""
+    monkeypatch.setattr(counts, "FLUSHED_BYTES_MAX", 0)
+    exact = counts.tree_counts(emptied.env).nodes
+    monkeypatch.setattr(counts, "EXAMINED_MAX", 100)
+    assert counts.tree_counts(emptied.env).nodes == exact + len(NAMES) - len(KEPT)
+
+    emptied.machine.fold()
+    assert counts.tree_counts(emptied.env).nodes == exact
