@@ -11,6 +11,7 @@ state, so neither may change for an existing log entry without a new feature lev
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import lru_cache
 from itertools import islice
@@ -52,10 +53,13 @@ DELETED_LOOKUPS_MAX: Final = 20
 """Finding the last ACL of a deleted znode may take milliseconds."""
 UNPAUSED_STEPS_MAX: Final = 16
 """Steps of loading ACLs that may run without a pause: about 4,000 entries, or 128 KiB."""
+ANCESTORS_AT_ONCE: Final = 250
+"""Looked up between two pauses of ``visible_paths_in_steps``."""
 QUOTA_SLICE: Final = 500
 """Znodes examined between two pauses of a quota check."""
 QUOTA_PREFIX: Final = QUOTA + "/"
 _QUOTA_RECORD: Final = re.compile(r"/zookeeper_(?:limits|stats)(?:/|\Z)")
+_AFTER_SLASH: Final = chr(ord("/") + 1)
 _CHILDREN: Final = int(ChangeKind.CHILDREN)
 
 
@@ -87,10 +91,10 @@ def scope_identity(grants: dict[str, int]) -> Identity:
 
 
 @lru_cache(maxsize=4_096)
-def _decoded(scope: str) -> tuple[dict[str, int], int]:
-    """The grants, and the length of their longest prefix."""
+def _decoded(scope: str) -> tuple[dict[str, int], int, list[str]]:
+    """The grants, the length of their longest prefix, and the prefixes in order."""
     grants = {each[2:]: int(each[:2]) for each in scope.split("\0") if each}
-    return grants, max([len(prefix) for prefix in grants], default=0)
+    return grants, max(map(len, grants), default=0), sorted(grants)
 
 
 def _scope(who: Who) -> str | None:
@@ -107,7 +111,7 @@ def is_confined(who: Who) -> bool:
 
 def _granted(scope: str, path: str) -> int:
     """The union of the grants on ``path`` and on its ancestors."""
-    grants, longest = _decoded(scope)
+    grants, longest, _ = _decoded(scope)
     perms = grants.get(ROOT, 0) | grants.get(path, 0)
     end = path.find("/", 1)
     while 0 < end <= longest:
@@ -129,20 +133,38 @@ def require_role(path: str, wanted: int, who: Who) -> None:
         raise NoAuthError(f"no role of this user grants {access} access to {path}")
 
 
-def grants_below(path: str, who: Who) -> list[str]:
-    """The outermost granted paths below ``path``, if the caller's roles do not cover ``path``."""
+def _inner_grants(path: str, who: Who, most: int) -> list[str]:
     scope = _scope(who)
     if scope is None or _granted(scope, path):
         return []
-    below = path.rstrip("/") + "/"
-    inner = [prefix for prefix in _decoded(scope)[0] if prefix.startswith(below)]
-    return [prefix for prefix in inner if not _granted(scope, parent_of(prefix))]
+    prefixes, stem = _decoded(scope)[2], path.rstrip("/")
+    start = bisect_left(prefixes, stem + "/")
+    return prefixes[start : min(start + most, bisect_left(prefixes, stem + _AFTER_SLASH))]
+
+
+def count_grants_below(path: str, who: Who) -> int:
+    """How many grants ``names_toward_grants`` examines."""
+    return len(_inner_grants(path, who, maxsize))
+
+
+def leads_to_grant(path: str, who: Who) -> bool:
+    """Whether there are ``grants_below``. Quick for any number of grants."""
+    return bool(_inner_grants(path, who, 1))
+
+
+def grants_below(path: str, who: Who) -> list[str]:
+    """The outermost granted paths below ``path``, if the caller's roles do not cover ``path``."""
+    inner, scope = _inner_grants(path, who, maxsize), _scope(who) or ""
+    parents = [parent_of(prefix) for prefix in inner]
+    covered = {parent for parent in set(parents) if _granted(scope, parent)}
+    return [prefix for prefix, parent in zip(inner, parents, strict=True) if parent not in covered]
 
 
 def names_toward_grants(path: str, who: Who) -> list[str]:
     """The child names that lead to ``grants_below``: all that the caller sees in ``path``."""
     start = len(path.rstrip("/")) + 1
-    return sorted({prefix[start:].partition("/")[0] for prefix in grants_below(path, who)})
+    names = [prefix[start:].partition("/")[0] for prefix in _inner_grants(path, who, maxsize)]
+    return sorted(dict.fromkeys(names))
 
 
 def covers(new: Who, old: Who) -> bool:
@@ -313,11 +335,14 @@ def visible_paths_in_steps(
     if is_superuser(who):
         return list(paths)
     listable: dict[str, bool] = {}
-    deleted = 0
+    deleted = lookups = 0
     for path in paths:
         at = parent_of(path)
         chain: list[str] = []
         while at not in listable:
+            lookups += 1
+            if not lookups % ANCESTORS_AT_ONCE:
+                yield
             packed = tree().packed_acl(at)
             deleted += packed is None
             acl: tuple[Acl, ...] | None = None

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from asyncio import gather
 
-from coord.model.account_changes import RECORDS_MAX
+from coord.model.account_changes import GRANTS_MAX, RECORDS_MAX, ROLES_PER_USER_MAX
 from tests.node import zookeeper as zk
-from tests.stress.cases import case
+from tests.stress.cases import _fill, case
 
 
 async def _user(world, root):
@@ -68,3 +68,19 @@ async def revocation(world, root, size):
         await client.admin.delete_user(name)
         await client.set(root, b"x")
         await gather(*(it.wait_closed() for it in sessions))
+
+
+@case(25, ROLES_PER_USER_MAX * GRANTS_MAX)
+async def many_grants(world, root, size):
+    """A user with grants on SIZE children of a znode pipelines reads of that znode."""
+    (session,), client = await world.sessions(1), await world.client()
+    paths, name, roles = await _fill(session, root, size), root[1:], []
+    for at in range(0, size, GRANTS_MAX):
+        roles.append(f"{name}-{at}")
+        await client.admin.add_role(roles[-1], dict.fromkeys(paths[at : at + GRANTS_MAX], "write"))
+    await client.admin.add_user(name, password="secret", roles=roles)
+    async with world.measured():
+        await session.call(zk.auth("digest", f"{name}:secret".encode()))
+        await session.call(*[zk.exists(root)] * 500, *[zk.put(paths[0], b"x")] * 20)
+        listing = await session.call(*[zk.children(root)] * 20)
+        assert int.from_bytes(listing[:4]) == size

@@ -15,6 +15,8 @@ from coord.model.errors import NoAuthError, NoNodeError
 from coord.model.paths import join
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from coord.node.gateway.connection import Connection
     from coord.store.query.reader import TreeReader
 
@@ -36,7 +38,7 @@ def screened(conn: Connection, request: Any) -> Any:
             for read in request.reads:
                 authorization.require_role(read.path, READ, who)
         elif kind in _READS_PATH or (
-            kind in _WATCHES_PATH and not authorization.names_toward_grants(request.path, who)
+            kind in _WATCHES_PATH and not authorization.leads_to_grant(request.path, who)
         ):
             authorization.require_role(request.path, READ, who)
     except NoAuthError as error:
@@ -44,16 +46,27 @@ def screened(conn: Connection, request: Any) -> Any:
     return request
 
 
-def ancestor_listing(
-    reader: TreeReader, path: str, who: authorization.Who
-) -> tuple[list[str], bytes] | None:
-    """(children that lead to a grant, packed Stat); None unless ``path`` is only an ancestor of
-    granted paths. Raises NoNodeError, NoAuthError."""
-    names = authorization.names_toward_grants(path, who)
-    if not names:
+def ancestor_stat(reader: TreeReader, path: str, who: authorization.Who) -> bytes | None:
+    """The packed Stat; None unless ``path`` is only an ancestor of granted paths. Raises
+    NoNodeError, NoAuthError."""
+    if not authorization.leads_to_grant(path, who):
         return None
     found = reader.acl(path)
     if found is None:
         raise NoNodeError(f"znode {path} does not exist")
     authorization.require_acl(path, found[0], READ, who)
-    return [name for name in names if reader.stat(join(path, name))], found[1]
+    return found[1]
+
+
+def ancestor_page(
+    exists: Callable[[str], object], path: str, names: list[str], after: str, limit: int
+) -> tuple[list[str], bool]:
+    """(those of ``names_toward_grants`` that exist, whether more follow). 0 is no limit."""
+    page: list[str] = []
+    stem = join(path, "")
+    for name in names:
+        if name > after and exists(stem + name):
+            if limit and len(page) == limit:
+                return page, True
+            page.append(name)
+    return page, False

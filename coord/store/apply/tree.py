@@ -180,7 +180,8 @@ class Tree:
     ) -> None:
         self.accounts = accounts
         self.acl_bytes = 0
-        """Of the ACLs read since the last pause. A short command can meet a large one."""
+        """Of the ACLs read since the last pause. A short command can meet a large one.
+        Copies of ``limited`` also count."""
         self.has_long_acl = False
         """The batch has read a record with an ACL that is loaded in steps."""
         self.bounds: Bounds = LEVEL_1
@@ -458,7 +459,9 @@ class Tree:
             form = _MODES.get(arguments[3])
             if form is not None and form.sequential:
                 path += "0"  # A sequential /app becomes a sibling of /app.
-            elif authorization.grants_below(path, who) and self._load(self.keys.key(path.encode())):
+            elif authorization.leads_to_grant(path, who) and self._load(
+                self.keys.key(path.encode())
+            ):
                 raise NodeExistsError(path)  # Clients that create all ancestors expect this error.
         authorization.require_role(path, _ROLE_NEEDS[kind], who)
 

@@ -17,7 +17,7 @@ from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.limits import PATH_BYTES_MAX
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.types import ReadLevel
-from coord.node.gateway.confined import ancestor_listing
+from coord.node.gateway.confined import ancestor_page, ancestor_stat
 from coord.server.http.api.walk import FOUND_MAX, Walk
 from coord.server.http.common.forms import stat_fields, stat_or_none
 from coord.server.http.common.schemas import (
@@ -77,10 +77,10 @@ def _listed(
     call: Call, conn: Connection, path: str, after: str, limit: int
 ) -> tuple[list[str], bytes, bool]:
     reads, who = call.node.reads, conn.identities_here
-    ancestor = ancestor_listing(reads.reader, path, who)
-    if ancestor is not None:
-        names = [name for name in ancestor[0] if name > after]
-        return names[:limit], ancestor[1], len(names) > limit
+    if stat := ancestor_stat(reads.reader, path, who):
+        granted = authorization.names_toward_grants(path, who)
+        names, more = ancestor_page(reads.reader.stat, path, granted, after, limit)
+        return names, stat, more
     authorization.require_role(path, READ, who)
     reads.check_readable(conn, path)
     listed = reads.reader.children(path, after, limit)
@@ -93,8 +93,8 @@ def _readable_stat(call: Call, conn: Connection, path: str) -> bytes | None:
     reads = call.node.reads
     if conn.is_confined:
         with suppress(NoAuthError, NoNodeError):
-            if ancestor := ancestor_listing(reads.reader, path, conn.identities_here):
-                return ancestor[1]
+            if stat := ancestor_stat(reads.reader, path, conn.identities_here):
+                return stat
     return reads.reader.stat(path) if reads.may_read(conn, path) else None
 
 

@@ -1,0 +1,81 @@
+"""Checks for callers with many grants, or on many paths, stay within the time slices."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import authorization
+from coord.model import requests as rq
+from coord.model.acl import READ
+from coord.node.gateway.confined_reads import LOOKUP_WORK
+from coord.node.time_slices import INLINE_WORK, TURN_WORK
+from coord.store.query.reader import TreeReader
+from tests.node.accounts import change, logged_in
+from tests.node.gateway.test_time_slices import growth, iterate, write
+from tests.node.single import Single, create
+
+pytestmark = pytest.mark.uncompiled
+
+
+def calls_of(monkeypatch, name):
+    """A list that grows with each call of a reader's method."""
+    calls, method = [], getattr(TreeReader, name)
+    monkeypatch.setattr(TreeReader, name, lambda *it: calls.append(it) or method(*it))
+    return calls
+
+
+def test_grants_below_a_path_exclude_those_of_its_siblings():
+    """Their names sort just before and after the path's children."""
+    paths = ("/a.b", "/a/x", "/a/x-1/y", "/a/x/z", "/a0", "/b")
+    who = (authorization.scope_identity(dict.fromkeys(paths, READ)),)
+
+    assert authorization.grants_below("/a", who) == ["/a/x", "/a/x-1/y"]
+    assert authorization.names_toward_grants("/a", who) == ["x", "x-1"]
+    assert authorization.names_toward_grants("/", who) == ["a", "a.b", "a0", "b"]
+    asked = ("/", "/a", "/a.", "/a/x", "/a/x-1", "/c")
+    assert [it for it in asked if authorization.leads_to_grant(it, who)] == ["/", "/a", "/a/x-1"]
+
+
+def test_pipelined_reads_of_an_ancestor_use_the_budget(world, monkeypatch):
+    """A listing looks up each granted child, and ``exists`` looks up none."""
+    for number in range(200):
+        change(world.root, "grant", role="app", access="read", path=f"/t/{number}")
+    ann, stats = logged_in(world.single, world.token), calls_of(monkeypatch, "stat")
+    assert (ann.call(rq.Exists("/t", False, 1)).code, stats) == (0, [])
+
+    xids = ann.send(*[rq.Children("/t", False, 1, "", 0, 0)] * 100)
+    steps = [len(stats), *growth(world.single, lambda: len(stats))]
+
+    assert max(steps) <= (INLINE_WORK + 2 * TURN_WORK) // LOOKUP_WORK
+    assert [list(ann.reply(xid).body[0]) for xid in xids] == [["app"]] * 100
+
+
+def test_the_parents_of_many_paths_are_checked_in_steps(monkeypatch):
+    """A session that holds many locks has an ephemeral znode under each."""
+    single, parents = Single(), [f"/{number}" for number in range(900)]
+    write(single.client(), *map(create, parents))
+    paths, lookups = [f"{it}/holder" for it in parents], calls_of(monkeypatch, "packed_acl")
+
+    for _ in authorization.visible_paths_in_steps(lambda: single.node.reader, paths, ()):
+        assert len(lookups) <= authorization.ANCESTORS_AT_ONCE
+        lookups.clear()
+
+    assert len(lookups) <= authorization.ANCESTORS_AT_ONCE
+    assert authorization.visible_paths(single.node.reader, paths, ()) == paths
+
+
+def test_a_listing_of_many_grants_takes_steps_and_is_current_at_its_end(world, monkeypatch):
+    """It includes changes to names that it has already passed, but no name without a grant."""
+    monkeypatch.setattr("coord.node.gateway.confined_reads.NAMES_AT_ONCE", 2)
+    for number in range(10, 90):
+        change(world.root, "grant", role="app", access="read", path=f"/t/{number}")
+    write(world.root, create("/t/10"), create("/t/50"))
+    ann, stats = logged_in(world.single, world.token), calls_of(monkeypatch, "stat")
+    (xid,) = ann.send(rq.Children("/t", False, 1, "", 0, 0))
+    while not stats:
+        assert iterate(world.single)
+
+    world.root.send(rq.Multi((rq.Delete("/t/10", -1), create("/t/11"), create("/t/hidden"))))
+
+    assert max(growth(world.single, lambda: len(stats))) == 2
+    assert list(ann.reply(xid).body[0]) == ["11", "50", "app"]
