@@ -161,6 +161,8 @@ class CatchUp:
                         # A stream that paused for every event would never catch up with a writer.
                         if loading_bytes(packed):
                             yield from self._reader().acl_loader.load(packed)
+                    # The latest ACL of a znode whose delete was trimmed would count as open.
+                    self._reader_for(event)
                     access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
                         readable.append(event)
