@@ -65,6 +65,8 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
+LOG_TAIL_ENTRIES_MAX: Final = 2_000
+"""Each can be a run of its own, which is read and decoded separately."""
 BACKUP_READ_BYTES: Final = 512 * 1_024
 CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
@@ -406,7 +408,8 @@ class Admin:
             raise CompactedError(f"the log starts at {log.first_index()}")
         if first > applied:
             return [int(log.first_index()), [], applied]
-        found = log.slices(first, Index(min(applied, log.last_index())), LOG_TAIL_BYTES_MAX)
+        last = min(applied, log.last_index(), first + LOG_TAIL_ENTRIES_MAX - 1)
+        found = log.slices(first, Index(last), LOG_TAIL_BYTES_MAX)
         runs = [
             [run.first, run.term, int(run.kind), [commands.redacted(it) for it in run.payloads]]
             for run in found
