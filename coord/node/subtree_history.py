@@ -34,6 +34,7 @@ from coord.model.znode import CreateMode
 from coord.node.arguments import integer_in
 from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError, forget_rows
 from coord.store.tables import znode_record
+from coord.store.tables.journal_rows import count_changes
 from coord.store.tables.znode_record import Node, acl_of, children_created, packed_acl_of
 
 if TYPE_CHECKING:
@@ -43,6 +44,8 @@ if TYPE_CHECKING:
 
 SCANNED_MAX: Final = 2_000
 """Entries and changes examined for one page."""
+JOURNAL_WORK_MAX: Final = 6 * MIB
+"""For one page. Only unusually large rows reach this before SCANNED_MAX."""
 DECODED_MAX: Final = 1_000
 """Changes of large entries decoded for one page."""
 LISTED_MAX: Final = 60
@@ -125,7 +128,8 @@ def changed_since(
         _number(arguments, name) for name in ("since", "skip", "until", "time_ms")
     )
     authorization.require_role(root, READ, who)
-    journal = reader.journal()
+    history = BudgetedHistory(reader, DECODED_MAX)
+    journal = history.journal
     until = min(until or reader.revision, reader.revision)
     if time_ms:
         since = _revision_at(journal, time_ms, until)
@@ -136,7 +140,6 @@ def changed_since(
         )
     if since > until:
         raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
-    history = BudgetedHistory(reader, DECODED_MAX)
     page = _Page(reader, history, root, bool(arguments.get("recursive")), who, can_load)
     if first_delete := _number(arguments, "first_delete"):
         with suppress(BudgetSpentError):
@@ -165,10 +168,11 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
         return {"first_delete": first, "next": 0}
     scanned = 0
     for revision in range(since, journal.floor, -1):
-        if scanned >= SCANNED_MAX:
+        if scanned >= SCANNED_MAX or (scanned and journal.work > JOURNAL_WORK_MAX):
             return {"first_delete": known.revision, "next": revision}
         row = journal.row_at(revision)
-        scanned += SCANNED_MAX // 4 if row and row.spilled else 2
+        inline = count_changes(row.tail, _SAMPLED) if row else 0
+        scanned += SCANNED_MAX // 4 if row and row.spilled else max(2, 1 + inline)
         if row is None or not row.wall_ms:
             continue
         if known.wall_ms - row.wall_ms > DELETE_PAUSE_MS_MAX:
@@ -183,7 +187,7 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
 
 def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
     """Whether the entry's changes in the subtree are deletes; None if it has none."""
-    sample = islice(journal.each_change(row, lasting=False), _SAMPLED)
+    sample = islice(journal.each_change(row), _SAMPLED)
     inside = [it for it in sample if _is_inside(it, root)]
     return all(change.new is None for change in inside) if inside else None
 
@@ -225,6 +229,11 @@ def _fill(
     after ``skip`` changes of revision ``since`` + 1. None means that no changes are left."""
     since, skip = start
     scanned = 0
+
+    def is_full() -> bool:
+        # A page must make progress even if its first block exceeds the budget.
+        return page.is_full or (scanned > 1 and history.journal.work > JOURNAL_WORK_MAX)
+
     with suppress(BudgetSpentError):
         page.check_root()
         for row in rows:
@@ -232,12 +241,12 @@ def _fill(
                 return None
             if row.revision != since + 1:
                 since, skip = row.revision - 1, 0
-            if scanned >= SCANNED_MAX or page.is_full:
+            if scanned >= SCANNED_MAX or is_full():
                 break
             scanned += 1
             changes = history.changes(row)
             while skip < len(changes):
-                if scanned > SCANNED_MAX or page.is_full:
+                if scanned > SCANNED_MAX or is_full():
                     return [since, skip]
                 page.add(changes[skip], row.revision)
                 scanned, skip = scanned + 1, skip + 1

@@ -13,11 +13,13 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import CREATE, STEP_BYTES, SUPER, UNPACED_BYTES_MAX, Acl, Identity, unpack
 from coord.model.authorization import allows
+from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError
 from coord.model.inheritance import recipe_path_acl
 from coord.model.paths import check_path, parent_of
 from coord.model.recipes import CONTENDER, LOCK_PATH_TTL_MS, MARKS, is_lock_mark
 from coord.model.znode import CreateMode, Stat
+from coord.store.query.history import node_before
 
 if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
@@ -31,6 +33,8 @@ ACL_BYTES_MAX: Final = 8 * STEP_BYTES
 """A path with a longer ACL is kept, because deleting or restoring it copies the ACL in one step."""
 _RESTORED_DEPTH_MAX: Final = 16
 """The parents of a nested lock are restored too. This bounds the commands for one request."""
+_DELETION_RECORDS_MAX: Final = 2
+"""Deleting a lock path makes two changes, so a row with more records is something else."""
 _CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
 
 
@@ -133,10 +137,10 @@ def _deletable(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] |
 
 def _deleted(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] | None:
     """The data and ACL of a lock path that the leader deleted, while history retains them."""
-    last = None if reader.stat(path) else next(reader.packed_past(path), None)
-    if last is None or last["session"]:
+    row = None if reader.stat(path) else reader.journal().row_at(reader.last_revision(path))
+    if row is None or row.session or row.spilled > _DELETION_RECORDS_MAX:
         return None
-    old = reader.node_before(path, last["revision"])
+    old = to_end(node_before(reader.journal, path, row.revision))
     return (old[0], unpack(old[2])) if old and _is_unchanged_lock(old[0], old[1]) else None
 
 

@@ -76,7 +76,7 @@ class BudgetedHistory:
 
     def __init__(self, reader: TreeReader, budget: int) -> None:
         self._reader = reader
-        self._journal = reader.journal()
+        self.journal = reader.journal()
         self._kept: dict[int, DecodedRow] = reader.decoded_rows
         self._left = budget
 
@@ -105,7 +105,7 @@ class BudgetedHistory:
         """As ``TreeReader.last_packed_acl``."""
         if (packed := self.packed_acl(path)) is not None:
             return packed
-        row = self._journal.row_at(self._reader.last_revision(path))
+        row = self.journal.row_at(self._reader.last_revision(path))
         return None if row is None else self._decoded(row).last_acls.get(path)
 
     def load_last_acl(self, path: str) -> Iterator[None]:
@@ -115,7 +115,7 @@ class BudgetedHistory:
     def _decoded(self, row: Row) -> DecodedRow:
         if not row.spilled:
             # At most eight changes, which the caller's own limits cover.
-            small = DecodedRow(self._journal.each_change(row))
+            small = DecodedRow(self.journal.each_change(row))
             small.advance(sys.maxsize)
             return small
         decoded = self._kept.get(row.revision)

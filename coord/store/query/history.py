@@ -6,14 +6,16 @@ from collections.abc import Callable, Generator, Iterator
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from coord.model.errors import BadArgumentsError, CompactedError, LimitError
+from coord.model.errors import BadArgumentsError, CompactedError, CorruptionError, LimitError
 from coord.model.events import Change, ChangeKind
-from coord.model.limits import JOURNAL_BLOCK_ENTRIES
+from coord.model.limits import JOURNAL_BLOCK_ENTRIES, REVISION_MAX
 from coord.store.engine.kv import ReadTxn
 from coord.store.tables.journal_rows import (
     CHANGE,
+    ROW,
     ChangeRow,
     Row,
+    block_end,
     block_key,
     block_of,
     changes_of,
@@ -43,9 +45,15 @@ CHANGE_WEIGHT: Final = 4_096
 """What decoding or describing a change counts toward SEARCHED_BYTES."""
 IDENTITY_WEIGHT: Final = 128
 """The same for each identity of its writer."""
+ROW_WEIGHT: Final = 512
+"""The same for decoding a row. Skipping one counts a quarter of this."""
 SEARCHED_BYTES: Final = 1_024 * 1_024
-"""Of large transactions, in one step of that search."""
+"""Of the journal, in one step of a search."""
+TOUCHED_WORK_MAX: Final = 4 * SEARCHED_BYTES
+"""Of one ``touched_after`` with ``entry_max``."""
 
+Former = tuple[bytes, bytes, bytes]
+"""(data, packed Stat, packed ACL) of a znode before a change."""
 Unread = dict[int, tuple[bytes, bytes]]
 """By ``id`` of a Change, the blob keys of its new and old value; b"" where nothing is left out."""
 
@@ -62,7 +70,7 @@ class Touched(NamedTuple):
 class JournalReader:
     """The journal as one read transaction sees it. ``floor``: rows above this are kept."""
 
-    __slots__ = ("_block", "_rows", "_tables", "_txn", "floor", "spilled_bytes")
+    __slots__ = ("_block", "_rows", "_tables", "_txn", "floor", "spilled_bytes", "work")
 
     def __init__(self, txn: ReadTxn, tables: Tables, floor: int) -> None:
         self._txn = txn
@@ -70,8 +78,10 @@ class JournalReader:
         self.floor = floor
         self.spilled_bytes = 0
         """Read so far from the records of entries with many changes."""
+        self.work = 0
+        """The bytes of all journal records read so far, plus the weight of their rows."""
         self._block = -1
-        self._rows: dict[int, Row] = {}
+        self._rows: dict[int, memoryview] = {}
         """Of that block, by revision: the next one asked for is often near."""
 
     def row_at(self, index: int) -> Row | None:
@@ -83,32 +93,50 @@ class JournalReader:
             key = block_key(self._block)
             record = self._txn.get(key, None, self._tables.journal)
             body = b"" if record is None else unseal("journal", key, record)
-            self._rows = {row.revision: row for row in rows_of(body)}
-        return self._rows.get(index)
+            self._rows = dict(_packed_rows(body))
+            self.work += len(body) + len(self._rows) * ROW_WEIGHT // 4
+        packed = self._rows.get(index)
+        return None if packed is None else next(rows_of(bytes(packed)))
 
-    def rows_after(self, index: int) -> Iterator[Row]:
-        """Rows of the entries after ``index``, ascending."""
+    def rows_after(self, index: int, until: int = REVISION_MAX) -> Iterator[Row]:
+        """Rows of the entries after ``index`` and up to ``until``, ascending."""
+        for block, record in self._blocks(index, until):
+            self.work += len(record)
+            for row in rows_of(unseal("journal", block_key(block), record)):
+                self.work += ROW_WEIGHT
+                if index < row.revision <= until:
+                    yield row
+
+    def step_end(self, index: int, until: int) -> int:
+        """The revision, at most ``until``, up to which one step can read ``rows_after``."""
+        work = 0
+        for block, record in self._blocks(index, until):
+            work += len(record) + JOURNAL_BLOCK_ENTRIES * ROW_WEIGHT
+            if work >= SEARCHED_BYTES:
+                return min(until, block_end(block))
+        return until
+
+    def _blocks(self, index: int, until: int) -> Iterator[tuple[int, bytes]]:
         block = block_of(index + 1)
         # One seek per block: the records in between hold spilled changes, and can be large.
-        while found := next(self._txn.scan(self._tables.journal, block_key(block)), None):
+        while block <= block_of(until) and (
+            found := next(self._txn.scan(self._tables.journal, block_key(block)), None)
+        ):
             key, record = found
+            block = U64.unpack_from(key)[0]
             if len(key) == U64.size:
-                for row in rows_of(unseal("journal", key, record)):
-                    if row.revision > index:
-                        yield row
-            block = U64.unpack_from(key)[0] + 1
+                yield block, record
+            block += 1
 
     def changes(self, row: Row) -> list[ChangeRow]:
         """The row's changes, wherever they lie."""
         return changes_of(row, self._spilled)
 
-    def each_change(self, row: Row, *, lasting: bool = True) -> Iterator[ChangeRow]:
-        """The same, decoded as they are asked for. With ``lasting``, the records are read at once,
-        so that the iterator survives later commits."""
+    def each_change(self, row: Row) -> Iterator[ChangeRow]:
+        """The same, read and decoded as they are asked for."""
         if not row.spilled:
             return iter(self.changes(row))
-        records = self.records(row)
-        return chain.from_iterable(map(_in_pieces, list(records) if lasting else records))
+        return chain.from_iterable(map(_in_pieces, self.records(row)))
 
     def records(self, row: Row) -> Iterator[bytes]:
         """The row's changes in their stored form, one record at a time."""
@@ -136,14 +164,29 @@ class JournalReader:
         if record is None:
             raise missing("journal", key, "part of a row")
         self.spilled_bytes += len(record)
+        self.work += len(record)
         return unseal("journal", key, record)
 
 
+def _packed_rows(body: bytes) -> Iterator[tuple[int, memoryview]]:
+    """(revision, undecoded row) of a block. Most lookups need only one of its rows."""
+    rest = memoryview(body)
+    while rest:
+        if len(rest) < ROW.size:
+            raise CorruptionError("a journal row does not decode: it is truncated")
+        length, revision = ROW.unpack_from(rest)[:2]
+        yield revision, rest[:length]
+        rest = rest[length:]
+
+
 def changes_on_demand(new_journal: Callable[[], JournalReader], row: Row) -> Iterator[ChangeRow]:
-    """A row's changes, reading each record when it is reached. Commits may happen meanwhile, but
-    the caller must not continue after the row has been trimmed."""
-    for number in range(row.spilled or 1):
-        yield from _in_pieces(new_journal().record(row, number))
+    """A row's changes, reading each record when it is reached. Commits may happen meanwhile.
+    Raises CompactedError if they trim a record that is still needed."""
+    yield from unpack_changes(row.tail)
+    for number in range(row.spilled):
+        journal = new_journal()
+        _require_kept(journal, row.revision - 1)
+        yield from _in_pieces(journal.record(row, number))
 
 
 def _in_pieces(packed: bytes) -> Iterator[ChangeRow]:
@@ -163,29 +206,31 @@ def pieces_of(packed: bytes) -> Iterator[bytes]:
 
 
 def changes_after(
-    journal: JournalReader, revision: int, limit: int, unread: Unread | None = None
+    journal: JournalReader, revision: int, limit: int, unread: Unread | None, until: int
 ) -> Iterator[Change]:
-    """Changes of the revisions after ``revision``, in order.
+    """Changes of the revisions after ``revision`` and up to ``until``, in order.
 
     Stops between two revisions once ``limit`` changes (0: no limit) have been given.
     Raises CompactedError if some of them may have been trimmed.
     """
     _require_kept(journal, revision)
     given = 0
-    for row in journal.rows_after(revision):
+    for row in journal.rows_after(revision, until):
         if limit and given >= limit:
             return
-        for change in journal.each_change(row, lasting=False):
+        for change in journal.each_change(row):
             given += 1
             yield _change(journal, row.revision, change, unread)
 
 
-def changes_at(journal: JournalReader, revision: int, unread: Unread) -> Iterator[Change]:
-    """The changes of one revision. The row is read at once, so the iterator survives later
-    commits. Raises CompactedError."""
+def changes_at(
+    new_journal: Callable[[], JournalReader], revision: int, unread: Unread
+) -> Iterator[Change]:
+    """The changes of one revision, read as in ``changes_on_demand``. Raises CompactedError."""
+    journal = new_journal()
     _require_kept(journal, revision - 1)
     row = journal.row_at(revision)
-    changes = () if row is None else journal.each_change(row)
+    changes = () if row is None else changes_on_demand(new_journal, row)
     return (_change(journal, revision, change, unread) for change in changes)
 
 
@@ -227,34 +272,40 @@ def touched_after(
     journal: JournalReader, revision: int, limit: int, entry_max: int = 0
 ) -> Iterator[Touched]:
     """As ``changes_after``, without the data of nodes. With ``entry_max``, it raises LimitError
-    instead of decoding a large entry that has more changes."""
+    instead of decoding a large entry that has more changes, or of exceeding TOUCHED_WORK_MAX."""
     _require_kept(journal, revision)
     given = 0
     for row in journal.rows_after(revision):
         if given >= limit:
             return
-        if entry_max and row.spilled and _exceeds(journal.records(row), entry_max):
-            raise LimitError(f"revision {row.revision} has more than {entry_max} changes")
-        for change in journal.each_change(row, lasting=False):
+        if entry_max and _exceeds(journal, row, entry_max):
+            raise LimitError(f"too much has changed up to revision {row.revision}")
+        for change in journal.each_change(row):
             given += 1
             yield _touched(row.revision, change)
 
 
-def _exceeds(records: Iterator[bytes], room: int) -> bool:
-    for packed in records:
-        room -= count_changes(packed, room + 1)
-        if room < 0:
+def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
+    size = 0  # Decoding reads the records again.
+    for packed in journal.records(row):
+        size += len(packed)
+        if row.spilled:
+            room -= count_changes(packed, room + 1)
+        if room < 0 or journal.work + size > TOUCHED_WORK_MAX:
             return True
     return False
 
 
-def touched_page(journal: JournalReader, revision: int) -> tuple[int, Iterator[Touched]]:
-    """(last revision, changes) of the next few rows; ``revision`` if there is none. The rows are
-    read at once, so the iterator survives later commits. Raises CompactedError."""
+def touched_page(
+    new_journal: Callable[[], JournalReader], revision: int
+) -> tuple[int, Iterator[Touched]]:
+    """(last revision, changes) of the next few rows; ``revision`` if there is none. The changes are
+    read as in ``changes_on_demand``. Raises CompactedError."""
+    journal = new_journal()
     _require_kept(journal, revision)
     rows = []
     for row in islice(journal.rows_after(revision), JOURNAL_BLOCK_ENTRIES):
-        rows.append((row.revision, journal.each_change(row)))
+        rows.append((row.revision, changes_on_demand(new_journal, row)))
         revision = row.revision
         if row.spilled:
             break
@@ -266,14 +317,16 @@ def _touched(revision: int, change: ChangeRow) -> Touched:
 
 
 def node_before(
-    journal: JournalReader, path: str, revision: int
-) -> tuple[bytes, bytes, bytes] | None:
-    """(data, packed Stat, packed ACL) of a node as the entry ``revision``, which changed it, found
-    it; None: there was none. Raises CompactedError."""
-    row = journal.row_at(revision)
-    if row is None:
+    new_journal: Callable[[], JournalReader], path: str, revision: int
+) -> Generator[None, None, Former | None]:
+    """A znode as the entry ``revision``, which changed it, found it; None: there was none. Commits
+    may happen during the pauses. Raises CompactedError."""
+    walk = _Walk(new_journal)
+    change = yield from walk.first_change(path, revision)
+    yield from walk.spend(0)
+    journal = walk.journal
+    if revision <= journal.floor:
         raise CompactedError(f"history no longer goes back to revision {revision}")
-    change = _first_change(journal, row, path)
     assert change is not None, f"revision {revision} did not change {path}"
     old = change.old
     stat, data = _stat_of(old), journal.data_of(old)
@@ -375,12 +428,17 @@ class _Walk:
     def spend(self, work: int) -> Iterator[None]:
         """Count work, and pause if the step has reached SEARCHED_BYTES."""
         self._work += work
-        if self._work + self.journal.spilled_bytes >= SEARCHED_BYTES:
+        if self._work + self.journal.work >= SEARCHED_BYTES:
             yield
             self.journal, self._work, self._searched = self._new_journal(), 0, self.searched_bytes
 
     def previous(self, path: str, revision: int) -> Generator[None, None, int | None]:
         """The path's change before the one at ``revision``; None if history has none there."""
+        change = yield from self.first_change(path, revision)
+        return None if change is None else change.previous
+
+    def first_change(self, path: str, revision: int) -> Generator[None, None, ChangeRow | None]:
+        """The path's first change at ``revision``, if history has one."""
         row = self.journal.row_at(revision)
         if row is None:
             return None
@@ -389,7 +447,7 @@ class _Walk:
             if revision <= self.journal.floor:
                 return None
             for change in changes_to(self.journal.record(row, number), path.encode()):
-                return change.previous
+                return change
         return None
 
 
@@ -408,14 +466,6 @@ def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> i
     verify("gone", key, tombstone)
     revision: int = U64.unpack_from(tombstone, CRC_BYTES)[0]
     return revision
-
-
-def _first_change(journal: JournalReader, row: Row, path: str) -> ChangeRow | None:
-    raw = path.encode()
-    for packed in journal.records(row):
-        for change in changes_to(packed, raw):
-            return change
-    return None
 
 
 def _stat_of(record: bytes | None) -> bytes | None:

@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from coord.model import requests
+from coord.model.limits import KIB, MIB
 from coord.store.query import history
-from coord.store.tables.journal_rows import Row, search_pattern
+from coord.store.tables.journal_rows import Row, count_changes, search_pattern
+
+STEP_WORK: Final = 2 * MIB
+"""Of all searches in one step, in the units of ``JournalReader.work``."""
+DECODE_WEIGHT: Final = 1 * KIB
+"""The work of decoding one change."""
+KEPT_ROWS_MAX: Final = 64
+KEPT_BYTES_MAX: Final = 64 * MIB
+"""The row that was used last is kept even if it is larger."""
+_ITEM_BYTES: Final = 150
+"""The memory of a found ACL, besides its bytes and its path."""
 
 
 class LastAcls:
@@ -18,6 +30,8 @@ class LastAcls:
 
     def __init__(self, row: Row) -> None:
         self.row = row
+        self.size = len(row.tail) + len(row.extra)
+        """An estimate of the memory in use."""
         self.found: dict[str, bytes] = {}
         """An item is final after a search for its path."""
         self._pieces: dict[int, list[bytes]] = {}
@@ -25,9 +39,9 @@ class LastAcls:
         self._must_decode_all = row.kind == requests.MULTI and requests.CREATE in row.detail
         """A transaction that also creates znodes may delete a path twice."""
 
-    def search(self, new_journal: Callable[[], history.JournalReader], path: str) -> Iterator[None]:
-        """Add the path to ``found`` if the entry deleted it. Commits may happen during the pauses,
-        but the caller must not continue after the row has been trimmed."""
+    def search(self, new_journal: Callable[[], history.JournalReader], path: str) -> Iterator[int]:
+        """Add the path to ``found`` if the entry deleted it, and yield the work done. Commits may
+        happen in between, but the caller must not continue after the row has been trimmed."""
         pattern = b"" if self._must_decode_all else search_pattern(path.encode())
         for number in range(self.row.spilled or 1):
             if pattern and path in self.found:
@@ -36,14 +50,57 @@ class LastAcls:
                 record = new_journal().record(self.row, number)
                 if pattern in record:
                     self._pieces[number] = list(history.pieces_of(record))
-                if len(record) >= history.DECODED_BYTES:
-                    yield
+                    self.size += len(record)
+                yield STEP_WORK if len(record) >= history.DECODED_BYTES else len(record)
             pieces = self._pieces.get(number, [])
-            for at in range(len(pieces)):
-                piece = pieces[at]
+            for at, piece in enumerate(pieces):
                 if piece and pattern in piece:
-                    self.found.update(history.deleted_acls(piece))
+                    work = self._decode(piece)
                     pieces[at] = b""
-                    if len(piece) >= history.DECODED_BYTES:
-                        yield
+                    yield work
+                elif piece:
+                    yield len(piece)
         self._must_decode_all = False
+
+    def _decode(self, piece: bytes) -> int:
+        deleted = history.deleted_acls(piece)
+        self.found.update(deleted)
+        self.size += sum(_ITEM_BYTES + len(path) + len(acl) for path, acl in deleted) - len(piece)
+        if len(piece) >= history.DECODED_BYTES:
+            return STEP_WORK
+        return DECODE_WEIGHT * count_changes(piece, len(piece))
+
+
+class RecentDeletes:
+    """The entries searched last. A caller that asks for one znode of a large delete usually asks
+    for the others too, and may alternate between several deletes."""
+
+    def __init__(self) -> None:
+        self.kept: dict[int, LastAcls] = {}
+        """By revision, least recently used first."""
+
+    def search(
+        self, new_journal: Callable[[], history.JournalReader], path: str, revision: int
+    ) -> Iterator[int]:
+        """``LastAcls.search``. At its end the entry is in ``kept``, if it has a row."""
+        deleted = self.kept.get(revision)
+        if deleted is None:
+            journal = new_journal()
+            row = journal.row_at(revision)
+            if row is None:
+                return
+            deleted = LastAcls(row)
+            self._keep(deleted)
+            yield journal.work
+        for work in deleted.search(new_journal, path):
+            self._keep(deleted)  # It has grown, and the caller may stop here.
+            yield work
+        self._keep(deleted)
+
+    def _keep(self, deleted: LastAcls) -> None:
+        kept = self.kept
+        kept.pop(deleted.row.revision, None)
+        kept[deleted.row.revision] = deleted
+        size = sum(it.size for it in kept.values())
+        while len(kept) > KEPT_ROWS_MAX or (size > KEPT_BYTES_MAX and len(kept) > 1):
+            size -= kept.pop(next(iter(kept))).size

@@ -13,7 +13,7 @@ from coord.model.acl import UNPACED_BYTES_MAX, Acl
 from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
-from coord.model.limits import EPHEMERALS_LISTED_MAX, KIB, MIB, SHORT_NAME_BYTES_MAX
+from coord.model.limits import EPHEMERALS_LISTED_MAX, KIB, MIB, REVISION_MAX, SHORT_NAME_BYTES_MAX
 from coord.model.null_data import NULL_DATA
 from coord.model.paths import ROOT, join
 from coord.store.apply.reaping import childless_with_ttl, reapable
@@ -28,11 +28,9 @@ from coord.store.query.history import (
     changes_at,
     head_of,
     history_of,
-    node_before,
     touched_after,
-    touched_page,
 )
-from coord.store.query.last_acls import LastAcls
+from coord.store.query.last_acls import STEP_WORK, RecentDeletes
 from coord.store.tables.schema import (
     CRC_BYTES,
     U64,
@@ -95,15 +93,17 @@ class TreeReader:
 
     __slots__ = (
         "_base",
+        "_deletes",
         "_env",
         "_get",
         "_is_closed",
         "_keys",
-        "_left",
         "_nodes",
         "_prefixes",
         "_quick_bytes",
+        "_quick_work",
         "_recent",
+        "_search_work",
         "_slow_paths",
         "_source",
         "_tables",
@@ -126,7 +126,7 @@ class TreeReader:
         self.acl_loader = AclLoader()
         self._keys = PathKeys()
         self._prefixes = self._keys.cache
-        self._left: LastAcls | None = None
+        self._deletes = RecentDeletes()
         self.decoded_rows: dict[int, Any] = {}
         """The large journal rows that ``BudgetedHistory`` keeps between requests."""
         self.loaded = (b"", b"")
@@ -314,15 +314,9 @@ class TreeReader:
         Keys: revision, kind, path, wall_ms, session, address, who, stat, data, acl (the node's
         after the change; of a deleted node what it had).
         """
-        for row in self.packed_past(path, before_revision):
-            yield {**row, "acl": acls.unpack(row["acl"])}
-
-    def packed_past(
-        self, path: str, before_revision: int | None = None
-    ) -> Iterator[dict[str, Any]]:
-        """``past``, with each ACL as it is stored."""
-        head = self.last_revision(path)
-        return filter(None, history_of(self.journal, path, head, before_revision))
+        for row in history_of(self.journal, path, self.last_revision(path), before_revision):
+            if row is not None:
+                yield {**row, "acl": acls.unpack(row["acl"])}
 
     def last_revision(self, path: str) -> int:
         """The newest revision that changed or deleted the znode; 0 if history has none."""
@@ -335,10 +329,14 @@ class TreeReader:
 
     def quick_last_acl(self, path: str) -> tuple[Acl, ...] | None:
         """``last_acl`` for a caller that cannot pause. The result grants nothing if the ACL must be
-        loaded in steps, or if it is one of many long ones since the last batch."""
+        found or loaded in steps, or if it is one of many costly ones since the last batch."""
         if path in self._slow_paths:  # Reading the record again would take long too.
             return _NO_ACCESS
-        packed = self.last_packed_acl(path)
+        packed = self.packed_acl(path)
+        if packed is None:
+            if not self._search_quickly(path):
+                return _NO_ACCESS
+            packed = self.last_packed_acl(path)
         if packed is None:
             return None
         if len(packed) > KIB:
@@ -353,46 +351,56 @@ class TreeReader:
         packed = self.packed_acl(path)
         if packed is not None:
             return packed
-        deleted = self._deleted_with(path)
-        if deleted is None:
-            return None
-        for _ in deleted.search(self.journal, path):
-            pass
-        return deleted.found.get(path)
-
-    def find_last_acl(self, path: str) -> Iterator[None]:
-        """The pauses after which ``last_packed_acl`` is quick. They end if the reader is closed."""
-        deleted = None if self._find(path) else self._deleted_with(path)
-        if deleted is not None:
-            for _ in deleted.search(self.journal, path):
-                yield
-                if self._is_closed or deleted.row.revision <= self.floor:
-                    return
-            self._left = deleted
-
-    def _deleted_with(self, path: str) -> LastAcls | None:
-        # A caller that asks for one znode of a large delete usually asks for the others too.
         revision = self.last_revision(path)
         if revision <= self.floor:
             return None
-        if self._left is None or self._left.row.revision != revision:
-            row = self.journal().row_at(revision)
-            self._left = None if row is None else LastAcls(row)
-        return self._left
+        for _ in self._deletes.search(self.journal, path, revision):
+            pass
+        deleted = self._deletes.kept.get(revision)
+        return None if deleted is None else deleted.found.get(path)
+
+    def find_last_acl(self, path: str) -> Iterator[None]:
+        """The pauses after which ``last_packed_acl`` is quick. They end if the reader is closed.
+        Work adds up across calls, so a series of short searches pauses too."""
+        revision = 0 if self._find(path) else self.last_revision(path)
+        if revision <= self.floor:
+            return
+        for work in self._deletes.search(self.journal, path, revision):
+            self._search_work += work
+            if self._search_work >= STEP_WORK:
+                self._search_work = 0
+                yield
+                if self._is_closed or revision <= self.floor:
+                    return
+
+    def _search_quickly(self, path: str) -> bool:
+        """Whether the search for a missing znode's ACL ended within this batch's budget."""
+        revision = self.last_revision(path)
+        if revision <= self.floor:
+            return True
+        steps = self._deletes.search(self.journal, path, revision)
+        while self._quick_work < STEP_WORK:
+            work = next(steps, None)
+            if work is None:
+                return True
+            self._quick_work += work
+        return False
 
     def changes_after(
-        self, revision: int, limit: int = 0, unread: Unread | None = None
+        self, revision: int, limit: int = 0, unread: Unread | None = None, until: int = REVISION_MAX
     ) -> Iterator[Change]:
-        """All changes after a revision; ends between two revisions past ``limit`` (0: none).
+        """The changes after a revision and up to ``until``; ends between two revisions past
+        ``limit`` (0: none).
 
         With ``unread``, values that are stored as blobs are left out and noted there.
         Raises CompactedError at the first step if ``revision`` is below ``floor``.
         """
-        return changes_after(self.journal(), revision, limit, unread)
+        return changes_after(self.journal(), revision, limit, unread, until)
 
     def changes_at(self, revision: int, unread: Unread) -> Iterator[Change]:
-        """The changes of one revision, in an iterator that survives a refresh."""
-        return changes_at(self.journal(), revision, unread)
+        """The changes of one revision, in an iterator that survives a refresh, but not ``close``.
+        It raises CompactedError if the revision is trimmed."""
+        return changes_at(self.journal, revision, unread)
 
     def blob(self, key: bytes) -> bytes:
         """A value that ``changes_after`` left out, of a revision above ``floor``."""
@@ -438,16 +446,6 @@ class TreeReader:
         """As ``changes_after``, but briefly: what changed, and what it was before."""
         return touched_after(self.journal(), revision, limit, entry_max)
 
-    def touched_page(self, revision: int) -> tuple[int, Iterator[Touched]]:
-        """(last revision, changes) of the next few entries, in an iterator that survives later
-        commits."""
-        return touched_page(self.journal(), revision)
-
-    def node_before(self, path: str, revision: int) -> tuple[bytes, bytes, bytes] | None:
-        """(data, packed Stat, packed ACL) of a node before the entry ``revision`` changed it;
-        None: it did not exist. Raises CompactedError."""
-        return node_before(self.journal(), path, revision)
-
     def journal(self) -> JournalReader:
         """The retained history, valid until the next ``refresh``."""
         return JournalReader(self._txn, self._tables, self.floor)
@@ -458,6 +456,8 @@ class TreeReader:
         self._txn = txn
         self._get = txn.get
         self._quick_bytes = 0
+        self._quick_work = 0
+        self._search_work = 0
         self._slow_paths: set[str] = set()
         self._base: Any = self._nodes
         self._recent = _NO_CHANGES

@@ -4,22 +4,32 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import READ, Identity, UnloadedAclError, needs_steps, unpack
 from coord.model.authorization import allows
-from coord.model.errors import BadArgumentsError, CoordError, LimitError, NoAuthError, NoNodeError
+from coord.model.errors import (
+    BadArgumentsError,
+    CompactedError,
+    CoordError,
+    LimitError,
+    NoAuthError,
+    NoNodeError,
+)
+from coord.model.limits import MIB
 from coord.model.paths import name_of, parent_of
 from coord.model.znode import Stat
 from coord.server.http.common.waiting import Pace, run_checks
+from coord.store.query.history import node_before, touched_page
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from coord.node.access import NodeAccess
     from coord.node.gateway.connection import Connection
-    from coord.store.query.history import Touched
+    from coord.store.query.history import Former, JournalReader, Touched
 
 KEPT_MAX: Final = 4
 """Revisions that are looked at by turns without starting over."""
@@ -30,9 +40,15 @@ PATHS_MAX: Final = 200_000
 kept may come to: a node takes some 300 bytes."""
 SCANNED_AT_ONCE: Final = 500
 """Changes of history looked at before others have a turn: about 3 ms."""
+SCANNED_WORK: Final = 2 * MIB
+"""The same in the units of ``JournalReader.work``."""
 PAGE_CHANGES: Final = 20
 """What reading a page of history counts, even if it has no changes."""
 NAMES_AT_ONCE: Final = 1_000
+SORTED_AT_ONCE: Final = 10_000
+"""Names of deleted children."""
+_LOADS_MAX: Final = 2
+"""For the former and the latest ACL of a znode."""
 
 
 class Then(NamedTuple):
@@ -61,6 +77,10 @@ class Past:
         self._seen = revision
         self._rest: Iterator[Touched] = iter(())
         """The changes up to ``_seen`` that are not noted yet."""
+        self._journal = node.reader.journal()
+        """That of the current slice."""
+        self._is_trimmed = False
+        """History was trimmed before all of ``_rest`` was read."""
         self._then: dict[str, Then] = {}
         self._gone: dict[str, set[str]] = {}
         """Parent → names of children that existed then and do not exist now."""
@@ -85,23 +105,35 @@ class Past:
 
     def _scan(self) -> bool:
         """One slice; whether there is more."""
-        room = SCANNED_AT_ONCE
+        if self._is_trimmed:
+            raise CompactedError(f"history no longer goes back to revision {self.revision}")
+        room, self._journal = SCANNED_AT_ONCE, self._new_journal()
         while len(self._then) <= PATHS_MAX:
-            if room <= 0:
+            if room <= 0 or self._journal.work >= SCANNED_WORK:
                 return True
             room -= 1
-            touched = next(self._rest, None)
+            try:
+                touched = next(self._rest, None)
+            except CompactedError:
+                self._is_trimmed = True
+                raise
             if touched is not None:
                 self._note(touched)
                 continue
             seen = self._seen
-            self._seen, self._rest = self._node.reader.touched_page(seen)
+            if seen == self._node.reader.revision:
+                return False
+            self._seen, self._rest = touched_page(lambda: self._journal, seen)
             if self._seen == seen:
                 return False
             room -= PAGE_CHANGES
         raise LimitError(
             f"more than {PATHS_MAX} znodes have changed since revision {self.revision}"
         )
+
+    def _new_journal(self) -> JournalReader:
+        """Installing a snapshot can replace the reader between two steps."""
+        return self._node.reader.journal()
 
     def _note(self, touched: Touched) -> None:
         """Keep the znode's former state, and the change to its parent's children."""
@@ -146,33 +178,40 @@ class Past:
     async def read(self, path: str, conn: Connection) -> tuple[bytes, bytes]:
         """(data, packed Stat), if its ACL then and today let the caller read it. Pauses only to
         find and load those two. Raises NoNodeError, NoAuthError, CompactedError, LimitError."""
+        loads, is_searched, before = 0, False, None
+        while True:
+            await self._run(self._node.reader.find_last_acl(path))
+            who, then = conn.identities_here, self._then.get(path)
+            may_read = partial(_may_read, path, who, can_load=loads < _LOADS_MAX)
+            try:
+                if not may_read(self._node.reader.last_packed_acl(path) or b""):
+                    raise NoAuthError(f"the ACL of {path} does not allow reading")
+                if then is None or is_searched:
+                    return self._read(path, before, may_read)
+            except UnloadedAclError as stop:
+                loads += 1
+                await self._run(self._node.reader.acl_loader.load(stop.args[0]))
+            else:
+                before = await self._run(node_before(self._new_journal, path, then.changed))
+                is_searched = True
+
+    async def _run(self, steps: Iterator[None]) -> Any:
+        """Take all steps, and catch up with what was applied in between."""
         revision = self._node.reader.revision
-        await run_checks(self._node.gateway.slices, self._node.reader.find_last_acl(path))
+        result = await run_checks(self._node.gateway.slices, steps)
         if self._node.reader.revision != revision:
             await self.caught_up()
-        for _ in range(2):
-            try:
-                return self._read(path, conn.identities_here, can_load=True)
-            except UnloadedAclError as stop:
-                steps = self._node.reader.acl_loader.load(stop.args[0])
-            await run_checks(self._node.gateway.slices, steps)
-            await self.caught_up()
-        return self._read(path, conn.identities_here, can_load=False)
+        return result
 
-    def _read(self, path: str, who: tuple[Identity, ...], *, can_load: bool) -> tuple[bytes, bytes]:
-        def may_read(packed: bytes) -> bool:
-            if can_load and needs_steps(packed):
-                raise UnloadedAclError(packed)
-            return allows(path, unpack(packed), READ, who)
-
-        reader = self._node.reader
-        if not may_read(reader.last_packed_acl(path) or b""):
-            raise NoAuthError(f"the ACL of {path} does not allow reading")
-        then = self._then.get(path)
+    def _read(
+        self, path: str, before: Former | None, may_read: Callable[[bytes], bool]
+    ) -> tuple[bytes, bytes]:
+        reader, then = self._node.reader, self._then.get(path)
         if then is None:
             found = reader.get(path)
         else:
-            before = reader.node_before(path, then.changed)
+            if then.changed <= reader.floor:  # The latest ACL may have been trimmed too.
+                raise CompactedError(f"history no longer goes back to revision {then.changed}")
             if before is not None and not may_read(before[2]):
                 raise NoAuthError(f"the ACL of {path} did not allow reading at that revision")
             found = before and before[:2]
@@ -190,21 +229,34 @@ class Past:
             listed = self._node.reader.children(path, after, NAMES_AT_ONCE)
             today, more = (listed[0], listed[2]) if listed else ([], False)
             last = today[-1] if more else None
-            names += self._names_then(path, today, after, last)
+            names += await self._run(self._names_then(path, today, after, last, limit + 1))
             if len(names) > limit or last is None:
                 return Names(names[:limit], len(names) > limit)
             after = last
             await pace.pause()
 
-    def _names_then(self, path: str, today: list[str], after: str, last: str | None) -> list[str]:
-        """Of the names behind ``after``, up to ``last``, of which ``today`` are there now."""
-        made = self._made.get(path, set())
-        gone = [
-            name
-            for name in self._gone.get(path, ())
-            if name > after and (last is None or name <= last)
-        ]
-        return sorted({*gone, *(name for name in today if name not in made)})
+    def _names_then(
+        self, path: str, today: list[str], after: str, last: str | None, count: int
+    ) -> Generator[None, None, list[str]]:
+        """The first ``count`` names behind ``after`` and up to ``last``, of which ``today`` are
+        there now. Only the first step reads what later changes affect."""
+        made, gone = self._made.get(path, set()), list(self._gone.get(path, ()))
+        names = [name for name in today if name not in made]
+        for at in range(0, len(gone) or 1, SORTED_AT_ONCE):
+            if at:
+                yield
+            some = gone[at : at + SORTED_AT_ONCE]
+            names += [it for it in some if it > after and (last is None or it <= last)]
+            names = sorted(names)[:count]
+            if len(names) == count:
+                last = names[-1]
+        return names
+
+
+def _may_read(path: str, who: tuple[Identity, ...], packed: bytes, *, can_load: bool) -> bool:
+    if can_load and needs_steps(packed):
+        raise UnloadedAclError(packed)
+    return allows(path, unpack(packed), READ, who)
 
 
 class Pasts:

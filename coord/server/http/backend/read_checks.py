@@ -1,4 +1,4 @@
-"""Decides on long ACLs ahead of a step that checks more of them than the server caches."""
+"""Decides on long ACLs and deleted znodes ahead of a step that checks more than are cached."""
 
 from __future__ import annotations
 
@@ -31,9 +31,11 @@ class ReadChecks:
 
     def prepare(self, path: str, who: Who) -> Generator[None, None, None]:
         """The pauses after which ``may_read`` is quick."""
+        if self._known(path, who) is not None:
+            return
         yield from self._node.reader.find_last_acl(path)
         packed = self._node.reader.last_packed_acl(path) or b""
-        if len(packed) > UNPACED_BYTES_MAX and self._known(path, who) is None:
+        if len(packed) > UNPACED_BYTES_MAX or self._node.reader.stat(path) is None:
             yield from self._node.reader.acl_loader.load(packed)
             self._made[path, who] = self._version(path), self.may_read(path, who)
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import UNPACED_BYTES_MAX, Identity
+from coord.model.copying import to_end
 from coord.model.errors import CompactedError, LimitError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.znode import Stat
@@ -305,31 +306,26 @@ def _acl_replaced(reader: TreeReader, checks: ReadChecks, listener: Listener, si
 
 def gather(reader: TreeReader, since: int) -> Touched | None:
     """What was touched after ``since``; None if that is too much or no longer known."""
-    steps = gather_steps(reader, since, reader.revision)
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            found: Touched | None = end.value
-            return found
+    # In a single step, so that the limit on what a step reads applies to the whole.
+    return to_end(gather_steps(reader, since, reader.revision, LOOK_MAX + 1))
 
 
 def gather_steps(
-    reader: TreeReader, since: int, until: int
+    reader: TreeReader, since: int, until: int, step: int = 0
 ) -> Generator[None, None, Touched | None]:
     """What was touched after ``since`` and up to ``until``, perhaps a little more; None if that is
-    too much or no longer known.
+    too much or no longer known. ``step``: the changes in one step, by default LOOK_A_STEP.
 
     A creation or deletion touches the parent too: the parent's row shows how many children it has.
     """
     touched: Touched = {}
-    count = 0
+    count, step = 0, step or LOOK_A_STEP
     while since < until:
         if until - since > LOOK_MAX - count:
             return None
-        before = since
+        before = count
         try:
-            for change in reader.touched_after(since, LOOK_A_STEP, LOOK_MAX):
+            for change in reader.touched_after(since, step, LOOK_MAX):
                 count += 1
                 if count > LOOK_MAX:
                     return None
@@ -339,8 +335,8 @@ def gather_steps(
                     _touch(touched, parent_of(change.path))
         except (CompactedError, LimitError):
             return None
-        if since == before:
-            break
+        if count - before < step:  # Any later rows were read too, and have no changes.
+            since = until
         yield
     return touched
 

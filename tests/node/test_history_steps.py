@@ -1,0 +1,324 @@
+"""Every reader of history does a bounded amount of work in one step."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from coord.model import commands
+from coord.model import requests as rq
+from coord.model.acl import ALL, OPEN, Acl
+from coord.model.copying import to_end
+from coord.model.errors import CompactedError
+from coord.model.znode import CreateMode
+from coord.node import admin, subtree_history
+from coord.node.core.lock_paths import CONTENDER, keep_lock_path
+from coord.node.gateway import watch_replay
+from coord.server.http.backend import as_of
+from coord.server.http.backend.read_checks import ReadChecks
+from coord.server.http.ui import feed
+from coord.store.query import history, last_acls
+from coord.store.query.reader import TreeReader
+from tests.node.gateway.test_time_slices import changes
+from tests.node.single import Single, create, put
+from tests.store.query import test_large_deletes
+from tests.store.query.test_large_deletes import (
+    PATHS,
+    acl_of,
+    delete_all,
+    most_per_step,
+    results_of,
+)
+
+pytestmark = pytest.mark.uncompiled
+log = test_large_deletes.log
+SEARCHED_BYTES, DECODED_BYTES = history.SEARCHED_BYTES, history.DECODED_BYTES
+ANYONE = SimpleNamespace(identities_here=())
+
+
+@pytest.fixture
+def usual(log, monkeypatch):
+    """``log`` with the real step sizes."""
+    monkeypatch.setattr(history, "SEARCHED_BYTES", SEARCHED_BYTES)
+    monkeypatch.setattr(history, "DECODED_BYTES", DECODED_BYTES)
+    return log
+
+
+@pytest.fixture
+def reads(monkeypatch):
+    """The blocks and other records that are read from the journal."""
+    return results_of(monkeypatch, history, "unseal")
+
+
+@pytest.fixture
+def node(log, reads, monkeypatch):
+    """A server for ``as_of``. ``steps`` has the number of ``reads`` before each pause."""
+    made = SimpleNamespace(reader=log.reader, gateway=SimpleNamespace(slices=None), steps=[])
+    made.on_pause = lambda: None
+
+    async def pause(*_arguments):
+        made.steps.append(len(reads))
+        reads.clear()
+        made.on_pause()
+
+    monkeypatch.setattr("coord.server.http.common.waiting.take_turn", pause)
+    monkeypatch.setattr(as_of.Pace, "pause", pause)
+    monkeypatch.setattr(as_of, "SCANNED_WORK", 1)
+    return made
+
+
+def delete_alternately(log, rows):
+    """Delete the children of /d so that neighbours are in different rows."""
+    for at in range(rows):
+        assert log.multi(*(rq.Delete(it, -1) for it in PATHS[1 + at :: rows])).code == 0
+
+
+def large_blocks(log, count):
+    """The revisions of writes to /d/0, each followed by more than 1 MiB of inline changes."""
+    other = log.command(0, rq.Multi((put("/d/1", bytes(1_024)),) * 8))
+    revisions = []
+    with pytest.MonkeyPatch.context() as patch:
+        for module in ("batch", "multi"):
+            patch.setattr(f"coord.store.apply.{module}.SPILL_BYTES", 1 << 20)
+        for _ in range(count):
+            revisions.append(log.set("/d/0", b"").index)
+            log.apply_all(*[other] * 63)
+    return revisions
+
+
+def replay(log, revision, found):
+    """The steps that add all later changes below /d to ``found``."""
+    past, end = watch_replay.Past(list.clear), log.reader.revision
+    while revision < end:
+        missed = past.after(log.reader, revision, "/d")
+        found += [it.path for it in missed.changes if it.path != "/"]
+        revision = missed.end
+        yield
+
+
+def test_a_replay_does_not_reveal_a_znode_whose_delete_is_trimmed_meanwhile(monkeypatch):
+    """The znode was open when it was created, and protected later."""
+    single = Single()
+    writer, watcher = single.client(), single.client()
+    seen = single.node.reader.revision
+    writer.call(create("/x"))
+    writer.call(rq.SetAcl("/x", (Acl(ALL, "digest", "ann:hash"),), -1))
+    deleted = writer.call(rq.Delete("/x", -1)).revision
+
+    def trim(reader, _path):
+        yield
+        reader.floor = deleted
+
+    monkeypatch.setattr(TreeReader, "find_last_acl", trim)
+    watcher.send(rq.Watch("/", 2, False, (single.store.machine.history_id, seen)))
+    single.run()
+
+    assert (single.node.reader.floor, changes(watcher)) == (deleted, [])
+
+
+def test_alternating_lookups_decode_each_delete_once(log, monkeypatch):
+    """Two sessions created their ephemeral znodes in turn."""
+    delete_alternately(log, 2)
+    pieces = results_of(monkeypatch, history, "unpack_changes")
+
+    assert all(log.reader.last_acl(it) == acl_of(it) for it in PATHS)
+    assert sum(map(len, pieces)) == len(PATHS) - 1
+
+
+@pytest.mark.parametrize("limit", ["KEPT_ROWS_MAX", "KEPT_BYTES_MAX"])
+def test_many_short_searches_pause(usual, limit, monkeypatch):
+    """The cache has room for one row, so each lookup decodes 50 changes."""
+    monkeypatch.setattr(last_acls, limit, 1)
+    delete_alternately(usual, 12)
+    pieces = results_of(monkeypatch, history, "unpack_changes")
+
+    def steps():
+        for path in PATHS:
+            yield from usual.reader.find_last_acl(path)
+            assert usual.reader.last_acl(path) == acl_of(path)
+
+    assert 12 < most_per_step(usual, steps(), pieces) <= 41
+
+
+def test_a_prepared_check_of_a_deleted_znode_reads_nothing(log, reads, monkeypatch):
+    """The decision lasts until the znode is created again."""
+    monkeypatch.setattr(last_acls, "KEPT_ROWS_MAX", 1)
+    delete_alternately(log, 2)
+    checks = ReadChecks(log)
+    for path in PATHS[:5]:
+        to_end(checks.prepare(path, ()))
+    reads.clear()
+
+    assert all(checks.may_read(it, ()) for it in PATHS[:5])
+    assert not reads
+    log.create("/d/0", acl=(Acl(ALL, "digest", "ann:hash"),))
+    assert not checks.may_read("/d/0", ())
+
+
+def test_a_quick_lookup_gives_up_on_a_long_search(log, reads):
+    """It grants nothing then, and the next batch has a new budget."""
+    delete_all(log)
+    reads.clear()
+
+    assert {log.reader.quick_last_acl(it) for it in PATHS} == {(Acl(0, "world", "anyone"),)}
+    assert len(reads) == 2
+    log.create("/x")
+    log.delete("/x")
+    assert log.reader.quick_last_acl("/x") == OPEN
+
+
+def test_a_replay_counts_rows_without_changes(usual, reads):
+    """The journal has 100 blocks of opened sessions."""
+    seen, found = usual.reader.revision, []
+    usual.apply_all(*[commands.open_session(10_000, b"hash", "", "test")] * 6_400)
+    usual.set("/d", b"")
+
+    assert 1 < most_per_step(usual, replay(usual, seen, found), reads) <= 32
+    assert found == ["/d"]
+
+
+def test_a_replay_reads_a_long_revision_record_by_record(log, monkeypatch):
+    """A step is limited by the size of the changes as well as by their number."""
+    monkeypatch.setattr(watch_replay, "LONG_REVISION_BYTES", 1_000)
+    seen, found = delete_all(log).revision - 1, []
+    records = results_of(monkeypatch, history.JournalReader, "_spilled")
+
+    assert most_per_step(log, replay(log, seen, found), records) == 1
+    assert found == PATHS[::-1]
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_an_unreadable_long_revision_does_not_affect_other_streams(log, is_closed):
+    """All streams share the revision that is being read."""
+    revision, past = delete_all(log).revision, watch_replay.Past(list.clear)
+    log.create("/x")
+    assert past.after(log.reader, revision - 1, "/").end == revision - 1
+    if is_closed:
+        log.reopen()
+    else:
+        log.reader.floor = revision
+
+    assert [it.path for it in past.after(log.reader, revision, "/").changes] == ["/x"]
+
+
+def test_the_history_of_a_znode_pauses_between_large_blocks(usual, monkeypatch):
+    """Blocks do not count toward the size of the page."""
+    revisions, seen = large_blocks(usual, 8), []
+    blocks = results_of(monkeypatch, history, "_packed_rows")
+    steps = history.history_of(usual.reader.journal, "/d/0", revisions[-1], revisions[3] + 1, 1)
+    pauses = (it for it in steps if it is None or seen.append(it["revision"]))
+
+    assert most_per_step(usual, pauses, blocks) <= 2
+    assert seen[:4] == revisions[3::-1]
+
+
+@pytest.mark.parametrize("budget", [0, 2 << 20])
+def test_pages_of_a_subtree_end_after_a_few_large_blocks(usual, reads, budget, monkeypatch):
+    """They make progress in both directions, even if one block exceeds the budget."""
+    monkeypatch.setattr(subtree_history, "JOURNAL_WORK_MAX", budget)
+    monkeypatch.setattr(subtree_history, "SCANNED_MAX", 10_000)
+    usual.create("/d/2/x")
+    first = usual.delete("/d/2/x").index
+    large_blocks(usual, 6 if budget else 1)
+    last = usual.delete("/d/2").index
+
+    def page(**arguments):
+        reads.clear()
+        found = subtree_history.changed_since(usual.reader, "/d/2", arguments, ())
+        assert len(reads) <= 4
+        return found
+
+    found = {"next": [first, 0]}
+    while found["next"]:
+        found = page(since=found["next"][0], skip=found["next"][1])
+    assert [it["path"] for it in found["znodes"]] == ["/d/2"]
+    found = {"next": last - 1, "first_delete": last}
+    while found["next"]:
+        found = page(since=found["next"], first_delete=found["first_delete"])
+    assert found["first_delete"] == first
+
+
+def test_the_search_for_earlier_deletes_counts_inline_changes(usual, monkeypatch):
+    """Each row counts once, and once more for each of its eight changes."""
+    monkeypatch.setattr(subtree_history, "SCANNED_MAX", 90)
+    large_blocks(usual, 1)
+    last = usual.delete("/d/2").index
+    arguments = {"since": last - 1, "first_delete": last}
+
+    assert subtree_history.changed_since(usual.reader, "/d/2", arguments, ())["next"] == last - 11
+
+
+@pytest.mark.parametrize("rows", [1, 12])
+def test_the_web_ui_does_not_read_a_long_history_in_one_step(log, reads, rows, monkeypatch):
+    """Pages reload instead."""
+    seen = log.reader.revision
+    delete_alternately(log, rows)
+    assert len(feed.gather(log.reader, seen)["/d"]) == len(PATHS) - 1
+    monkeypatch.setattr(history, "TOUCHED_WORK_MAX", 40_000)
+    reads.clear()
+
+    assert feed.gather(log.reader, seen) is None
+    assert sum(map(len, reads)) <= 50_000
+
+
+def test_a_contender_does_not_search_a_large_delete_for_its_lock_path(log, reads):
+    """The leader deletes each lock path in a transaction of its own."""
+    delete_all(log)
+    reads.clear()
+    contender = create(f"/d/{CONTENDER}")._replace(mode=CreateMode.EPHEMERAL_SEQUENTIAL)
+
+    assert (keep_lock_path(log.reader, contender, ()), len(reads)) == ([], 1)
+
+
+async def test_a_past_revision_is_read_one_record_per_step(log, node, reads):
+    """A step may also read the block that has the row."""
+    past = as_of.Past(node, log.set("/d", b"old").index)
+    delete_all(log)
+    reads.clear()
+    await past.caught_up()
+
+    assert (await past.read("/d", ANYONE))[0] == b"old"
+    assert max(*node.steps, len(reads)) <= 2
+
+
+@pytest.mark.parametrize("is_scanned", [False, True])
+async def test_a_past_revision_that_is_trimmed_meanwhile_stays_unreadable(log, node, is_scanned):
+    """A second request must not see a partly scanned row as complete."""
+    revision = delete_all(log).revision
+    past = as_of.Past(node, revision - 1)
+    if is_scanned:
+        await past.caught_up()
+    node.on_pause = lambda: setattr(log.reader, "floor", revision)
+
+    for _ in range(2):
+        with pytest.raises(CompactedError):
+            await (past.read("/d", ANYONE) if is_scanned else past.caught_up())
+
+
+async def test_deleted_names_are_sorted_in_steps(log, node, monkeypatch):
+    """Creating one of them again meanwhile does not change the page."""
+    monkeypatch.setattr(as_of, "SORTED_AT_ONCE", 50)
+    past = as_of.Past(node, log.reader.revision)
+    delete_alternately(log, 1)
+    await past.caught_up()
+    node.steps.clear()
+    node.on_pause = lambda: log.reader.stat("/d/30") or log.create("/d/30")
+
+    page = await past.children("/d", "3", 3)
+
+    assert page == (["30", "300", "301"], True)
+    assert len(node.steps) >= len(PATHS) // 50 - 1
+
+
+def test_a_page_of_the_log_has_a_limited_number_of_entries(monkeypatch):
+    """The applied index tells the client that more follow."""
+    monkeypatch.setattr(admin, "LOG_TAIL_ENTRIES_MAX", 3)
+    single = Single()
+    peer = single.client()
+    revisions = [peer.call(put("/", b"")).revision for _ in range(5)]
+
+    _, runs, applied = single.node.admin._do_log_tail(None, {"from": revisions[0]})
+
+    assert [run[0] + at for run in runs for at in range(len(run[3]))] == revisions[:3]
+    assert applied == revisions[-1]
