@@ -213,8 +213,10 @@ class Accounts:
         if scope is None:
             grants: Grants = {}
             for role in roles:
-                for prefix, perms in self.roles[role].items():
-                    grants[prefix] = grants.get(prefix, 0) | perms
+                added = self.roles[role]
+                shared = {it: grants[it] | added[it] for it in added.keys() & grants.keys()}
+                grants.update(added)
+                grants.update(shared)
             scope = SUPER if grants.get(ROOT) == ALL else scope_identity(grants)
             self._scopes[roles] = scope
         return scope

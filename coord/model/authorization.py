@@ -43,6 +43,8 @@ from coord.model.networks import is_loopback
 from coord.model.paths import QUOTA, ROOT, check_path, join, parent_of
 
 Who = tuple[Identity, ...]
+_Decoded = tuple[dict[str, int], int, list[str]]
+"""A scope's grants, the length of their longest prefix, and the prefixes in order."""
 _Result = TypeVar("_Result")
 
 LOGIN_REQUIRED: Final = (
@@ -59,6 +61,9 @@ QUOTA_SLICE: Final = 500
 """Znodes examined between two pauses of a quota check."""
 QUOTA_PREFIX: Final = QUOTA + "/"
 _QUOTA_RECORD: Final = re.compile(r"/zookeeper_(?:limits|stats)(?:/|\Z)")
+_DIGITS: Final = [f"{perms:02}" for perms in range(100)]
+_SCOPES_MAX: Final = 4_096
+_SCOPES: Final[dict[str, _Decoded]] = {}
 _AFTER_SLASH: Final = chr(ord("/") + 1)
 _CHILDREN: Final = int(ChangeKind.CHILDREN)
 
@@ -87,14 +92,24 @@ class TreeView(Protocol):
 
 def scope_identity(grants: dict[str, int]) -> Identity:
     """Encode permission bits by path prefix as an identity, which keeps ``who`` hashable."""
-    return SCOPE, "\0".join([f"{grants[prefix]:02}{prefix}" for prefix in sorted(grants)])
+    scope = "\0".join([_DIGITS[grants[prefix]] + prefix for prefix in sorted(grants)])
+    _remember(scope, dict(grants))  # Decoding 16,384 grants again would double this step.
+    return SCOPE, scope
 
 
-@lru_cache(maxsize=4_096)
-def _decoded(scope: str) -> tuple[dict[str, int], int, list[str]]:
-    """The grants, the length of their longest prefix, and the prefixes in order."""
-    grants = {each[2:]: int(each[:2]) for each in scope.split("\0") if each}
-    return grants, max(map(len, grants), default=0), sorted(grants)
+def _decoded(scope: str) -> _Decoded:
+    known = _SCOPES.get(scope)
+    if known is not None:
+        return known
+    return _remember(scope, {each[2:]: int(each[:2]) for each in scope.split("\0") if each})
+
+
+def _remember(scope: str, grants: dict[str, int]) -> _Decoded:
+    _SCOPES.pop(scope, None)  # With the caller's own string as the key, lookups compare no text.
+    if len(_SCOPES) >= _SCOPES_MAX:
+        del _SCOPES[next(iter(_SCOPES))]
+    decoded = _SCOPES[scope] = (grants, max(map(len, grants), default=0), sorted(grants))
+    return decoded
 
 
 def _scope(who: Who) -> str | None:

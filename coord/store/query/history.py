@@ -172,9 +172,9 @@ def _packed_rows(body: bytes) -> Iterator[tuple[int, memoryview]]:
     """(revision, undecoded row) of a block. Most lookups need only one of its rows."""
     rest = memoryview(body)
     while rest:
-        if len(rest) < ROW.size:
+        length, revision = ROW.unpack_from(rest)[:2] if len(rest) >= ROW.size else (0, 0)
+        if length < ROW.size:
             raise CorruptionError("a journal row does not decode: it is truncated")
-        length, revision = ROW.unpack_from(rest)[:2]
         yield revision, rest[:length]
         rest = rest[length:]
 

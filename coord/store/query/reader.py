@@ -127,6 +127,7 @@ class TreeReader:
         self._keys = PathKeys()
         self._prefixes = self._keys.cache
         self._deletes = RecentDeletes()
+        self.floor = self._search_work = 0
         self.decoded_rows: dict[int, Any] = {}
         """The large journal rows that ``BudgetedHistory`` keeps between requests."""
         self.loaded = (b"", b"")
@@ -456,8 +457,7 @@ class TreeReader:
         self._txn = txn
         self._get = txn.get
         self._quick_bytes = 0
-        self._quick_work = 0
-        self._search_work = 0
+        self._quick_work = self._search_work = 0
         self._slow_paths: set[str] = set()
         self._base: Any = self._nodes
         self._recent = _NO_CHANGES
