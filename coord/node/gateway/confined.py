@@ -42,7 +42,7 @@ def screened(conn: Connection, request: Any) -> Any:
         ):
             authorization.require_role(request.path, READ, who)
     except NoAuthError as error:
-        return error
+        return error.with_traceback(None)  # It would form a cycle with the caller's frame.
     return request
 
 

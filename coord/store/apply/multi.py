@@ -71,7 +71,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if too_large is not None:
             return TooLargeError.code, too_large, (too_large,)
     undo: Undo = defaultdict(dict)
-    changes, limited, buried = len(tree.changes), tree.limited, tree.buried
+    changes, before = len(tree.changes), (tree.limited, tree.buried, tree.added_nodes)
     tree.counted = []
     copies = _copies(tree, len(operations)) if len(operations) >= _COPIED_FROM else []
     if not copies:
@@ -121,7 +121,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         return OK, bytes([operation[0] for operation in operations]), tuple(results)
     _restore(run, undo, copies, counted)
     del tree.changes[changes:]
-    tree.limited, tree.buried = limited, buried
+    tree.limited, tree.buried, tree.added_nodes = before
     tree.row = []
     return _failed(failure, len(results), len(operations), tree.bounds)
 
@@ -152,6 +152,7 @@ def _restore(
         table.restore(records)
     for session, change in counted:
         run.sessions.count_ephemerals(session, -change)
+        run.tree.added_ephemerals -= change
 
 
 def _too_much_history(kept: int, kept_max: int) -> TooLargeError:

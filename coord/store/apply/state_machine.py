@@ -123,6 +123,8 @@ class StateMachine:
             self._tail = self._shown_tail = self._load_tail(txn)
             self.limited = limited_paths(txn, self._tables, self._keys)
             self._load_sessions(txn)
+            self.node_count = txn.count(self._tables.nodes)
+            self.ephemeral_count = txn.count(self._tables.ephemerals)
         cast("BehindTable", self._tables.journal).late = self._late_tail
 
     # -- what it stands at ------------------------------------------------------------------------
@@ -444,6 +446,8 @@ class StateMachine:
         self.sessions.publish(run.sessions)
         if facts:
             self._read_facts(facts)
+        self.node_count += run.tree.added_nodes
+        self.ephemeral_count += run.tree.added_ephemerals
         self.limited = run.tree.limited
         self.accounts = run.tree.accounts
         if run.to_count or self.counts.by_path:

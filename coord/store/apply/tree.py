@@ -137,6 +137,8 @@ class Tree:
         "_store",
         "accounts",
         "acl_bytes",
+        "added_ephemerals",
+        "added_nodes",
         "blobs",
         "bounds",
         "buried",
@@ -218,6 +220,8 @@ class Tree:
         self._blob = (0, 0)
         self._old_bytes = 0
         self.unread: dict[tuple[str, bytes], bytes] = {}
+        self.added_nodes = self.added_ephemerals = 0
+        """Creates less deletes."""
         self.buried = 0
         """Bytes of blobs that this batch has left to history, less those it has deleted."""
         self.counted: list[tuple[int, int]] | None = None
@@ -397,6 +401,7 @@ class Tree:
         )
         self._store_parent(parent_key, parent_record, counts, children, children - 1)
         self._store(key, None)
+        self.added_nodes -= 1
         _, acl_at, acl_end = offsets_of(record)
         data: bytes | None = record[acl_end:]
         if node.flags:
@@ -554,6 +559,7 @@ class Tree:
         shape = pack_shape(flags, len(acl), len(raw))
         record = _join((stamped, shape, raw, acl, extra, tail))
         self._store(key, record)
+        self.added_nodes += 1
         if flags & TTL:
             self._list(key, record)
         previous = _NO_REVISION
@@ -657,6 +663,7 @@ class Tree:
 
     def _count(self, session: int, change: int) -> None:
         self.sessions.count_ephemerals(session, change)
+        self.added_ephemerals += change
         if self.counted is not None:
             self.counted.append((session, change))
 

@@ -92,12 +92,22 @@ def test_a_listing_skips_the_deleted_children(emptied, monkeypatch):
     assert len(KEPT) <= len(read) <= len(KEPT) + 1
 
 
-def test_counts_follow_a_large_commit_with_its_flush(emptied, monkeypatch):
-    """After a smaller one they are exact at once."""
+def test_counts_are_exact_without_a_flush_or_a_scan(emptied, monkeypatch):
+    """Also after a failed transaction, the end of a session and a restart."""
     monkeypatch.setattr(counts, "FLUSHED_BYTES_MAX", 0)
-    exact = counts.tree_counts(emptied.env).nodes
-    monkeypatch.setattr(counts, "EXAMINED_MAX", 100)
-    assert counts.tree_counts(emptied.env).nodes == exact + len(NAMES) - len(KEPT)
+    ending, staying = emptied.open_session(), emptied.open_session()
+    for session in (ending, staying):
+        owned = [Create(f"/{session}-{n}", b"", OPEN, 1, 0) for n in range(3)]
+        assert emptied.multi(*owned, Delete("/missing", -1), session=session).code != 0
+        assert emptied.multi(*owned, session=session).code == 0
+    emptied.close(ending)
+    expected = (len(emptied.reader.subtree("/")[0]), 3)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(write_behind.LiveView, "count", None)
+        assert counts.tree_counts(emptied.env, emptied.machine)[:2] == expected
+    assert emptied.env.has_pending
 
     emptied.machine.fold()
-    assert counts.tree_counts(emptied.env).nodes == exact
+    emptied.reopen()
+    assert counts.tree_counts(emptied.env, emptied.machine)[:2] == expected
