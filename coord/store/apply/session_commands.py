@@ -12,6 +12,7 @@ import msgpack
 from coord.model import commands
 from coord.model.errors import OK, LimitError, SessionExpiredError, SessionMovedError
 from coord.model.features import LEVEL_1
+from coord.model.sorting import sorted_in_steps
 from coord.store.apply.batch import LONG_STEP_OPERATIONS, STEP_OPERATIONS, Run, Steps, obstacle
 from coord.store.apply.retention import in_pages
 from coord.store.apply.write_parts import drop_parts
@@ -136,7 +137,7 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
         if not len(owned) % (10 * LONG_STEP_OPERATIONS):
             yield
     assert len(owned) == row.ephemerals, "every ephemeral is listed once"
-    owned.sort()
+    owned = yield from sorted_in_steps(owned)
     for done, (path, key) in enumerate(owned, 1):
         record_of = tree.nodes.load(key)
         if record_of is None:

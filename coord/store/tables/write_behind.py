@@ -31,6 +31,7 @@ from zlib import crc32
 from coord.model.copying import joined_in_steps, to_end
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, MIB
+from coord.model.sorting import sorted_in_steps
 from coord.store.engine.gaps import find_gaps, scan_ranges, split_gaps
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
@@ -164,8 +165,8 @@ class BehindTable:
                 merged.update(some)
                 size += sum(map(len, filter(None, some.values())))
                 yield
-        committed = SortedLayer(merged)
-        if _deletes_many(merged):
+        committed = SortedLayer((yield from _in_key_order(merged)))
+        if _deletes_many(committed.records):
             committed.gaps = yield from find_gaps(engine, self.base, committed)
         self.merged = (committed, size)
 
@@ -508,6 +509,16 @@ class WriteBehind:
                 table.merged = None
                 table.fresh.clear()
                 table.written.forget()
+
+
+def _in_key_order(layer: Layer) -> Generator[None, None, Layer]:
+    """Scans sort the layer's keys again after each step of settling, which is then quick."""
+    keys = yield from sorted_in_steps(list(layer))
+    ordered: Layer = {}
+    for at in range(0, len(keys), SETTLED_RECORDS):
+        yield
+        ordered.update({key: layer.pop(key) for key in keys[at : at + SETTLED_RECORDS]})
+    return ordered
 
 
 def _deletes_many(layer: Layer) -> bool:
