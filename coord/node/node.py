@@ -107,7 +107,7 @@ class Node:
         raft = RaftNode(settings.raft, store.log, jitter, Index(store.machine.applied_index))
         self.raft = raft
         self.log_writer = log_writer
-        self.driver = Driver(raft, store, log_writer, transport, scheduler, clock, self)
+        self.driver = driver = Driver(raft, store, log_writer, transport, scheduler, clock, self)
         self.leaders = LeaderBook(self.id, clock, self.is_linked)
         self.driver.on_transfer = self.leaders.handing_over
         self.reader = TreeReader(store.tree)
@@ -125,7 +125,7 @@ class Node:
         self.forwarder = Forwarder(self.driver, scheduler)
         self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
         self.liveness = Liveness(
-            self.driver, store, clock, self.id, self.rounds, self.spaces, settings.grace_ms
+            driver, store, clock, scheduler, self.id, self.rounds, self.spaces, settings.grace_ms
         )
         self.driver.applier.on_quorum = self.liveness.expiry.on_round_confirmed
         self.keeper = MembershipKeeper(self.driver, self.id)
@@ -412,8 +412,7 @@ class Node:
 
     def on_installed(self) -> None:
         """The tree is another one: every client comes back and resumes."""
-        for conn in list(self.gateway.connections):  # At once, since their events have a gap.
-            self.gateway.end(conn, "draining", "this server has installed a snapshot; reconnect")
+        self.gateway.abandon_all("draining", "this server has installed a snapshot; reconnect")
         self.gateway.early.reset()
         self.reads.pages.close()
         self.reader.close()

@@ -170,7 +170,7 @@ ORDER: Final = (
         (14, 47),
         "an installation sends every client to attach again",
         "coord.node.node",
-        'self.gateway.end(conn, "draining", "this server has installed a snapshot; reconnect")',
+        'self.gateway.abandon_all("draining", "this server has installed a snapshot; reconnect")',
         "self.gateway.flush()",
         "installs",
     ),

@@ -115,6 +115,7 @@ class Connection:
         "identities",
         "in_flight",
         "is_confined",
+        "is_leaving",
         "is_zookeeper",
         "link",
         "needs_login",
@@ -144,6 +145,8 @@ class Connection:
         self.address = address
         self.client = ""
         self.phase = Phase.NEW
+        self.is_leaving = False
+        """It was silenced while the request to close its session was next in line."""
         self.session = NO_SESSION
         self.generation = 0
         self.handshake = b""
@@ -213,10 +216,20 @@ class Connection:
         self.phase = Phase.READ_ONLY
         self.session = session
 
-    def mark_closed(self) -> None:
-        """Stop serving permanently, and drop queued requests and output."""
+    def silence(self) -> None:
+        """Serve and send nothing more. Queued requests stay until ``mark_closed``."""
         self.phase = Phase.CLOSED
         self.pause(Pause.CLOSED)
+
+    def reattach_to_close(self) -> None:
+        """Let a silenced connection propose its queued close, right before ``mark_closed``."""
+        self.outbox.clear()
+        self.events.clear()
+        self.phase = Phase.ATTACHED
+
+    def mark_closed(self) -> None:
+        """Stop serving permanently, and drop queued requests and output."""
+        self.silence()
         self.waiting.clear()
         self.outbox.clear()
         self.events.clear()

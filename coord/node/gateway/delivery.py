@@ -62,7 +62,17 @@ _FEED_BYTES: Final = 100
 class _Queue:
     """The undelivered output of one connection."""
 
-    __slots__ = ("event", "frames", "is_closing", "replies", "revision", "shares", "size", "unsent")
+    __slots__ = (
+        "closed_at",
+        "event",
+        "frames",
+        "is_closing",
+        "replies",
+        "revision",
+        "shares",
+        "size",
+        "unsent",
+    )
 
     def __init__(self, revision: int) -> None:
         self.shares: list[tuple[Publication, Heard]] = []
@@ -77,6 +87,8 @@ class _Queue:
         self.revision = revision
         """The client has been sent all events up to this revision."""
         self.is_closing = False
+        self.closed_at = 0
+        """The revision at which ``is_closing`` was set."""
 
     @property
     def is_empty(self) -> bool:
@@ -188,7 +200,7 @@ class Delivery:
         is_dropped = bool(batch.unread) and batch.first <= self._reader().floor
         for owner, heard in matching.heard.items():
             conn: Connection = owner  # type: ignore[assignment]  # owners are connections
-            if conn.phase is Phase.CLOSED and conn not in self._queues:
+            if conn.phase is Phase.CLOSED and not self._is_owed(conn, batch):
                 continue
             if len(matching.heard) > CROWD:
                 conn.crowd_reads = CROWD_READS
@@ -196,6 +208,12 @@ class Delivery:
                 publication.keep_values(heard)
                 yield sum(len(feed) for _, feed in heard) >> 2
             yield RECIPIENT_ITEMS + self._hand_over(conn, publication, heard)
+
+    def _is_owed(self, conn: Connection, batch: AppliedBatch) -> bool:
+        """Whether a closed connection's last replies may reflect the batch. Its watches are dropped
+        in slices, so they can also match later batches, whose events would have gaps."""
+        queue = self._queues.get(conn)
+        return queue is not None and batch.first <= queue.closed_at
 
     def _hand_over(self, conn: Connection, publication: Publication, heard: Heard) -> int:
         queue, work = self._queues.get(conn), 0
@@ -317,6 +335,7 @@ class Delivery:
             conn.link.close()
         else:
             queue.is_closing = True
+            queue.closed_at = self._reader().revision
             self.drained(conn)
 
     def drained(self, conn: Connection) -> None:

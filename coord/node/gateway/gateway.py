@@ -40,7 +40,7 @@ from coord.node.gateway.confined_reads import read_confined
 from coord.node.gateway.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.delivery import Delivery
 from coord.node.gateway.interfaces import Dispatcher, Service
-from coord.node.gateway.mass_close import close_in_slices
+from coord.node.gateway.mass_close import close_in_slices, close_silenced
 from coord.node.gateway.outboxes import Outboxes
 from coord.node.gateway.part_sender import PartSender
 from coord.node.gateway.quota_counts import QuotaCounts
@@ -85,6 +85,8 @@ SPECIAL_WORK: Final = 10
 LINE_UP_WORK: Final = 20
 REVIEWED_AT_ONCE: Final = 24
 """Connections that an account change affects."""
+READERS_AT_ONCE: Final = 256
+"""Connections that are served in one iteration after their read round is confirmed."""
 _REVOKED: Final = "the credentials or roles of this connection have changed"
 _AHEAD: Final = int(Pause.AHEAD)
 _OUTPUT_WAITS: Final = int(Pause.CONGESTED) | int(Pause.EVENTS)
@@ -120,6 +122,7 @@ class Gateway(Dispatcher):
         self.connections: dict[Connection, None] = {}
         self.attached = {}
         self.waiting_reads = {}
+        self._due_readers: dict[Connection, None] = {}
         self.logins = logins
         self.early = early
         early.gateway = self
@@ -184,6 +187,8 @@ class Gateway(Dispatcher):
         if self.connections.pop(conn, self) is self:
             return
         self.admission.forget(conn)
+        if conn.is_leaving:
+            conn.reattach_to_close()
         if conn in self._checking:
             self._checking.remove(conn)  # The write is dropped, so no later one may be proposed.
         elif conn.waiting and conn.phase is Phase.ATTACHED and not conn.is_logging_in:
@@ -244,6 +249,35 @@ class Gateway(Dispatcher):
     def end_many(self, conns: Iterable[Connection], reason: str, message: str) -> None:
         """Stop serving connections at once, and ``end`` them in time slices."""
         close_in_slices(self.slices, conns, partial(self.end, reason=reason, message=message))
+
+    def abandon_all(self, reason: str, message: str) -> None:
+        """Like ``end_all``, for a gap in the events: from now on only the notice is sent. It names
+        the revision up to which the connection has had its events."""
+        self.flush()
+        current = self._reads.reader.revision
+        revisions: dict[Connection, int] = {}
+        for conn in self.connections:
+            if conn.phase is Phase.ATTACHED:
+                if conn.waiting and type(conn.waiting[0].request) is rq.Close:
+                    conn.is_leaving = True
+            elif conn.phase is Phase.ATTACHING:
+                self.attachments.lost(conn)  # The handshake's result would reopen it.
+            elif conn.phase is Phase.CLOSED:
+                continue
+            revision = self._delivery.revision_of(conn)
+            revisions[conn] = current if revision is None else revision
+            conn.silence()
+        end = partial(self._end_silenced, revisions, reason, message)
+        close_silenced(self.slices, revisions, end)
+
+    def _end_silenced(
+        self, revisions: dict[Connection, int], reason: str, message: str, conn: Connection
+    ) -> None:
+        revision = revisions.pop(conn)
+        if conn in self.connections and not conn.is_zookeeper:
+            self._outboxes.write(conn, [conn.codec.notice(revision, reason, message)])
+        conn.link.close()
+        self.lost(conn)
 
     def close_idle(self) -> None:
         """Called every CALL_MS_MAX: end connections without a session that neither ask nor wait for
@@ -777,7 +811,20 @@ class Gateway(Dispatcher):
     def on_reads_confirmed(self, round_id: int) -> None:
         """Linearizable rounds up to ``round_id`` may be served."""
         self._rounds.confirmed = max(self._rounds.confirmed, round_id)
-        for conn in list(self.waiting_reads):
+        is_scheduled = bool(self._due_readers)
+        self._due_readers.update(self.waiting_reads)
+        if not is_scheduled:
+            self._serve_readers()
+
+    def _serve_readers(self) -> None:
+        """A call is scheduled as long as ``_due_readers`` has any. This is not a job of the time
+        slices, where small reads would wait behind long ones."""
+        conns = list(islice(self._due_readers, READERS_AT_ONCE))
+        for conn in conns:
+            del self._due_readers[conn]
+        if self._due_readers:
+            self.slices.scheduler.call_soon(self._serve_readers)
+        for conn in conns:
             if not conn.in_flight:
                 self._pump(conn)
             self._resume(conn)

@@ -71,7 +71,7 @@ class Dispatcher(Responder):
     """The part of the gateway that early replies use."""
 
     attached: dict[int, Connection]
-    """By session. Invariant: phase is ATTACHED and generation is the newest known here."""
+    """By session. Invariant: ATTACHED or silenced, and generation is the newest known here."""
     waiting_reads: dict[Connection, None]
     """The connections with a request that waits for a read round."""
 

@@ -5,8 +5,8 @@ Heartbeats bypass the log. ``leader_expiry`` receives them and decides which ses
 
 from __future__ import annotations
 
-from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple
+from collections import Counter, deque
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from coord.node.gateway.leader_expiry import LeaderExpiry
 from coord.node.peers.messages import Touches, TouchesConfirmed
@@ -19,9 +19,11 @@ if TYPE_CHECKING:
     from coord.node.gateway.connection import Connection
     from coord.node.gateway.interfaces import Responder
     from coord.node.gateway.reads import ReadRounds
-    from coord.node.ports import Clock
+    from coord.node.ports import Clock, Scheduler
     from coord.store.apply.applied import Applied
     from coord.store.store import MemberStore
+
+PINGS_AT_ONCE: Final = 256
 
 
 class _Ping(NamedTuple):
@@ -39,6 +41,7 @@ class Liveness:
         driver: Driver,
         store: MemberStore,
         clock: Clock,
+        scheduler: Scheduler,
         own_id: NodeId,
         rounds: ReadRounds,
         spaces: SpaceBook,
@@ -47,6 +50,7 @@ class Liveness:
         self.gateway: Responder
         self._driver = driver
         self._clock = clock
+        self._scheduler = scheduler
         self._spaces = spaces
         self.expiry: LeaderExpiry = LeaderExpiry(
             driver, store, clock, own_id, rounds, spaces, grace_ms, self._confirmed
@@ -58,6 +62,8 @@ class Liveness:
         self.now_ms = clock.monotonic_ms()
         """As of the last tick."""
         self._heartbeats = HeartbeatBatch(clock.monotonic_ms(), grace_ms)
+        self._acknowledged: deque[_Ping] = deque()
+        """Not answered yet. While there are any, a call of ``_answer_some`` is scheduled."""
 
     def heard(self, session: int) -> None:
         """Any request of this session arrived. Hot path: dated by the first contact since the
@@ -97,9 +103,21 @@ class Liveness:
 
     def _confirmed(self, batch: int, refused: list[int], has_space: bool) -> None:
         self.gateway.admission.cluster_has_space = has_space
+        is_scheduled = bool(self._acknowledged)
         for token in self._heartbeats.acknowledged(batch, frozenset(refused)):
             assert isinstance(token, _Ping)
-            self.gateway.answer_ping(token.conn, token.xid)
+            self._acknowledged.append(token)
+        if not is_scheduled:
+            self._answer_some()
+
+    def _answer_some(self) -> None:
+        """A late reply is still true, because its promise counts from when the ping was sent.
+        This is not a job of the time slices, where it would wait behind long ones."""
+        for _ in range(min(len(self._acknowledged), PINGS_AT_ONCE)):
+            ping = self._acknowledged.popleft()
+            self.gateway.answer_ping(ping.conn, ping.xid)
+        if self._acknowledged:
+            self._scheduler.call_soon(self._answer_some)
         self.gateway.flush()
 
     def on_leadership(self) -> None:

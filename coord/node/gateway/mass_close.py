@@ -31,7 +31,25 @@ def close_in_slices(
         if not conn.pause_reasons & closed:
             conn.pause_reasons |= closed
             waiting.append(conn)
-    for _ in range(min(len(waiting), CLOSED_AT_ONCE)):
+    _start(slices, waiting, close, CLOSED_AT_ONCE)
+
+
+def close_silenced(
+    slices: TimeSlices, conns: Iterable[Connection], close: Callable[[Connection], None]
+) -> None:
+    """Call ``close`` for connections that were just silenced. Silencing a crowd has used up this
+    iteration, so only a small group is closed at once."""
+    waiting = deque(conns)
+    _start(slices, waiting, close, CLOSED_AT_ONCE if len(waiting) <= CLOSED_AT_ONCE else 0)
+
+
+def _start(
+    slices: TimeSlices,
+    waiting: deque[Connection],
+    close: Callable[[Connection], None],
+    at_once: int,
+) -> None:
+    for _ in range(min(len(waiting), at_once)):
         close(waiting.popleft())
     if waiting:
         job = partial(_close_some, slices, waiting, close)

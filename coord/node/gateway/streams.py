@@ -175,7 +175,8 @@ class Streams:
     def drop(self, conn: Connection) -> None:
         """The connection is gone, its watches with it. Until all are, their events go nowhere."""
         slices = self._turns.slices
-        if slices.is_exclusive or not self._drop_some(conn, DROPPED_ON_CLOSE):
+        must_wait = slices.is_exclusive or (slices.left <= 0 and self.registry.count_of(conn) > 0)
+        if must_wait or not self._drop_some(conn, DROPPED_ON_CLOSE):
             job = partial(self._drop_some, conn, DROPPED_AT_ONCE)
             slices.add(job, lambda: {"request": "drop watches"})
 

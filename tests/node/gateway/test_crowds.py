@@ -7,7 +7,10 @@ import pytest
 from coord.model import requests as rq
 from coord.model.limits import TICK_MS
 from coord.node.gateway.attach import CROWDED, HANDSHAKE_BURST, HANDSHAKES_PER_TICK
+from coord.node.gateway.gateway import READERS_AT_ONCE
+from coord.node.gateway.liveness import PINGS_AT_ONCE
 from coord.node.gateway.mass_close import CLOSED_AT_ONCE, FORGET_WORK
+from coord.node.gateway.streams import DROP_WORK
 from coord.node.time_slices import FIRST_SLICE_WORK, JOB_WORK, TURN_WORK
 from coord.session.expiry import EXPIRIES_AT_ONCE
 from tests.node import zookeeper as zk
@@ -242,3 +245,111 @@ def test_a_new_leader_loads_some_sessions_on_every_tick(monkeypatch):
 
     single.pass_ms(7_000)
     assert not len(single.store.machine.sessions)
+
+
+def _kinds(peer):
+    return [type(it).__name__ for it in peer.link.received]
+
+
+def test_a_snapshot_closes_connections_and_drops_watches_in_slices():
+    """Each step stays within the budget, and each connection gets one notice."""
+    single = Single()
+    registry, peers = single.node.registry, _sessions(single, 300)
+    for peer in peers:
+        for i in range(50):
+            registry.add_once(peer.conn, f"/{i}", "data")
+    single.node.on_installed()
+
+    steps = growth(single, lambda: 15_000 - registry.total())
+
+    assert sum(steps) == 15_000
+    assert 0 < max(steps) <= TURN_WORK // DROP_WORK
+    assert not single.node.gateway.connections
+    assert all(peer.link.is_closed and _kinds(peer) == ["Reply", "NoticePush"] for peer in peers)
+
+
+def test_only_the_notice_follows_a_snapshot():
+    """Events, results, reads, pings and handshakes complete while the connections wait to close."""
+    single = Single()
+    peers, late = _sessions(single, 300), Peer(single)
+    revision = single.node.reader.revision
+    single.node.registry.add_once(peers[-1].conn, "/", "data")
+    peers[-2].send(put("/", b"new"))
+    peers[-3].send(get("/", 0), rq.Ping())
+    late.send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.node.gateway.slices._rest(500)
+    single.node.gateway.end_all("draining", "stopping")
+    single.node.on_installed()
+    single.pass_ms(400)
+    assert single.node.reader.revision > revision
+    assert not late.link.is_closed
+    single.pass_ms(200)
+
+    assert _kinds(late) == ["NoticePush"]
+    for peer in peers:
+        assert _kinds(peer) == ["Reply", "NoticePush"]
+        assert peer.link.received[-1].revision == revision
+
+
+def test_a_close_that_waits_is_proposed_after_a_snapshot():
+    """Also if the client hangs up before its connection's turn."""
+    single = Single()
+    peers = _sessions(single, 300)
+    for peer in peers:
+        peer.send(rq.Close())
+    assert peers[-1].conn.waiting
+    single.node.on_installed()
+    single.node.gateway.lost(peers[-1].conn)
+    single.pass_ms(100)
+
+    assert not len(single.store.machine.sessions)
+
+
+def test_watches_that_wait_to_be_dropped_send_no_later_events():
+    """A spent budget defers the drop. The closing connection gets only what was already queued."""
+    single = Single()
+    gateway, watcher, writer = single.node.gateway, single.client(), single.client()
+    watcher.call(rq.Watch("/", 2, False, None))
+    watcher.link.received.clear()
+    gateway.slices._rest(100)
+    gateway.congested(watcher.conn)
+    revision = writer.call(create("/a")).revision
+    gateway.slices.charge(gateway.slices.left)
+    gateway.close(watcher.conn)
+    assert writer.call(create("/b")).code == 0
+    assert single.node.registry.total() == 1
+    single.pass_ms(200)
+
+    assert [it.revision for it in watcher.link.received] == [revision]
+    assert (watcher.link.is_closed, single.node.registry.total()) == (True, 0)
+
+
+def test_acknowledged_pings_are_answered_in_steps():
+    """They do not wait for the long jobs, which rest here."""
+    single = Single()
+    peers = _sessions(single, 2 * PINGS_AT_ONCE + 5)
+    xids = [peer.send(rq.Ping())[0] for peer in peers]
+    single.node.gateway.slices._rest(1_000)
+    single.hands.call_soon(single.node.liveness.send_batch)
+
+    steps = growth(single, lambda: sum(len(peer.link.received) - 1 for peer in peers))
+
+    assert [it for it in steps if it] == [PINGS_AT_ONCE, PINGS_AT_ONCE, 5]
+    assert all(peer.reply(xid).code == 0 for peer, xid in zip(peers, xids, strict=True))
+
+
+@pytest.mark.parametrize("count", [3, 2 * READERS_AT_ONCE + 5])
+def test_confirmed_reads_are_served_in_steps(count):
+    """The first are served by the confirmation itself, so a few readers wait no longer."""
+    single = Single()
+    gateway, peers = single.node.gateway, _sessions(single, count)
+    xids = [peer.send(get("/", 0))[0] for peer in peers]
+    for _ in range(2):
+        gateway.on_reads_confirmed(single.node.rounds.next_id)
+    left = len(gateway.waiting_reads)
+    assert left == max(0, count - READERS_AT_ONCE)
+
+    steps = growth(single, lambda: left - len(gateway.waiting_reads))
+
+    assert max(steps, default=0) <= READERS_AT_ONCE
+    assert all(peer.reply(xid).code == 0 for peer, xid in zip(peers, xids, strict=True))
