@@ -144,7 +144,7 @@ SESSIONS: Final = (
         (46,),
         "a session's ephemerals end with it, in the same entry",
         (
-            Edit(_ENDS, "    owned.sort()\n", "    owned = sorted(owned)[:-1]\n"),
+            Edit(_ENDS, "yield from sorted_in_steps(owned)", "sorted(owned)[:-1]"),
             Edit(
                 _TREE,
                 "        self._count(session, -1)\n",
