@@ -53,6 +53,8 @@ class TreeKeeper:
         self._make_machine = make_machine
         self.env: WriteBehind
         self.machine: StateMachine
+        self._next: tuple[WriteBehind, StateMachine] | None = None
+        """What ``build`` has loaded, until ``replace``."""
         self.rebuilt_because = ""
         """Why the tree was rebuilt at start; "" if it was not."""
         self._refuses_lost_entries = refuses_lost_entries
@@ -152,12 +154,19 @@ class TreeKeeper:
                 )
             self._home.make_empty(generation)
         log.write_trust(self.completed(generation))
-        self._open_built(generation)
+        self._use(*self._load(generation))
         return reason
 
-    def _open_built(self, generation: int) -> None:
-        self.env = WriteBehind(self._home.open(generation))
-        self.machine = self._make_machine(self.env)
+    def _load(self, generation: int) -> tuple[WriteBehind, StateMachine]:
+        env = WriteBehind(self._home.open(generation))
+        try:
+            return env, self._make_machine(env)
+        except BaseException:
+            env.close()
+            raise
+
+    def _use(self, env: WriteBehind, machine: StateMachine) -> None:
+        self.env, self.machine = env, machine
         reason = self._why_beside_log(self.machine)
         if reason is not None:
             raise CorruptionError(f"the tree that was just built cannot be used: {reason}")
@@ -181,15 +190,17 @@ class TreeKeeper:
         return Trust(False, self._boot_id, file.device, file.inode, generation)
 
     def build(self, generation: int, meta: SnapshotMeta) -> None:
-        """Make a generation from a kept snapshot; on a worker thread. Raises CorruptionError,
-        StorageError."""
+        """Make a generation from a kept snapshot and load it; on a worker thread, because loading
+        many sessions takes seconds. Raises CorruptionError, StorageError."""
         self._home.make_from(generation, meta)
+        self._next = self._load(generation)
 
     def replace(self) -> Environment:
-        """Open the generation that the trust record now names. Returns the old environment, to be
-        closed once nobody reads it any more. Raises CorruptionError, StorageError."""
-        old = self.env
-        self._open_built(self.generation)
+        """Use the generation that the trust record now names. Returns the old environment, to be
+        closed once nobody reads it any more. Raises CorruptionError."""
+        assert self._next is not None, "build comes first"
+        old, built, self._next = self.env, self._next, None
+        self._use(*built)
         return old
 
     def forget_old(self) -> None:
@@ -207,6 +218,10 @@ class TreeKeeper:
         if clean:
             self.machine.fold()
             self.env.sync()
+            if self._next is not None:  # The trust record may name it already.
+                self._next[0].sync()
             self._log.write_trust(self._log.trust._replace(clean=True))
+        if self._next is not None:
+            self._next[0].close()
         if not keep_open:
             self.env.close()

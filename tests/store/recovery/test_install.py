@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from threading import Thread
+from threading import Thread, current_thread
 from typing import Any
 
 import pytest
 
 from coord.model.errors import CorruptionError, ForeignDataError, StorageError
 from coord.raft.types import Index, SnapshotMeta, Term
+from coord.store.apply.state_machine import StateMachine
 from coord.store.datadir.files import SNAPSHOTS, snapshot_path
 from coord.store.engine.worker import deliver, outcome_of
 from coord.store.log.log_records import Trust
@@ -437,4 +438,23 @@ def test_the_marker_comes_with_the_generation(kind: Kind) -> None:
         assert machine.step(store)
     assert store.log.trust == Trust(False, "boot 1", 0, 0, 2)
     settle(machine, store)
+    store.close(clean=True)
+
+
+@pytest.mark.uncompiled
+def test_the_sessions_of_a_snapshot_are_loaded_by_the_worker(tmp_path, monkeypatch):
+    """With many ephemeral znodes, that would block the event loop for seconds."""
+    kind = Kind("directory", tmp_path)
+    leader, (machine, store) = Leader(kind), follower(kind)
+    leader.send(store)
+    threads, load = [], StateMachine._load_sessions
+    monkeypatch.setattr(
+        StateMachine, "_load_sessions", lambda *it: threads.append(current_thread()) or load(*it)
+    )
+
+    assert install(machine, store, leader.meta) is None
+
+    assert len(threads) == 1
+    assert threads[0] is not current_thread()
+    assert_installed(store, leader)
     store.close(clean=True)
