@@ -9,7 +9,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import READ, Identity, UnloadedAclError, needs_steps, unpack
-from coord.model.authorization import allows
+from coord.model.authorization import allows, require_role
 from coord.model.errors import (
     BadArgumentsError,
     CompactedError,
@@ -182,6 +182,7 @@ class Past:
         while True:
             await self._run(self._node.reader.find_last_acl(path))
             who, then = conn.identities_here, self._then.get(path)
+            require_role(path, READ, who)
             may_read = partial(_may_read, path, who, can_load=loads < _LOADS_MAX)
             try:
                 if not may_read(self._node.reader.last_packed_acl(path) or b""):

@@ -30,6 +30,15 @@ def bearer(token):
     return {"Authorization": f"Bearer {token}"}
 
 
+async def test_a_past_listing_outside_the_grants_names_the_roles(api, root):
+    """The ACL is open, so it is not the reason."""
+    revision = root.call(create("/later")).revision
+    refused = await api.ask("GET", f"/v1/children/a?revision={revision}", headers=ANN)
+
+    assert refused.status == 403
+    assert "no role of this user grants read access to /a" in str(refused.json)
+
+
 async def test_listing_and_search_start_at_the_root(api, root):
     """They lead to the granted subtrees, page by page."""
     listed = await api.get("/v1/children/a", headers=ANN)
