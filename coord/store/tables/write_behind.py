@@ -165,8 +165,9 @@ class BehindTable:
                 merged.update(some)
                 size += sum(map(len, filter(None, some.values())))
                 yield
-        committed = SortedLayer((yield from _in_key_order(merged)))
-        if _deletes_many(committed.records):
+        committed = SortedLayer(merged)
+        if _deletes_many(merged):
+            committed = SortedLayer((yield from _in_key_order(merged)))
             committed.gaps = yield from find_gaps(engine, self.base, committed)
         self.merged = (committed, size)
 
