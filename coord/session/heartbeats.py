@@ -65,6 +65,13 @@ class HeartbeatBatch:
         if now_ms > heard_ms.get(session, -1):
             heard_ms[session] = now_ms
 
+    def heard_all(self, heard_ms: dict[int, int]) -> None:
+        """Like ``heard`` for each session, without a call for each of thousands."""
+        known = self._open.heard_ms
+        newer = {it: known[it] for it in known.keys() & heard_ms.keys() if known[it] > heard_ms[it]}
+        known.update(heard_ms)
+        known.update(newer)
+
     def ping(self, session: int, token: Token, now_ms: int) -> None:
         """A heartbeat came; ``token`` is given back when its reply may leave."""
         self.heard(session, now_ms)
@@ -89,7 +96,7 @@ class HeartbeatBatch:
         self._last_id += 1
         self._sent[self._last_id] = contact
         heard = [(session, now_ms - at_ms) for session, at_ms in contact.heard_ms.items()]
-        assert all(ago_ms >= 0 for _, ago_ms in heard), "the clock is monotonic"
+        assert max(contact.heard_ms.values(), default=now_ms) <= now_ms, "the clock is monotonic"
         return Batch(self._last_id, heard)
 
     def leader_changed(self) -> None:
@@ -100,8 +107,7 @@ class HeartbeatBatch:
     def _merge(self, batch_id: int) -> None:
         """Put an unanswered batch's contacts back, dated as they were heard."""
         contact = self._sent.pop(batch_id)
-        for session, at_ms in contact.heard_ms.items():
-            self.heard(session, at_ms)
+        self.heard_all(contact.heard_ms)
         self._open.pings[:0] = contact.pings
 
     def acknowledged(self, batch_id: int, refused: Collection[int] = ()) -> list[Token]:

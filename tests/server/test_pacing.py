@@ -378,3 +378,19 @@ async def test_a_crowds_probes_are_answered_within_one_iteration(single):
         socket.send(rq.Admin(rq.MEMBERS, {}))
 
     assert [len(socket.replies) for socket in sockets] == [1] * len(sockets)
+
+
+async def test_requests_that_only_join_a_queue_count_as_work(single):
+    """A sync is a few bytes long, and is served later. Queueing thousands takes too long."""
+    sockets = [Socket(single) for _ in range(40)]
+    for socket in sockets:
+        socket.send(rq.Connect(0, b"", 60_000, 0, "test"))
+    single.pass_ms(200)
+    for socket in sockets:
+        socket.paced._conn.crowd_reads = 0
+        socket.send(*[rq.Sync("/")] * 100)
+
+    assert 0 < sum(len(socket.paced._conn.waiting) for socket in sockets) <= 1_500
+    single.pass_ms(200)
+    for socket in sockets:
+        assert [reply.xid for reply in socket.replies] == list(range(1, 102))

@@ -112,3 +112,12 @@ def test_an_old_acknowledgement_does_not_reconnect() -> None:
     beats.acknowledged(second.id)
     beats.acknowledged(first.id)
     assert beats.is_cut_off(300 + GRACE_MS // 2)
+
+
+def test_contacts_added_together_keep_the_later_date() -> None:
+    """As with single contacts, a heartbeat's date never moves back."""
+    beats = HeartbeatBatch(0)
+    beats.ping(1, "one", 50)
+    beats.ping(2, "two", 50)
+    beats.heard_all({1: 20, 2: 70, 3: 10})
+    assert beats.take(100) == Batch(1, [(1, 50), (2, 30), (3, 90)])

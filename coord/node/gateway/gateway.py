@@ -82,6 +82,7 @@ PROBE_WORK: Final = 30
 ADMIN_WORK: Final = 300
 LONG_ADMIN_WORK: Final = 12_000
 SPECIAL_WORK: Final = 10
+QUEUE_WORK: Final = 8
 LINE_UP_WORK: Final = 20
 REVIEWED_AT_ONCE: Final = 24
 """Connections that an account change affects."""
@@ -485,6 +486,7 @@ class Gateway(Dispatcher):
         conn.wait(Waiting(xid, request, seq, acked, round_id))
         if not conn.in_flight or conn.pause_reasons == _AHEAD:
             self._pump(conn)
+        self.slices.left -= QUEUE_WORK
 
     @staticmethod
     def _needs_round(request: Any) -> bool:
@@ -833,6 +835,8 @@ class Gateway(Dispatcher):
     def unapplied(self) -> Iterable[bytes]:
         """Every command taken and not applied here, each session's in order: what a new leader
         must get (apply drops what it already has)."""
+        if not self.admission.writes_in_flight:
+            return  # An idle server asks several times a second, and may have many connections.
         for conn in self.attached.values():
             for seq, _, command in conn.in_flight:
                 yield from conn.prerequisites.get(seq, ())

@@ -80,8 +80,7 @@ class Liveness:
         """Called every BATCH_INTERVAL_MS."""
         now_ms = self._clock.monotonic_ms()
         contacts, self._contacts = self._contacts, {}
-        for session, heard_ms in contacts.items():
-            self._heartbeats.heard(session, heard_ms)
+        self._heartbeats.heard_all(contacts)
         for conn in self.gateway.admission.in_line():
             self._heartbeats.heard(conn.session, now_ms)
         for session in self.gateway.attachments.waiting_sessions():

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from coord.watch.registry import WatchRegistry
 
 READ_WORK: Final = 8
+GET_ACL_WORK: Final = 12
 ACL_ENTRY_WORK: Final = 4
 LONG_ACL_BYTES: Final = 128 * 1_024
 """A getACL of a larger record runs in time slices."""
@@ -291,6 +292,7 @@ class ReadServer:
         return (names, stat, more, request.revision or self.reader.revision)
 
     def _get_acl(self, conn: Connection, request: rq.GetAcl) -> tuple[Any, ...]:
+        self.slices.left -= GET_ACL_WORK
         record = self.reader.record(request.path)
         is_long = record is not None and len(record) > LONG_ACL_BYTES
         return () if is_long else self.get_acl(conn, request, True)

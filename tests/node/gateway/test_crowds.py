@@ -353,3 +353,21 @@ def test_confirmed_reads_are_served_in_steps(count):
 
     assert max(steps, default=0) <= READERS_AT_ONCE
     assert all(peer.reply(xid).code == 0 for peer, xid in zip(peers, xids, strict=True))
+
+
+def test_the_check_for_lost_writes_visits_no_connection_of_an_idle_server():
+    """It runs twice a second, and a pass over 10,000 connections takes milliseconds."""
+    passes = []
+
+    class Counted(dict):
+        def values(self):
+            passes.append(len(self))
+            return super().values()
+
+    single = Single()
+    single.client()
+    single.node.gateway.attached = Counted(single.node.gateway.attached)
+    for _ in range(3):
+        single.node.forwarder.check_progress()
+
+    assert passes == []
