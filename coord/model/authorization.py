@@ -92,8 +92,9 @@ class TreeView(Protocol):
 
 def scope_identity(grants: dict[str, int]) -> Identity:
     """Encode permission bits by path prefix as an identity, which keeps ``who`` hashable."""
-    scope = "\0".join([_DIGITS[grants[prefix]] + prefix for prefix in sorted(grants)])
-    _remember(scope, dict(grants))  # Decoding 16,384 grants again would double this step.
+    prefixes = sorted(grants)
+    scope = "\0".join([_DIGITS[grants[prefix]] + prefix for prefix in prefixes])
+    _remember(scope, dict(grants), prefixes)  # Decoding 16,384 grants again would double this step.
     return SCOPE, scope
 
 
@@ -101,14 +102,15 @@ def _decoded(scope: str) -> _Decoded:
     known = _SCOPES.get(scope)
     if known is not None:
         return known
-    return _remember(scope, {each[2:]: int(each[:2]) for each in scope.split("\0") if each})
+    grants = {each[2:]: int(each[:2]) for each in scope.split("\0") if each}
+    return _remember(scope, grants, sorted(grants))
 
 
-def _remember(scope: str, grants: dict[str, int]) -> _Decoded:
+def _remember(scope: str, grants: dict[str, int], prefixes: list[str]) -> _Decoded:
     _SCOPES.pop(scope, None)  # With the caller's own string as the key, lookups compare no text.
     if len(_SCOPES) >= _SCOPES_MAX:
         del _SCOPES[next(iter(_SCOPES))]
-    decoded = _SCOPES[scope] = (grants, max(map(len, grants), default=0), sorted(grants))
+    decoded = _SCOPES[scope] = (grants, max(map(len, grants), default=0), prefixes)
     return decoded
 
 
@@ -148,28 +150,34 @@ def require_role(path: str, wanted: int, who: Who) -> None:
         raise NoAuthError(f"no role of this user grants {access} access to {path}")
 
 
-def _inner_grants(path: str, who: Who, most: int) -> list[str]:
+def _inner_range(path: str, who: Who) -> tuple[list[str], int, int]:
+    """The sorted prefixes and the bounds of those below ``path``; empty if roles cover it."""
     scope = _scope(who)
     if scope is None or _granted(scope, path):
-        return []
+        return [], 0, 0
     prefixes, stem = _decoded(scope)[2], path.rstrip("/")
-    start = bisect_left(prefixes, stem + "/")
-    return prefixes[start : min(start + most, bisect_left(prefixes, stem + _AFTER_SLASH))]
+    return prefixes, bisect_left(prefixes, stem + "/"), bisect_left(prefixes, stem + _AFTER_SLASH)
+
+
+def _inner_grants(path: str, who: Who) -> list[str]:
+    prefixes, start, stop = _inner_range(path, who)
+    return prefixes[start:stop]
 
 
 def count_grants_below(path: str, who: Who) -> int:
     """How many grants ``names_toward_grants`` examines."""
-    return len(_inner_grants(path, who, maxsize))
+    _, start, stop = _inner_range(path, who)
+    return stop - start
 
 
 def leads_to_grant(path: str, who: Who) -> bool:
     """Whether there are ``grants_below``. Quick for any number of grants."""
-    return bool(_inner_grants(path, who, 1))
+    return count_grants_below(path, who) > 0
 
 
 def grants_below(path: str, who: Who) -> list[str]:
     """The outermost granted paths below ``path``, if the caller's roles do not cover ``path``."""
-    inner, scope = _inner_grants(path, who, maxsize), _scope(who) or ""
+    inner, scope = _inner_grants(path, who), _scope(who) or ""
     parents = [parent_of(prefix) for prefix in inner]
     covered = {parent for parent in set(parents) if _granted(scope, parent)}
     return [prefix for prefix, parent in zip(inner, parents, strict=True) if parent not in covered]
@@ -178,7 +186,7 @@ def grants_below(path: str, who: Who) -> list[str]:
 def names_toward_grants(path: str, who: Who) -> list[str]:
     """The child names that lead to ``grants_below``: all that the caller sees in ``path``."""
     start = len(path.rstrip("/")) + 1
-    names = [prefix[start:].partition("/")[0] for prefix in _inner_grants(path, who, maxsize)]
+    names = [prefix[start:].partition("/")[0] for prefix in _inner_grants(path, who)]
     return sorted(dict.fromkeys(names))
 
 

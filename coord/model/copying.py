@@ -52,8 +52,8 @@ def joined_in_steps(
     return joined.getvalue()
 
 
-def unpacker_of(data: bytes, start: int = 0) -> msgpack.Unpacker:
+def unpacker_of(data: bytes, start: int = 0, *, use_list: bool = True) -> msgpack.Unpacker:
     """An Unpacker that copies ``data`` only as far as it is read. Offsets count from ``start``."""
     stream = BytesIO(data)
     stream.seek(start)
-    return msgpack.Unpacker(stream, read_size=64 * KIB)
+    return msgpack.Unpacker(stream, read_size=64 * KIB, use_list=use_list)

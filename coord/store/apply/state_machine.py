@@ -42,6 +42,7 @@ from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import ReadTxn, WriteTxn
 from coord.store.engine.layers import Layer
 from coord.store.tables.digest import MASK
+from coord.store.tables.ended_sessions import PackedResults, decode_ended
 from coord.store.tables.journal import SPILL_BYTES, JournalTail
 from coord.store.tables.journal_rows import (
     block_end,
@@ -178,23 +179,23 @@ class StateMachine:
         ended = self.ended_session(session)
         if ended is None or not ended["acked"] < seq <= ended["last_seq"]:
             return None
-        result: Result = ended["results"][seq - ended["acked"] - 1]
-        return result
+        results: PackedResults = ended["results"]
+        return results.decode(seq - ended["acked"] - 1)
 
     def ended_session(self, session: int) -> dict[str, Any] | None:
         """The post-mortem of a session that ended at most ten minutes of log time ago.
 
         Keys: session, reason (a dict with "kind"), generation, secret_hash, timeout_ms, client,
         address, attaches [(revision, wall_ms, address)], opened_revision, opened_wall_ms,
-        ended_revision, ended_wall_ms, ended_log_ms, ephemerals (paths), last_seq, acked, results.
+        ended_revision, ended_wall_ms, ended_log_ms, ephemerals (paths), last_seq, acked, results
+        (PackedResults).
         """
         key = session_key(session)
         with self._env.read() as txn:
             record = txn.get(key, None, self._tables.ended)
         if record is None:
             return None
-        found: dict[str, Any] = msgpack.unpackb(unseal("ended", key, record), use_list=False)
-        return found
+        return decode_ended(unseal("ended", key, record))
 
     def ended_since(self, log_ms: int, limit: int, before: int = 0) -> list[int]:
         """Up to ``limit`` sessions that have ended since that log time, newest first. The list

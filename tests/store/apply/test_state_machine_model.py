@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -415,7 +416,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
                 kept_row = model.ended[session]
                 assert ended["ended_revision"] == kept_row.ended_revision
                 assert ended["last_seq"] == kept_row.last_seq
-                assert [result[0] for result in ended["results"]] == [
+                assert [msgpack.unpackb(packed)[0] for packed in ended["results"]] == [
                     result[0] for _, result in sorted(kept_row.results.items())
                 ]
 
