@@ -42,6 +42,8 @@ LISTED_CHANGES_PER_STEP: Final = 250
 RECIPIENT_ITEMS: Final = 2
 PARENT_ITEMS: Final = 8
 """The cost of these steps, in the units of ``STEP_ITEMS``."""
+MATCHED_WORK: Final = 16
+"""Applying and matching an event, in the iteration that would also begin to send it."""
 SEND_WORK: Final = 20
 SENT_BYTES_AT_ONCE: Final = 256 * KIB
 QUEUED_BYTES_MAX: Final = 64 * MIB
@@ -176,8 +178,10 @@ class Delivery:
             yield False
         if not matching.heard:
             return
-        if len(matching.heard) > CROWD and self._matching is None:
-            self._streams.on_crowd()
+        if self._matching is None:
+            self._slices.charge(MATCHED_WORK * len(matching.events))
+            if len(matching.heard) > CROWD:
+                self._streams.on_crowd()
         publication = Publication(batch, matching.events, self._reader, self._slices)
         room = STEP_ITEMS
         for items in self._distribute(batch, matching, publication):

@@ -331,3 +331,20 @@ def test_an_old_value_that_history_has_dropped_is_never_left_out(is_late, monkey
     assert [len(it.prev_data) for it in changes(watcher)] == ([] if is_late else [1_000_000] * 2)
     assert watcher.link.is_closed == is_late
     assert single.node.registry.total() == (not is_late)
+
+
+def test_an_iteration_that_applies_and_matches_many_changes_sends_fewer_events():
+    """Sending has only the rest of the budget."""
+    single = Single()
+    paths = [f"/d/{name}" for name in fill(single.client(), 500)]
+    writer, *peers = (zk.zoo(single) for _ in range(11))
+    for peer in peers:
+        peer.ok(zk.add_watch("/d", 1))
+    single.pass_ms(100)
+    writer.send(zk.multi(*map(zk.delete, paths)))
+
+    until(single, lambda: any(map(heard, peers)))
+
+    assert sum(len(heard(it)) for it in peers) <= 1_500
+    single.run()
+    assert all(heard(peer) == paths for peer in peers)
