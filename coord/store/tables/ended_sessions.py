@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
-
-import msgpack
 
 from coord.model.copying import unpacker_of
 from coord.store.tables.sessions import Result
@@ -15,30 +12,22 @@ class PackedResults:
     """The msgpack array of results from ``start`` to the end of a record."""
 
     def __init__(self, record: bytes, start: int) -> None:
+        self.size = len(record) - start
         self._record = record
         self._start = start
 
-    def __iter__(self) -> Iterator[bytes]:
-        """Each result, still packed."""
-        unpacker = unpacker_of(self._record, self._start)
-        for _ in range(unpacker.read_array_header()):
-            yield self._take(unpacker)
+    def __len__(self) -> int:
+        return int(unpacker_of(self._record, self._start).read_array_header())
 
     def decode(self, index: int) -> Result:
         """Decode one result, skipping those before it."""
-        unpacker = unpacker_of(self._record, self._start)
-        count: int = unpacker.read_array_header()
-        assert 0 <= index < count, "every unacknowledged write has a result"
+        assert 0 <= index < len(self), "every unacknowledged write has a result"
+        unpacker = unpacker_of(self._record, self._start, use_list=False)
+        unpacker.read_array_header()
         for _ in range(index):
             unpacker.skip()
-        result: Result = msgpack.unpackb(self._take(unpacker), use_list=False)
+        result: Result = unpacker.unpack()
         return result
-
-    def _take(self, unpacker: msgpack.Unpacker) -> bytes:
-        start: int = self._start + unpacker.tell()
-        unpacker.skip()
-        end: int = self._start + unpacker.tell()
-        return self._record[start:end]
 
 
 def decode_ended(record: bytes) -> dict[str, Any]:

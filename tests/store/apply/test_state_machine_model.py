@@ -14,7 +14,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import msgpack
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -416,7 +415,8 @@ class TreeAgainstModel(RuleBasedStateMachine):
                 kept_row = model.ended[session]
                 assert ended["ended_revision"] == kept_row.ended_revision
                 assert ended["last_seq"] == kept_row.last_seq
-                assert [msgpack.unpackb(packed)[0] for packed in ended["results"]] == [
+                results = ended["results"]
+                assert [results.decode(at)[0] for at in range(len(results))] == [
                     result[0] for _, result in sorted(kept_row.results.items())
                 ]
 

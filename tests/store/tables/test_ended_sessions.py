@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from coord.model import commands
-from coord.store.tables.ended_sessions import decode_ended
+from coord.store.tables.ended_sessions import PackedResults, decode_ended
 from tests.store.tables.test_sessions import numbered
 from tests.store.tree_fixtures import Log, log
 
@@ -26,12 +26,12 @@ def test_results_that_are_passed_over_are_not_decoded() -> None:
     """Decoding a large result here would allocate over 5 MB. Each spans several read buffers."""
     large, small = (0, 1, (("/a",),) * 60_000), (0, 2, ("/b",))
     record = msgpack.packb({"acked": 0, "results": (large, small, large)})
-    expected = [len(msgpack.packb(it)) for it in (large, small, large)]
+    expected = (3, len(msgpack.packb((large, small, large))))
     tracemalloc.start()
     try:
         results = decode_ended(record)["results"]
         assert results.decode(1) == small
-        assert [len(packed) for packed in results] == expected
+        assert (len(results), results.size) == expected
         assert tracemalloc.get_traced_memory()[1] < 2_000_000
     finally:
         tracemalloc.stop()
@@ -46,13 +46,13 @@ def test_only_the_requested_result_is_decoded(log: Log, monkeypatch: pytest.Monk
         log.apply(numbered(session, seq, acked=min(seq - 1, 2)))
     kept = [log.machine.result_of(session, seq) for seq in range(7)]
     log.apply(commands.expire_session(session, 1, {}))
-    decoded, unpackb = [], msgpack.unpackb
+    decoded, decode = [], PackedResults.decode
 
-    def recording(packed, **options):
-        decoded.append(unpackb(packed, **options))
+    def recording(results, index):
+        decoded.append(decode(results, index))
         return decoded[-1]
 
-    monkeypatch.setattr(msgpack, "unpackb", recording)
+    monkeypatch.setattr(PackedResults, "decode", recording)
 
     assert log.machine.ended_session(session) is not None
     assert log.machine.ended_since(0, 10, before=session) == []

@@ -6,7 +6,6 @@ from dataclasses import asdict
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final
 
-import msgpack
 from aiohttp import web
 
 from coord.model import requests as rq
@@ -94,7 +93,7 @@ async def ended(call: Call) -> web.StreamResponse:
     for session in ids[:limit]:
         if (found := call.node.ended_session(session)) is not None:
             sessions.append(_ended_briefly(found))
-            read += _decoded_bytes(found)
+            read += _EPHEMERAL_BYTES * len(found["ephemerals"]) + found["results"].size
         if read >= STEP_BYTES:
             read = 0
             await pace.pause()
@@ -103,16 +102,6 @@ async def ended(call: Call) -> web.StreamResponse:
         "more": len(ids) > limit,
         "next": ids[limit - 1] if len(ids) > limit else None,
     })  # fmt: skip
-
-
-def _decoded_bytes(found: dict[str, Any]) -> int:
-    """What reading a post-mortem has cost. Measuring is work too, so it stops at STEP_BYTES."""
-    size = _EPHEMERAL_BYTES * len(found["ephemerals"])
-    for result in found["results"]:
-        if size >= STEP_BYTES:
-            break
-        size += len(msgpack.packb(result))
-    return size
 
 
 def _ended_briefly(found: dict[str, Any]) -> dict[str, Any]:

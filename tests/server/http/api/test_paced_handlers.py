@@ -71,7 +71,7 @@ async def test_readers_and_writers_are_ordered_across_steps():
 
 
 async def test_stored_results_count_when_ended_sessions_are_listed(api, monkeypatch):
-    """They are decoded with the rest of the record, although the listing omits them."""
+    """The record's checksum covers them, although the listing omits them."""
     monkeypatch.setattr(sessions, "STEP_BYTES", 1_000)
     ids = []
     for n in range(6):
