@@ -99,6 +99,8 @@ class Client:
         )
         self._connects_in_background = background
         self._callbacks: dict[Callable[[ConnectionState], None], None] = {}
+        self._hold_callbacks: dict[Callable[[ConnectionState], None], None] = {}
+        self._reported_state: ConnectionState | None = None
         self._connected: list[asyncio.Future[None]] = []
         self._tasks: set[asyncio.Task[Any]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -647,6 +649,11 @@ class Client:
         else:
             _ = self.spawn(work, "coord-clean-up")
 
+    def on_hold_change(self, callback: Callable[[ConnectionState], None]) -> Callable[[], None]:
+        """Like ``on_state``, but also called when ``close`` ends the holds. A state can repeat."""
+        self._hold_callbacks[callback] = None
+        return lambda: self._hold_callbacks.pop(callback, None)
+
     @property
     def cleanup_wait_s(self) -> float:
         """How long leaving a block should wait for the cluster.
@@ -749,6 +756,12 @@ class Client:
                     waiter.set_result(None)
                 elif not waiter.done():
                     waiter.set_exception(self.failure or MisuseError("the client was closed"))
-        for callback in tuple(self._callbacks):
+        callbacks = list(self._hold_callbacks)
+        # The server may disconnect first when it closes the session. That is not an outage.
+        is_expected = state is ConnectionState.SUSPENDED and self._closing is not None
+        if state is not self._reported_state and not is_expected:
+            self._reported_state = state
+            callbacks += self._callbacks
+        for callback in callbacks:
             assert self._loop is not None
             self._loop.call_soon(callback, state)

@@ -272,7 +272,7 @@ class Connector:
         except ProtocolError as error:
             link.abort(f"protocol error: {error}")
             return
-        if not self._is_proven and self._session.is_attached:
+        if not self._is_proven and self._session.is_attached and not self._session.login_refusal:
             self._is_proven = True
             self._rotation.succeeded()
             self.failures.clear()

@@ -112,6 +112,11 @@ class Credentials:
         self._asked[xid] = credential
         return encode_request(xid, credential.request)
 
+    @property
+    def are_answered(self) -> bool:
+        """Whether every Auth request on this connection has its reply."""
+        return not self._asked
+
     def is_about(self, reply: Reply) -> bool:
         """Whether ``reply`` answers an Auth request."""
         return reply.xid in self._asked

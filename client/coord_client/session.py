@@ -111,7 +111,7 @@ class Session:
         self.describe_failures: Callable[[], str] | None = None
         """Says why the hosts could not be used, for the message of a timeout."""
         self.login_refusal = ""
-        """Why a credential that worked before was refused, until the next attach."""
+        """Why a credential that worked before was refused, until a login succeeds."""
         self.attaches = 0
         """Counts successful attaches: a change tells the driver to renew its watches."""
         self.cluster = ""
@@ -460,13 +460,25 @@ class Session:
             elif self._is_rolled_back(reply):
                 self.abandon(f"cluster {self.cluster} was started from older data: {reply.error()}")
             else:
-                if reply.code == errors.NoAuthError.code and self.on_denied is not None:
-                    self.on_denied(reply.error())
+                if reply.code == errors.NoAuthError.code:
+                    self._denied(reply.error())
                 self._session_refused(reply)
-        elif self._credentials.is_about(reply) and (refusal := self._credentials.judged(reply)):
+        elif self._credentials.is_about(reply):
+            self._auth_answered(reply)
+
+    def _denied(self, error: errors.CoordError) -> None:
+        if self.on_denied is not None:
+            self.on_denied(error)
+        elif self.attaches:  # A certificate logs in without an Auth request.
+            self.login_refusal = str(error)
+
+    def _auth_answered(self, reply: Reply) -> None:
+        if refusal := self._credentials.judged(reply):
             if isinstance(refusal, errors.AuthFailedError):
                 self.login_refusal = str(refusal)
             self._drop(f"the server refused the session: {refusal}")
+        elif self._credentials.are_answered:
+            self.login_refusal = ""
 
     def _attached(self, reply: Reply, now_ms: int) -> None:
         session_id, secret, generation, timeout_ms, last_seq, info = reply.body
@@ -632,6 +644,8 @@ class Session:
             why += f" ({self.describe_failures()})"
         if self._returned:
             why = "the cluster is temporarily refusing requests"
+        if self.login_refusal:
+            why = f"the credentials were refused ({self.login_refusal})"
         nearest = NEVER_MS
         for operation in self._all_operations():
             if operation.waiter.done():

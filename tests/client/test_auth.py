@@ -14,6 +14,7 @@ from coord.model.errors import (
     ConnectionLostError,
     LimitError,
     MisuseError,
+    NoAuthError,
     NotReadyError,
     OperationTimeoutError,
 )
@@ -257,3 +258,36 @@ def test_digest_ids_are_zookeepers() -> None:
     assert digest_id("super", "test") == "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
     with pytest.raises(BadArgumentsError):
         digest_id("a:b", "c")
+
+
+@pytest.mark.parametrize("timeout_ms", [10_000, 0])
+@in_virtual_time
+async def test_timeout_names_revoked_credentials(cluster: FakeCluster, timeout_ms: int) -> None:
+    """With or without a session: retries pause, and a later outage is reported as an outage."""
+    async with client_of(cluster, timeout_ms=timeout_ms) as client:
+        await client.add_auth(*ALICE)
+        cluster.auth_refusals.extend([AuthFailedError("revoked")] * 200)
+        cluster.cut()
+        with pytest.raises(OperationTimeoutError, match="the credentials were refused") as refusal:
+            await client.who_am_i(timeout_s=1.0)
+        assert refusal.value.definite
+        assert "revoked" in str(refusal.value)
+        assert "could be reached" not in str(refusal.value)
+        assert "secret" not in str(refusal.value)
+
+        cluster.auth_refusals.clear()
+        assert ("digest", "alice") in await client.who_am_i()
+        for host in ("n1", "n2", "n3"):
+            cluster.kill(host)
+        with pytest.raises(OperationTimeoutError, match="no server could be reached"):
+            await client.who_am_i(timeout_s=1.0)
+
+
+@in_virtual_time
+async def test_timeout_names_a_denied_reconnect(cluster: FakeCluster) -> None:
+    """A certificate whose user was deleted is refused in the handshake."""
+    async with client_of(cluster) as client:
+        cluster.attach_refusals.extend([NoAuthError("log in first")] * 200)
+        cluster.cut()
+        with pytest.raises(OperationTimeoutError, match=r"credentials were refused .*log in first"):
+            await client.who_am_i(timeout_s=1.0)

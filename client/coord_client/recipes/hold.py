@@ -95,7 +95,7 @@ class Hold:
         """The path of the holder znode."""
         self.token = record.stat.mzxid
         """The fencing token: the revision of the grant. It increases with every grant."""
-        self._stop_listening = client.on_state(self._state_changed)
+        self._stop_listening = client.on_hold_change(self._state_changed)
         self._watchdog: asyncio.TimerHandle | asyncio.Task[None] = (
             asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watchdog)
         )

@@ -1,0 +1,47 @@
+"""Closing a client reports each state once."""
+
+from __future__ import annotations
+
+import asyncio
+
+from coord_client import Client, ConnectionState
+from coord_client.recipes import Lock
+from coord_client.sync import SyncClient
+from tests.client.fake_server import FakeCluster
+from tests.client.helpers import client_of, settle
+from tests.client.virtual import in_virtual_time
+
+
+@in_virtual_time
+async def test_each_state_is_reported_once(cluster: FakeCluster) -> None:
+    """Leaving the block repeats neither CONNECTED nor CLOSED."""
+    states: list[ConnectionState] = []
+    client = client_of(cluster)
+    client.on_state(states.append)
+    async with client:
+        pass
+    await settle()
+    assert states == [ConnectionState.CONNECTED, ConnectionState.CLOSED]
+
+
+def test_blocking_client_reports_closed_once(cluster: FakeCluster) -> None:
+    """A callback that is registered while connected gets only CLOSED."""
+    states: list[ConnectionState] = []
+    with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
+        client.on_state(states.append)
+    assert states == [ConnectionState.CLOSED]
+
+
+@in_virtual_time
+async def test_hold_ends_before_the_state_changes(cluster: FakeCluster) -> None:
+    """A holder is woken when closing begins, without a reply from the server."""
+    async with client_of(cluster) as client:
+        hold = await Lock(client, "/lock").acquire()
+        lost = asyncio.ensure_future(hold.wait_lost())
+        await settle()
+        cluster.freeze(cluster.host_of(client.session_id))
+        closing = asyncio.ensure_future(client.close())
+        await settle()
+        assert lost.done()
+        assert client.state is ConnectionState.CONNECTED
+        await closing
