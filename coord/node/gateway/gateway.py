@@ -129,7 +129,7 @@ class Gateway(Dispatcher):
         early.gateway = self
         self.audit: Audit | None = None
         self._quota_counts = QuotaCounts(store, forwarder, turns)
-        self._parts = PartSender(forwarder)
+        self._parts = PartSender(forwarder, turns.slices.scheduler, clock)
         self.admission = Admission(store, turns.slices.scheduler, clock, self._parts, self.release)
         self.draining = False
         self.is_cut_off = False

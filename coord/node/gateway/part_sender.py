@@ -7,6 +7,7 @@ they were replicated and stored.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from coord.model import commands
@@ -17,10 +18,14 @@ if TYPE_CHECKING:
 
     from coord.node.core.forwarding import Forwarder
     from coord.node.gateway.connection import Connection
+    from coord.node.ports import Clock, Scheduler
 
 PARTS_AHEAD: Final = 2
 """Entries of one write that are sent and not yet applied. Two keep the network, the disks and the
 processors busy at once, so only one is sent ahead while other sessions write."""
+PAUSE_MS_MAX: Final = 50
+"""While other sessions write, a part is followed by a pause as long as it took, as a whole write is
+in ``bulk_pacer``. The limit is for latency that comes from distance and not from load."""
 
 
 @dataclass(slots=True)
@@ -28,6 +33,7 @@ class _Write:
     seq: int
     command: bytes
     sent: int = 0
+    sent_ms: int = 0
 
 
 class PartSender:
@@ -36,10 +42,12 @@ class PartSender:
     Invariant: such a write is the last that its connection has in flight.
     """
 
-    def __init__(self, forwarder: Forwarder) -> None:
+    def __init__(self, forwarder: Forwarder, scheduler: Scheduler, clock: Clock) -> None:
         self.is_contended: Callable[[int], bool] = lambda _session: False
         """Whether sessions other than this one have made small writes recently."""
         self._forwarder = forwarder
+        self._scheduler = scheduler
+        self._clock = clock
         self._writes: dict[Connection, _Write] = {}
         self._latest: Connection | None = None
         """The connection of the newest such write. Admission accepts one at a time."""
@@ -71,7 +79,16 @@ class PartSender:
             for conn, write in list(self._writes.items()):
                 if (conn.session, conn.generation, write.seq) == (session, generation, seq):
                     self._forwarder.progress += 1
-                    self._send(conn, number + 1 + self._ahead(conn))
+                    resume = partial(self._resume, conn, write, number + 1 + self._ahead(conn))
+                    took_ms = self._clock.monotonic_ms() - write.sent_ms
+                    if took_ms and self.is_contended(session):
+                        self._scheduler.call_later(min(took_ms, PAUSE_MS_MAX), resume)
+                    else:
+                        resume()
+
+    def _resume(self, conn: Connection, write: _Write, stop: int) -> None:
+        if self._writes.get(conn) is write:
+            self._send(conn, stop)
 
     def finish(self, conn: Connection) -> None:
         """Send the rest at once: the connection has ended, and a close may follow the write."""
@@ -95,5 +112,6 @@ class PartSender:
                 )
             )
             write.sent += 1
+            write.sent_ms = self._clock.monotonic_ms()
         if write.sent == count:
             del self._writes[conn]
