@@ -11,7 +11,7 @@ from coord.model.limits import MIB, VALUE_BYTES_MAX, WRITE_PART_BYTES
 from coord.model.znode import Stat
 from coord.node.gateway import quota_counts
 from coord.node.gateway.admission import LIGHT_IN_FLIGHT_MAX
-from coord.node.gateway.part_sender import PARTS_AHEAD
+from coord.node.gateway.part_sender import PARTS_AHEAD, PAUSE_MS_MAX
 from coord.store.apply import long_commands, quotas
 from coord.store.tables import write_behind
 from tests.node import zookeeper as zk
@@ -87,6 +87,43 @@ def test_parts_are_sent_one_at_a_time_while_others_write(is_alone, ahead):
 
     assert max(steps) == ahead
     assert large.reply(xid).err == 0
+
+
+def slow_first_part(took_ms, *, is_alone=False):
+    """A client whose first part has just been applied, after ``took_ms``."""
+    single = Single(feature_level=2)
+    large, other = roomy_client(single), single.client()
+    large.ok(zk.create("/a")) if is_alone else other.call(create("/a"))
+    large.send(zk.put("/a", VALUE))
+    wait_proposed(large)
+    single.hands.now_ms += took_ms
+    single.run()
+    return large
+
+
+@pytest.mark.parametrize(
+    ("is_alone", "took_ms", "pause_ms"), [(True, 30, 0), (False, 30, 30), (False, 90, PAUSE_MS_MAX)]
+)
+def test_a_pause_follows_each_part_while_others_write(is_alone, took_ms, pause_ms):
+    """It leaves the disks idle for about half of the time."""
+    large = slow_first_part(took_ms, is_alone=is_alone)
+
+    for _ in range(0, pause_ms, 10):
+        assert large.conn.in_flight
+        large.single.pass_ms(10)
+
+    assert large.single.client().call(get("/a")).body[0] == VALUE
+
+
+def test_a_write_is_applied_once_if_its_connection_ends_in_a_pause():
+    """The remaining parts leave at once, and the pause's timer finds nothing to send."""
+    large = slow_first_part(30)
+
+    large.single.node.gateway.lost(large.conn)
+    large.single.pass_ms(100)
+
+    data, stat = large.single.client().call(get("/a")).body
+    assert (data, Stat.unpack(stat).version) == (VALUE, 1)
 
 
 def test_the_largest_value_does_not_get_small_writes_refused():
