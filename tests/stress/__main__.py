@@ -21,6 +21,7 @@ import json
 import resource
 import signal
 import sys
+import tempfile
 import traceback
 from pathlib import Path
 
@@ -36,7 +37,7 @@ from tests.stress import (  # noqa: F401 (importing them registers their cases)
     watch_cases,
 )
 from tests.stress.cases import CASES
-from tests.stress.quiet_disk import data_directory
+from tests.stress.quiet_disk import wait_for_quiet_disk
 from tests.stress.world import Result, World, running_cluster
 
 SIZES = ("usual", "tenfold", "limit")
@@ -110,9 +111,10 @@ def main():
     failed = 0
     for name in options.cases or CASES:
         with (
-            data_directory(options.dir) as directory,
-            running_cluster(directory, options.nodes, profile=options.profile) as cluster,
+            tempfile.TemporaryDirectory(prefix="coord-stress-", dir=options.dir) as directory,
+            running_cluster(Path(directory), options.nodes, profile=options.profile) as cluster,
         ):
+            wait_for_quiet_disk(directory)
             for label, size in zip(SIZES, CASES[name][1], strict=True):
                 if label in (options.size or SIZES):
                     scaled = max(1, round(size * options.scale))

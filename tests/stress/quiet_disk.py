@@ -1,12 +1,12 @@
 """Keeps the removal of one cluster's files from delaying the next cluster's log writes.
 
 Discarding them, and in a virtual machine returning their page cache and the servers' memory to the
-host, stalls the disk at intervals for many seconds after the cluster is gone.
+host, stalls the disk at intervals for many seconds after the cluster is gone. Fragmented memory is
+returned only after the kernel has compacted it, which can be as late as the next cluster's start.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 import tempfile
@@ -14,29 +14,30 @@ import time
 from pathlib import Path
 
 STALL_S = 0.02
-QUIET_S = 3
+QUIET_S = 4
 WAIT_S_MAX = 60
 
 
-@contextlib.contextmanager
-def data_directory(parent):
-    """A temporary directory. Leaving waits until the disk is quiet."""
-    with tempfile.TemporaryDirectory(prefix="coord-stress-", dir=parent) as name:
-        yield Path(name)
+def wait_for_quiet_disk(directory):
+    """Wait for QUIET_S of fast synced writes and no memory compaction, at most WAIT_S_MAX.
+
+    Call it only while the cluster is empty. Later it would hide a load's own background work.
+    """
     os.sync()
-    if not _wait_quiet(parent):
-        sys.stderr.write(f"the disk still stalls after {WAIT_S_MAX} s; latencies may suffer\n")
-
-
-def _wait_quiet(parent):
-    """Whether synced writes have been fast for QUIET_S in a row, within WAIT_S_MAX."""
-    began_s = stalled_s = time.monotonic()
-    with tempfile.TemporaryFile(dir=parent) as file:
-        while (now_s := time.monotonic()) < stalled_s + QUIET_S:
+    began_s = disturbed_s = time.monotonic()
+    compacted = _compacted_pages()
+    with tempfile.TemporaryFile(dir=directory) as file:
+        while (now_s := time.monotonic()) < disturbed_s + QUIET_S:
             if now_s > began_s + WAIT_S_MAX:
-                return False
+                sys.stderr.write(f"the disk is not quiet after {WAIT_S_MAX} s; expect delays\n")
+                return
             os.pwrite(file.fileno(), bytes(4_096), 0)
             os.fsync(file.fileno())
-            if time.monotonic() - now_s > STALL_S:
-                stalled_s = time.monotonic()
-    return True
+            before, compacted = compacted, _compacted_pages()
+            if time.monotonic() - now_s > STALL_S or compacted != before:
+                disturbed_s = time.monotonic()
+
+
+def _compacted_pages():
+    counters = Path("/proc/vmstat").read_text(encoding="ascii")
+    return counters.partition("compact_isolated ")[2].partition("\n")[0]
