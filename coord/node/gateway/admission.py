@@ -25,6 +25,7 @@ from coord.model.limits import (
     RESULT_BYTES_KEPT_MAX,
     WRITES_IN_FLIGHT_MAX,
 )
+from coord.node.gateway.acl_sizes import AclSizes
 from coord.node.gateway.bulk_pacer import BULK_BYTES, BulkPacer, long_path_bytes
 from coord.node.gateway.connection import Pause
 from coord.raft.types import Index
@@ -90,6 +91,7 @@ class Admission:
         self._store = store
         self._scheduler = scheduler
         self.pacer = BulkPacer(scheduler, clock, self._unapplied_bytes, self._request_turn)
+        self.acls = AclSizes()
         self._parts = parts
         parts.is_contended = self.pacer.is_contended
         self._release = release
@@ -113,7 +115,7 @@ class Admission:
         self._passing: list[tuple[Connection, int]] = []
         """(connection, seq) of the medium writes in flight that have passed a full window."""
         self._transactions: list[tuple[Connection, int, int]] = []
-        """(connection, seq, operations) of the transactions in flight."""
+        """(connection, seq, operations) of the writes in flight that count as several."""
         self._operations = 0
         self._closing: set[Connection] = set()
         """The connections whose close is in flight."""
@@ -165,18 +167,26 @@ class Admission:
                 "disk space or the data quota is nearly exhausted on this server or on too many"
                 " others; delete znodes or free disk space, and writes resume automatically"
             )
-        if _is_large(request):
-            if not self._accepts_large(conn, _data_bytes(request)):
-                return _WINDOW_FULL
+        return None if self._has_room(conn, request, seq) else _WINDOW_FULL
+
+    def _has_room(self, conn: Connection, request: Any, seq: int) -> bool:
+        """Whether the window takes the write, which then counts in it."""
+        acls = self.acls
+        acl_bytes = acls.stored_by(request) if acls.known and conn is not self._ended else 0
+        if acl_bytes or _is_large(request):
+            if not self._accepts_large(conn, _data_bytes(request) + acl_bytes):
+                return False
+            if acl_bytes:
+                self._count(conn, seq, BYTE_WEIGHT * acl_bytes // OPERATION_BYTES)
         elif (
             self.writes_in_flight
             and self._is_window_full()
             and not self._passes(conn, seq, _data_bytes(request))
         ):
-            return _WINDOW_FULL
+            return False
         if type(request) is rq.Multi:
             self._count(conn, seq, len(request.operations))
-        return None
+        return True
 
     def _passes(self, conn: Connection, seq: int, data_bytes: int) -> bool:
         """Whether a light write is accepted although the window is full."""
@@ -248,8 +258,9 @@ class Admission:
         if conn.is_zookeeper or len(self._line) >= READ_IN_LINE_MAX:
             conn.stop_reading()
         request = conn.waiting[0].request
-        self._line[conn] = type(request) is rq.Close or _is_large(request)
-        data_bytes = _data_bytes(request)
+        acl_bytes = self.acls.stored_by(request) if self.acls.known else 0
+        self._line[conn] = type(request) is rq.Close or acl_bytes > 0 or _is_large(request)
+        data_bytes = _data_bytes(request) + acl_bytes
         if data_bytes >= BULK_BYTES:
             self._bulk.add(conn)
         elif data_bytes > SMALL_DATA_BYTES_MAX and not self._line[conn]:

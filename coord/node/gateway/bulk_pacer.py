@@ -11,15 +11,17 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model.commands import OPEN_SESSION
 from coord.model.limits import KIB, MIB
+from coord.node.gateway.acl_sizes import SHORT_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from coord.model.events import Change
     from coord.node.ports import Clock, Scheduler
     from coord.store.apply.applied import AppliedBatch
 
 BULK_BYTES: Final = 128 * KIB
-"""A bulk write carries at least this much data."""
+"""A bulk write stores at least this much data."""
 PAUSE_MS_PER_MIB_MAX: Final = 500
 """Latency may come from distance and not from load, so it must not set the pause alone. A lower
 limit would end pauses early on a slow machine, where they matter most."""
@@ -31,6 +33,11 @@ RECENT_MS: Final = 1_000
 def long_path_bytes(path: str) -> int:
     """What a path adds to a write's data. It costs as much, but only a very long one counts."""
     return len(path) if len(path) >= BULK_BYTES else 0
+
+
+def _stored_bytes(change: Change) -> int:
+    acl_bytes = len(change.acl) if len(change.acl) > SHORT_BYTES_MAX else 0
+    return len(change.data or b"") + long_path_bytes(change.path) + acl_bytes
 
 
 class BulkPacer:
@@ -77,7 +84,7 @@ class BulkPacer:
         """Start a pause if the batch completes the newest bulk write."""
         now_ms = self._clock.monotonic_ms()
         if not self._is_active:
-            is_bulk = bool(batch.changes) and len(batch.changes[-1].data or b"") >= BULK_BYTES
+            is_bulk = bool(batch.changes) and _stored_bytes(batch.changes[-1]) >= BULK_BYTES
             if batch.results and not is_bulk and (last := batch.results[-1]).kind < OPEN_SESSION:
                 self._writer, self._writer_until_ms = last.session, now_ms + RECENT_MS
             return
@@ -85,7 +92,7 @@ class BulkPacer:
         has_failed = self._bytes > 0 and any(
             it.code and it.session == self._session for it in batch.results
         )
-        size = sum([len(it.data or b"") + long_path_bytes(it.path) for it in batch.changes])
+        size = sum([_stored_bytes(it) for it in batch.changes])
         if size < BULK_BYTES and not has_failed:
             if sessions - {self._session}:
                 self._small_until_ms = now_ms + RECENT_MS

@@ -708,6 +708,7 @@ class Gateway(Dispatcher):
         """Events first, then results, then the reads that waited for them; one write a client."""
         self._reads.reader.refresh()
         self.admission.pacer.on_applied(batch)
+        self.admission.acls.on_applied(batch.changes)
         reached = [] if self.early.lookahead is None else self.early.on_applied(batch)
         revoked = self._publish(batch)
         if batch.parts:

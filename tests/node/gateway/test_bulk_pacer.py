@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from coord.model import requests as rq
+from coord.model.acl import ALL, OPEN, Acl
 from coord.model.limits import MIB
 from coord.node.gateway.bulk_pacer import PAUSE_MS_PER_MIB_MAX
 from tests.node.single import Single, create, get, put
 
 VALUE = bytes(MIB // 2)
+LONG_ACL = (*OPEN, *(Acl(ALL, "digest", f"{n:0200}:x") for n in range(2_000)))
 
 
 def slow_bulk_write(took_ms, *, is_alone=False):
@@ -136,3 +138,45 @@ def test_failed_writes_and_long_paths_are_paced_too(request_):
     assert bulk.reply(second) is None
     single.pass_ms(30)
     assert bulk.reply(second) is not None
+
+
+def with_long_acl():
+    """A server whose /a has an ACL of about 400 kB, a client, and another that has just written."""
+    single = Single(feature_level=2)
+    bulk, other = single.client(), single.client()
+    assert bulk.call(rq.Create("/a", b"", LONG_ACL, 0, 0)).code == 0
+    other.call(create("/b"))
+    return single, bulk, other
+
+
+@pytest.mark.parametrize(
+    "request_", [put("/a", b"x"), rq.Multi((put("/a", b"x"),)), rq.Delete("/a", -1)]
+)
+def test_a_short_write_that_stores_a_long_acl_is_paced(request_):
+    """A pipeline of one-byte writes entered the log together and saturated the disks."""
+    single, bulk, other = with_long_acl()
+    single.hands.disk_works = False
+    first, second = bulk.send(put("/a", b"x"), request_)
+    single.pass_ms(40)
+    single.hands.disk_works = True
+    single.pass_ms(20)
+
+    assert (bulk.reply(first).code, bulk.reply(second)) == (0, None)
+    assert other.call(put("/b", b"x")).code == 0
+    single.pass_ms(30)
+    assert bulk.reply(second).code == 0
+
+
+@pytest.mark.parametrize(
+    "requests", [[rq.SetAcl("/a", OPEN, -1)], [rq.Delete("/a", -1), create("/a")]]
+)
+def test_writes_are_light_again_once_the_long_acl_is_gone(requests):
+    """They are accepted together."""
+    single, bulk, _ = with_long_acl()
+    assert all(bulk.call(it).code == 0 for it in requests)
+    single.hands.disk_works = False
+
+    bulk.send(*[put("/a", b"x")] * 10)
+    single.run()
+
+    assert len(bulk.conn.in_flight) == 10
