@@ -13,9 +13,8 @@ from __future__ import annotations
 import os
 import shutil
 import struct
-import time
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from threading import Thread
 from types import TracebackType
@@ -24,10 +23,11 @@ from typing import Any, BinaryIO, Final, Self, cast
 import lmdb
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.model.limits import MAP_BYTES, MIB
-from coord.store.engine.durability import start_writeback, sync_all
+from coord.model.limits import MAP_BYTES
+from coord.store.engine.durability import sync_all
 from coord.store.engine.kv import ReadTxn, Table, WriteTxn
 from coord.store.engine.worker import outcome_of
+from coord.store.engine.writeback import Writeback
 
 DATA_FILE: Final = "data.mdb"
 _LIB_VERSION: Final = 0
@@ -36,8 +36,6 @@ _TABLES_MAX: Final = 32
 _READERS_MAX: Final = 256
 _META_PAGES: Final = 2
 _SPARE_TXNS: Final = 4
-WRITEBACK_BYTES: Final = 2 * MIB
-WRITEBACK_WAIT_S: Final = 1.5
 DAMAGE: Final[tuple[type[Exception], ...]] = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
@@ -180,14 +178,18 @@ class LmdbWriteTxn(LmdbReadTxn):
     def commit(self) -> None:
         """Commit; durable when the environment syncs every commit. Raises StorageError,
         CorruptionError."""
+        writeback = self._env.writeback
+        if writeback is not None:
+            writeback.before_commit()
         try:
             self._txn.commit()
         except DAMAGE as error:
             raise CorruptionError(f"{self._env.name}: commit failed: {error}") from error
         except lmdb.Error as error:
             raise StorageError(f"{self._env.name}: commit failed: {error}") from error
-        with suppress(RuntimeError, lmdb.Error):  # A hint must not fail a finished commit.
-            self._env.write_back_growth()
+        finally:
+            if writeback is not None:
+                writeback.after_commit()
 
     def abort(self) -> None:
         """Drop the changes; harmless after ``commit``."""
@@ -206,42 +208,16 @@ class LmdbEnvironment:
         self._env = env
         self._readonly = env.flags()["readonly"]
         self._tables: dict[str, Any] = {}
-        self._is_synced = env.flags()["sync"]
-        self._written_back: int | None = None
-        self._rewritten = 0
-        self._writer: Thread | None = None
-        self._writer_due_s = 0.0
+        self.writeback = None if env.flags()["sync"] else Writeback(file)
 
-    def write_back(self, size: int) -> None:
-        """Note that ``size`` bytes were committed in whole pages. They may have reused free pages
-        anywhere in the file, so the next writeback covers all of it."""
-        self._rewritten += size
-
-    def write_back_growth(self) -> None:
-        """Send the pages by which an unsynced file has grown to the disk, in the background.
-
-        Linux would collect them for 30 s and then write them all, and log commits on the same
-        disk would wait for hundreds of milliseconds.
-        """
-        if self._is_synced or (self._writer is not None and self._writer.is_alive()):
-            return
-        end = (self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"]
-        start = self._written_back = self._written_back or end
-        if self._rewritten >= WRITEBACK_BYTES:
-            start = self._rewritten = 0
-        if end - start >= WRITEBACK_BYTES:
-            self._written_back = end
-            span = (Path(self.name), start, end - start)
-            writer = Thread(target=start_writeback, args=span, name="writeback", daemon=True)
-            writer.start()  # First, because a thread that could not start must not be joined.
-            self._writer, self._writer_due_s = writer, time.monotonic() + WRITEBACK_WAIT_S
+    def expect_commit(self, size: int) -> None:
+        """Announce that the next commit writes about ``size`` bytes of whole pages."""
+        if self.writeback is not None:
+            self.writeback.expected_bytes = size
 
     def is_writing_back(self) -> bool:
-        """Whether earlier commits are still on their way to the disk. False once that has taken
-        WRITEBACK_WAIT_S, because a large file can take much longer."""
-        if self._writer is None or time.monotonic() >= self._writer_due_s:
-            return False
-        return self._writer.is_alive()
+        """Whether a large commit should wait for earlier ones to reach the disk."""
+        return self.writeback is not None and self.writeback.is_busy()
 
     @staticmethod
     def in_thread(

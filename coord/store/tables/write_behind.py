@@ -63,6 +63,9 @@ THREAD_BYTES: Final = 12 * MIB
 DENSE_THREAD_BYTES: Final = 1 * MIB
 """The same for a fold of large values. It spends its time in the kernel, which can take 15 ms per
 MiB to find new pages, and hardly needs the interpreter's lock."""
+WAITING_CHANGES_MAX: Final = FOLD_CHANGES // 8
+"""A flush stops waiting for writeback after so many new changes. It must end before the next one is
+due, or apply would stop."""
 RECORD_BYTES: Final = 128
 """What a changed record adds to that size: its key and the engine's overhead."""
 _BY_PATH: Final = frozenset({"nodes", "gone", "ephemerals"})
@@ -376,7 +379,10 @@ class WriteBehind:
         steps = self._write(frozen, finish)
         is_dense = self._frozen_bytes >= DENSE_BYTES * self._frozen_changes
         if hasattr(self._engine, "in_thread"):
-            is_large = self._commit_bytes(frozen) >= THREAD_BYTES
+            size = self._commit_bytes(frozen)
+            is_large = size >= THREAD_BYTES
+            if (is_large or is_dense) and hasattr(self._engine, "expect_commit"):
+                self._engine.expect_commit(size)
             if is_large or (is_dense and self._frozen_bytes >= DENSE_THREAD_BYTES):
                 steps = self._on_thread(steps, after_writeback=is_large)
         try:
@@ -387,9 +393,6 @@ class WriteBehind:
             if adopt is not None:
                 self._renew()
                 adopt()
-        write_back = getattr(self._engine, "write_back", None)
-        if write_back is not None and is_dense:
-            write_back(self._frozen_bytes)
         # Until a record is settled, ``dirty`` repeats the engine and hides what ``clean`` has.
         settled = self._frozen_changes  # A large commit has taken a step by itself.
         for table, keys, records in frozen:
@@ -410,6 +413,8 @@ class WriteBehind:
         try:
             # Otherwise dirty pages pile up until Linux writes them all, ahead of the log's commits.
             while after_writeback and not self._is_urgent and engine.is_writing_back():
+                if self._changes >= WAITING_CHANGES_MAX:
+                    break
                 yield
             yield from engine.in_thread(partial(to_end, steps), lambda: self._is_urgent)
         finally:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import weakref
 from itertools import islice
-from threading import current_thread
+from threading import Event, current_thread
 
 import pytest
 
@@ -188,4 +188,25 @@ def test_a_large_flush_waits_for_writeback_unless_its_caller_is_blocked(tmp_path
 
     log.machine.fold()
     assert (log.machine.is_folding, threads[0]) == (False, "tree-writer")
+    log.env.close()
+
+
+@pytest.mark.uncompiled
+def test_a_large_flush_stops_waiting_for_writeback_when_changes_collect(tmp_path, monkeypatch):
+    """Apply would stop once the next flush is due."""
+    monkeypatch.setattr(write_behind, "THREAD_BYTES", 500 * write_behind.RECORD_BYTES)
+    monkeypatch.setattr(write_behind, "WAITING_CHANGES_MAX", 20)
+    log, committing, commit = Log(make_lmdb(tmp_path / "env")), Event(), LmdbWriteTxn.commit
+    creates = [Create(f"/{n}", b"", OPEN, 0, 0) for n in range(220)]
+    log.apply(log.command(0, Multi(tuple(creates[:200]))))
+    monkeypatch.setattr(LmdbWriteTxn, "commit", lambda it: (committing.set(), commit(it)))
+    monkeypatch.setattr(log.env.engine, "is_writing_back", lambda: True)
+    log.machine.fold_step()
+    assert log.env.is_waiting
+    assert log.env.engine.writeback.expected_bytes >= write_behind.THREAD_BYTES
+
+    log.apply(log.command(0, Multi(tuple(creates[200:]))))
+    log.machine.fold_step()
+
+    assert committing.wait(30)
     log.env.close()

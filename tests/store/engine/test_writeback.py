@@ -6,21 +6,30 @@ import os
 import sys
 from contextlib import nullcontext
 from itertools import pairwise
+from queue import Queue
 from threading import Event
 from types import SimpleNamespace
 
 import pytest
 
 from coord.model.limits import MIB
-from coord.store.engine import durability, lmdb_kv
+from coord.store.engine import durability, lmdb_kv, writeback
 from coord.store.tables.write_behind import WriteBehind
+
+
+def finish(tracker):
+    """Wait for the writeback thread, if there is one."""
+    if thread := tracker and tracker._thread:
+        thread.join()
 
 
 @pytest.mark.parametrize("sync", [False, True])
 def test_only_the_growth_of_an_unsynced_file_is_written_back(tmp_path, monkeypatch, sync):
     """Each page is sent once, so rewriting a small tree causes no extra writes."""
-    spans, start = [], lmdb_kv.start_writeback
-    monkeypatch.setattr(lmdb_kv, "start_writeback", lambda *it: (start(*it), spans.append(it[1:])))
+    spans, start = [], writeback.start_writeback
+    monkeypatch.setattr(
+        writeback, "start_writeback", lambda *it: (start(*it), spans.append(it[1:]))
+    )
     lmdb_kv.create_environment(tmp_path / "env")
     env = lmdb_kv.open_environment(tmp_path / "env", sync=sync)
     table = env.table("t")
@@ -29,8 +38,7 @@ def test_only_the_growth_of_an_unsynced_file_is_written_back(tmp_path, monkeypat
         with env.write() as txn:
             txn.put(key, bytes(size), db=table)
             txn.commit()
-        if env._writer is not None:
-            env._writer.join()
+        finish(env.writeback)
     env.close()
 
     assert len(spans) == (0 if sync else 3)
@@ -64,8 +72,8 @@ def test_commits_succeed_when_no_thread_can_start(tmp_path, monkeypatch):
 def test_a_slow_writeback_is_not_awaited_for_ever(tmp_path, monkeypatch):
     """Apply stops behind a flush that waits."""
     ended = Event()
-    monkeypatch.setattr(lmdb_kv, "start_writeback", lambda *_: ended.wait())
-    monkeypatch.setattr(lmdb_kv, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    monkeypatch.setattr(writeback, "start_writeback", lambda *_: ended.wait())
+    monkeypatch.setattr(writeback, "time", SimpleNamespace(monotonic=lambda: 0.0))
     lmdb_kv.create_environment(tmp_path / "env")
     env = lmdb_kv.open_environment(tmp_path / "env", sync=False)
     table = env.table("t")
@@ -75,7 +83,7 @@ def test_a_slow_writeback_is_not_awaited_for_ever(tmp_path, monkeypatch):
             txn.commit()
 
     assert env.is_writing_back()
-    lmdb_kv.time.monotonic = lambda: lmdb_kv.WRITEBACK_WAIT_S
+    writeback.time.monotonic = lambda: writeback.WRITEBACK_WAIT_S
     assert not env.is_writing_back()
     ended.set()
     env.close()
@@ -84,7 +92,7 @@ def test_a_slow_writeback_is_not_awaited_for_ever(tmp_path, monkeypatch):
 def test_large_values_in_reused_pages_are_written_back(tmp_path, monkeypatch):
     """The file has stopped growing, and the kernel wrote all of it in one burst."""
     spans = []
-    monkeypatch.setattr(lmdb_kv, "start_writeback", lambda *it: spans.append(it[1:]))
+    monkeypatch.setattr(writeback, "start_writeback", lambda *it: spans.append(it[1:]))
     lmdb_kv.create_environment(tmp_path / "env")
     engine = lmdb_kv.open_environment(tmp_path / "env", sync=False)
     env = WriteBehind(engine)
@@ -95,11 +103,48 @@ def test_large_values_in_reused_pages_are_written_back(tmp_path, monkeypatch):
             txn.put(b"a", bytes(2 * MIB), db=table)
             txn.commit()
         env.fold()
-        if engine._writer is not None:
-            engine._writer.join()
+        finish(engine.writeback)
     env.close()
 
     assert spans[-5:] == [(0, (tmp_path / "env" / lmdb_kv.DATA_FILE).stat().st_size)] * 5
+
+
+def test_a_long_commit_is_written_back_while_it_runs(tmp_path, monkeypatch):
+    """All of its pages were dirty at once, and a sync by any process then stalled the log."""
+    spans, file = Queue(), tmp_path / "file"
+    monkeypatch.setattr(writeback, "start_writeback", lambda *it: spans.put(it[1:]))
+    file.touch()
+    tracker = writeback.Writeback(file)
+    tracker.expected_bytes = 16 * MIB
+
+    tracker.before_commit()
+    for offset in (0, 8 * MIB):
+        os.truncate(file, offset + 8 * MIB)
+        assert spans.get(timeout=30) == (offset, 8 * MIB)
+    tracker.after_commit()
+    finish(tracker)
+
+    assert spans.empty(), "no page was reused, so the file needs no second pass"
+    assert not tracker.is_busy()
+
+
+def test_a_commit_during_writeback_does_not_wait_for_another_commit(tmp_path, monkeypatch):
+    """Its pages stayed dirty if it was the last one."""
+    spans, may_end, file = Queue(), Event(), tmp_path / "file"
+    monkeypatch.setattr(
+        writeback, "start_writeback", lambda *it: (spans.put(it[1:]), may_end.wait())
+    )
+    file.touch()
+    tracker = writeback.Writeback(file)
+    os.truncate(file, 4 * MIB)
+    tracker.after_commit()
+    assert spans.get(timeout=30) == (0, 4 * MIB)
+
+    os.truncate(file, 7 * MIB)
+    tracker.after_commit()
+    may_end.set()
+
+    assert spans.get(timeout=30) == (4 * MIB, 3 * MIB)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")

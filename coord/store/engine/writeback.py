@@ -1,0 +1,96 @@
+"""Sends the changed pages of an unsynced file to the disk in the background.
+
+Otherwise they collect until Linux writes them all at once, after 30 s or when any process calls
+sync. Log commits on the same disk then wait for hundreds of milliseconds.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from pathlib import Path
+from threading import Lock, Thread
+from typing import Final
+
+from coord.model.limits import MIB
+from coord.store.engine.durability import start_writeback
+
+WRITEBACK_BYTES: Final = 2 * MIB
+WRITEBACK_WAIT_S: Final = 1.5
+LONG_COMMIT_BYTES: Final = 12 * MIB
+"""Writeback starts together with a commit of this size, which can take a third of a second."""
+_POLL_S: Final = 0.005
+
+
+class Writeback:
+    """Tracks what commits have written to one file. It is only a hint, so it never raises."""
+
+    def __init__(self, file: Path) -> None:
+        self.expected_bytes = 0
+        """Set before a commit that is worth writing back even if the file does not grow."""
+        self._file = file
+        self._lock = Lock()
+        self._thread: Thread | None = None
+        self._due_s = 0.0
+        self._is_following = False
+        self._committed_size = self._sent_size = self._size()
+        self._reused_bytes = 0
+        """Written to free pages. Those can be anywhere, so the whole file has to be covered."""
+
+    def before_commit(self) -> None:
+        """Follow the growth of the file if the commit will be long."""
+        if self.expected_bytes >= LONG_COMMIT_BYTES:
+            with self._lock:
+                self._is_following = True
+                self._start()
+
+    def after_commit(self) -> None:
+        """Write back what has collected, if it is enough. Also call this if the commit failed."""
+        size = self._size()
+        with self._lock:
+            self._reused_bytes += max(0, self.expected_bytes - (size - self._committed_size))
+            self._committed_size, self.expected_bytes = size, 0
+            self._is_following = False
+            if max(size - self._sent_size, self._reused_bytes) >= WRITEBACK_BYTES:
+                self._start()
+
+    def is_busy(self) -> bool:
+        """Whether earlier commits are still on their way to the disk. False once that has taken
+        WRITEBACK_WAIT_S, because a large file can take much longer."""
+        return self._thread is not None and time.monotonic() < self._due_s
+
+    def _size(self) -> int:
+        try:
+            return self._file.stat().st_size
+        except OSError:
+            return 0
+
+    def _start(self) -> None:
+        self._due_s = time.monotonic() + WRITEBACK_WAIT_S
+        if self._thread is None:
+            thread = Thread(target=self._run, name="writeback", daemon=True)
+            with suppress(RuntimeError):  # The process has reached its thread limit.
+                thread.start()
+                self._thread = thread
+
+    def _run(self) -> None:
+        while (span := self._next_span()) is not None:
+            if span:
+                start_writeback(self._file, span.start, len(span))
+            else:
+                time.sleep(_POLL_S)
+
+    def _next_span(self) -> range | None:
+        """The bytes to write next, which can be none during a commit. None ends the thread."""
+        size = self._size()
+        with self._lock:
+            start, end = self._sent_size, max(size, self._committed_size)
+            if self._reused_bytes >= WRITEBACK_BYTES:
+                start = self._reused_bytes = 0
+            if end - start >= WRITEBACK_BYTES:
+                self._sent_size = end
+                return range(start, end)
+            if self._is_following:
+                return range(0)
+            self._thread = None
+            return None
