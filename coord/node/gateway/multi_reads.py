@@ -16,6 +16,7 @@ from coord.model.errors import OK, CoordError, NoAuthError, NoNodeError, Storage
 from coord.node.gateway.connection import Pause, Phase
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import READ_WORK
+from coord.node.gateway.time_slices import describe
 from coord.node.gateway.write_limits import check_operation_count
 
 if TYPE_CHECKING:
@@ -49,6 +50,8 @@ class MultiReads:
         self._slices = turns.slices
         self._bytes_max = bytes_max
         self._queue: deque[tuple[Connection, int, rq.MultiRead]] = deque()
+        self._log_fields: dict[str, object] = {}
+        """Of the request that ran last, which may have left the queue."""
         self._running: tuple[TreeReader, _Steps] | None = None
         self._work = 0
 
@@ -63,10 +66,11 @@ class MultiReads:
             conn.pause(Pause.TIME_SLICES)
             self._queue.append((conn, xid, request))
             if len(self._queue) == 1:
-                self._slices.add(self._run, lambda: {"request": "MultiRead"})
+                self._slices.add(self._run, lambda: self._log_fields)
 
     def _run(self) -> bool:
         conn, xid, request = self._queue[0]
+        self._log_fields = describe(conn, request)
         if conn.phase is not Phase.CLOSED:
             if self._running is None:
                 reader = self._reads.reader.pin()

@@ -25,7 +25,7 @@ from coord.node.gateway.connection import Pause, Phase
 from coord.node.gateway.identity import user_names
 from coord.node.gateway.listings import Listing
 from coord.node.gateway.reads import page_size
-from coord.node.gateway.time_slices import Found
+from coord.node.gateway.time_slices import Found, describe
 from coord.protocol.framing import LISTING_FRAME_BYTES_MAX
 from coord.protocol.native.server import PackedArray, packed_array, packed_items
 from coord.protocol.zookeeper.jute import INT, packed_acl, packed_strings
@@ -65,6 +65,8 @@ class Questions:
         self._reads = reads
         self._turns = turns
         self._listings = turns.listings
+        self._log_fields: dict[str, object] = {}
+        """Of the large read that ran last, which may have left the queue."""
         self._large_reads: deque[tuple[Connection, int, rq.Get | rq.GetAcl]] = deque()
         """They are served one after another, so that only one large value or ACL is in memory."""
         reads.serve_in_turns = self._read
@@ -150,18 +152,15 @@ class Questions:
         conn.pause(Pause.TIME_SLICES)
         if not self._large_reads:
             steps = self._serve_large_reads()
-            self._turns.slices.add(lambda: next(steps, True) is True, self._describe_large_read)
+            self._turns.slices.add(lambda: next(steps, True) is True, lambda: self._log_fields)
         self._large_reads.append((conn, xid, request))
-
-    def _describe_large_read(self) -> dict[str, object]:
-        reads = self._large_reads
-        return {"request": type(reads[0][2]).__name__ if reads else "Get"}
 
     def _serve_large_reads(self) -> Iterator[None]:
         """Loads each value or ACL in steps, and then serves the request from the current tree."""
         loaded = (b"", b"")
         while self._large_reads:
             conn, xid, request = self._large_reads[0]
+            self._log_fields = describe(conn, request)
             if isinstance(request, rq.GetAcl):
                 yield from self._get_acl(conn, xid, request)
             else:

@@ -143,6 +143,29 @@ def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
     assert 0.25 < single.node.slices.lag_s.total < 0.35
 
 
+@pytest.mark.parametrize(
+    ("read", "named"),
+    [
+        (zk.get_acl("/a"), {"request": "GetAcl", "path": "/a"}),
+        (zk.multi_read(*[zk.get("/")] * 1_000), {"request": "MultiRead"}),
+    ],
+    ids=["acl", "multi"],
+)
+def test_every_slice_of_a_queued_read_names_its_session(read, named):
+    """Such reads share one job, whose warning gave only the kind of request."""
+    single, logged = Single(feature_level=2), []
+    acl = (Acl(ALL, "world", "anyone"), *(Acl(ALL, "digest", f"{n:0200}:x") for n in range(2_000)))
+    single.client().call(rq.Create("/a", b"", acl, 0, 0))
+    peer = zk.zoo(single)
+    single.node.slices.report = lambda _took_ms, describe: logged.append(describe())
+
+    assert peer.call(read).err == 0
+
+    assert len(logged) > 1
+    expected = {"session": hex(peer.conn.session), "address": peer.conn.address, **named}
+    assert logged == [expected] * len(logged)
+
+
 def test_reads_that_waited_for_a_round_are_served_in_slices():
     """Confirming one round used to serve every waiting read of every connection at once."""
     single = Single()
