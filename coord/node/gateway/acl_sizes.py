@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 SHORT_BYTES_MAX: Final = 16 * KIB
 ZNODES_MAX: Final = 10_000
-_OPERATIONS_MEASURED: Final = 100
+OPERATIONS_MEASURED: Final = 100
 """Of a transaction. One with more is a large write anyway."""
 
 
@@ -41,6 +41,6 @@ class AclSizes:
 
     def stored_by(self, request: Any) -> int:
         """Bytes of long ACLs that a write will store although it does not carry them."""
-        some = request.operations[:_OPERATIONS_MEASURED] if type(request) is rq.Multi else [request]
+        some = request.operations[:OPERATIONS_MEASURED] if type(request) is rq.Multi else [request]
         paths = [it.path for it in some if type(it) is rq.Set or type(it) is rq.Delete]
         return sum([self.known.get(hash(path), 0) for path in paths])

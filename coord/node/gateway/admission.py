@@ -25,7 +25,7 @@ from coord.model.limits import (
     RESULT_BYTES_KEPT_MAX,
     WRITES_IN_FLIGHT_MAX,
 )
-from coord.node.gateway.acl_sizes import AclSizes
+from coord.node.gateway.acl_sizes import OPERATIONS_MEASURED, AclSizes
 from coord.node.gateway.bulk_pacer import BULK_BYTES, BulkPacer, long_path_bytes
 from coord.node.gateway.connection import Pause
 from coord.raft.types import Index
@@ -42,8 +42,6 @@ _DELETES: Final = frozenset({rq.Delete, rq.Close})
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
 """What a transaction may consist of where space is short: a hold is released by such a one."""
 _NOBODY: Final[set[Connection]] = set()
-_PATHS_MEASURED: Final = 100
-"""Of a transaction. One with more operations is a large write anyway."""
 _STAT_BYTES: Final = 100
 _ACL_ENTRY_BYTES: Final = 32
 
@@ -363,7 +361,7 @@ def _is_large(request: Any) -> bool:
 def _data_bytes(request: Any) -> int:
     operations = request.operations if type(request) is rq.Multi else (request,)
     size = sum([len(it.data) for it in operations if type(it) is rq.Set or type(it) is rq.Create])
-    some = operations[:_PATHS_MEASURED]
+    some = operations[:OPERATIONS_MEASURED]
     return size + sum([long_path_bytes(getattr(it, "path", "")) for it in some])
 
 

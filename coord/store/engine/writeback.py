@@ -78,7 +78,7 @@ class Writeback:
             if span:
                 start_writeback(self._file, span.start, len(span))
             else:
-                time.sleep(_POLL_S)
+                time.sleep(_POLL_S)  # A commit is one C call, so it cannot signal its progress.
 
     def _next_span(self) -> range | None:
         """The bytes to write next, which can be none during a commit. None ends the thread."""
