@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from functools import partial
 from hashlib import sha256
 from itertools import accumulate
@@ -48,7 +49,7 @@ from coord.node.peers.messages import AdminAnswer, AdminCall
 from coord.node.subtree_history import changed_since_in_steps
 from coord.protocol.native.long_replies import packed_in_steps
 from coord.raft import RaftRefusal
-from coord.raft.types import NO_NODE, Index, NodeId
+from coord.raft.types import NO_NODE, Index, Membership, NodeId
 from coord.store.query.ephemerals import owned_in_steps
 from coord.store.query.history import JournalReader, history_of, page_start
 
@@ -131,7 +132,6 @@ class Admin:
             rq.STATUS: self._do_status,
             rq.DIGEST: self._do_digest,
             rq.MEMBERS: self._do_members,
-            rq.MEMBER_CHANGE: self._do_member_change,
             rq.TRANSFER: self._do_transfer,
             rq.LOG_TAIL: self._do_log_tail,
             rq.BACKUP_READ: self._do_backup_read,
@@ -218,13 +218,22 @@ class Admin:
         """Have it done here or by whoever leads; nobody is told once the client has gone."""
         try:
             if self._driver.is_leader:
-                outcome: list[Any] | CoordError = self._run(conn, request.op, request.arguments)
+                self._serve(conn, request.op, request.arguments, done)
             else:
                 self._pass_on(conn, request, done)
-                return
         except CoordError as error:
-            outcome = error
-        done(outcome)
+            done(error)
+
+    def _serve(
+        self, conn: Connection | None, op: int, arguments: dict[str, Any], done: Done
+    ) -> None:
+        """Raises CoordError or calls ``done``, which for a membership change may be later."""
+        if op != rq.MEMBER_CHANGE:
+            done(self._run(conn, op, arguments))
+            return
+        with _checking_arguments(op):
+            change, body = self._member_change(arguments)
+        self._keeper.propose(change, lambda error: done(error or body))
 
     def _finish(self, conn: Connection, xid: int, outcome: list[Any] | CoordError) -> None:
         if isinstance(outcome, CoordError):
@@ -238,14 +247,10 @@ class Admin:
     def _steps(self, conn: Connection | None, op: int, arguments: dict[str, Any]) -> Steps:
         if op not in self._table and op not in self._stepped:
             raise BadArgumentsError(f"unknown admin operation {op}")
-        try:
+        with _checking_arguments(op):
             if op in self._stepped:
                 return (yield from self._stepped[op](conn, arguments))
             return self._table[op](conn, arguments)
-        except KeyError as error:
-            raise BadArgumentsError(f"admin operation {op}: argument {error} is missing") from error
-        except UNFORESEEN as error:
-            raise BadArgumentsError(f"admin operation {op}: malformed arguments") from error
 
     def _pass_on(self, conn: Connection, request: rq.Admin, done: Done) -> None:
         leader = self._driver.raft.leader
@@ -277,14 +282,19 @@ class Admin:
 
     def on_call(self, peer: NodeId, message: AdminCall) -> None:
         """A request that another node passed on."""
+        done = partial(self._answer_peer, peer, message.call)
         try:
             if message.op in LEADER_ONLY and not self._driver.is_leader:
                 raise NotLeaderError("the leader has changed; try again")
-            body = self._run(None, message.op, message.arguments)
-            answer = AdminAnswer(message.call, OK, "", body)
+            self._serve(None, message.op, message.arguments, done)
         except CoordError as error:
-            answer = AdminAnswer(message.call, error.code, str(error), [])
-        self._driver.post(peer, answer)
+            done(error)
+
+    def _answer_peer(self, peer: NodeId, call: int, outcome: list[Any] | CoordError) -> None:
+        if isinstance(outcome, CoordError):
+            self._driver.post(peer, AdminAnswer(call, outcome.code, str(outcome), []))
+        else:
+            self._driver.post(peer, AdminAnswer(call, OK, "", outcome))
 
     def on_answer(self, message: AdminAnswer) -> None:
         """The leader's answer."""
@@ -350,17 +360,16 @@ class Admin:
         ]
         return [members, raft.membership.is_joint, waiting]
 
-    def _do_member_change(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
-        del conn
+    def _member_change(self, arguments: dict[str, Any]) -> tuple[Membership, list[Any]]:
+        """The membership to propose, which for a dry run is the current one, and the answer."""
         if arguments["action"] == RECONFIGURE:
-            return [self._keeper.reconfigure(*_reconfiguration(arguments), _addresses(arguments))]
-        action, node = _text(arguments, "action"), _integer(arguments, "id")
-        before = tolerance(self._driver.raft.membership)
-        after = tolerance(self._keeper.change(action, node))
-        if not arguments.get("dry_run"):
-            self._keeper.apply_change(action, node)
+            change = self._keeper.reconfigure(*_reconfiguration(arguments), _addresses(arguments))
+            return change, [[int(member.id) for member in change.members]]
+        current = self._driver.raft.membership
+        change = self._keeper.change(_text(arguments, "action"), _integer(arguments, "id"))
         names = ("voters", "majority", "may_fail")
-        return [dict(zip(names, before, strict=True)), dict(zip(names, after, strict=True))]
+        body = [dict(zip(names, tolerance(it), strict=True)) for it in (current, change)]
+        return (current if arguments.get("dry_run") else change), body
 
     def _do_transfer(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         del conn
@@ -581,6 +590,17 @@ class Admin:
                 return [page, True]
             page.append((yield from self._open_session(session, who)))
         return [page, len(ids) > SESSIONS_LISTED_MAX]
+
+
+@contextmanager
+def _checking_arguments(op: int) -> Iterator[None]:
+    """Report the failures that bad arguments cause as BadArgumentsError."""
+    try:
+        yield
+    except KeyError as error:
+        raise BadArgumentsError(f"admin operation {op}: argument {error} is missing") from error
+    except UNFORESEEN as error:
+        raise BadArgumentsError(f"admin operation {op}: malformed arguments") from error
 
 
 def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:

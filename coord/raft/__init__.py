@@ -50,7 +50,7 @@ from coord.raft.membership import RaftRefusal
 from coord.raft.messages import MESSAGE_TYPES, Message
 from coord.raft.node import ProgressStatistics, RaftNode, RaftStatistics, bootstrap_entries
 from coord.raft.ready import Ready, SnapshotChunk
-from coord.raft.state import Role
+from coord.raft.state import MembershipChange, Role
 from coord.raft.storage import MemoryStorage, Storage
 from coord.raft.types import (
     NO_NODE,
@@ -80,6 +80,7 @@ __all__ = [
     "Member",
     "MemberRole",
     "Membership",
+    "MembershipChange",
     "MemoryStorage",
     "Message",
     "NodeId",

@@ -34,7 +34,7 @@ def send_heartbeat(raft: Raft, progress: Progress, read_round: int, known: Index
 
 
 def broadcast_heartbeats(raft: Raft) -> None:
-    """The periodic ones: a fresh round number each time, so they retry reads as well."""
+    """Send every member a new round, whose answers also confirm earlier reads and changes."""
     raft.reads.round += 1
     for progress in raft.progress.values():
         send_heartbeat(raft, progress, raft.reads.round, progress.match)

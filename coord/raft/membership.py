@@ -3,6 +3,10 @@
 One change at a time, only after an entry of the current term has committed (else two leaders could
 each act on a configuration the other never saw), and the way back out of a joint configuration is
 automatic.
+
+A configuration takes effect when it is appended, so one whose majority is dead can be neither
+committed nor undone. The leader therefore holds each change back until a majority of the new voters
+has answered a heartbeat that was sent after the request.
 """
 
 from __future__ import annotations
@@ -12,9 +16,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from coord.raft import election
-from coord.raft.heartbeats import announce_commit
+from coord.raft.heartbeats import announce_commit, broadcast_heartbeats
 from coord.raft.proposals import append_configuration
 from coord.raft.quorum import majority
+from coord.raft.state import MembershipChange
 from coord.raft.types import Incarnation, Index, MemberRole, Membership, NodeId
 
 if TYPE_CHECKING:
@@ -34,7 +39,7 @@ _EXPLANATIONS = {
     "not_another_voter": "the target must be a voter other than the leader",
     "not_leader": "this server is not the leader",
     "term_not_committed": "the new leader has not committed an entry yet",
-    "too_few_alive": "too few voters are reachable to form a majority",
+    "too_few_alive": "fewer than a majority of the new voters answered the leader",
     "transferring": "a leadership transfer is in progress",
 }
 
@@ -48,8 +53,8 @@ class RaftRefusal(Exception):  # noqa: N818 (a refusal is an answer, not an erro
         self.explanation = f"{_EXPLANATIONS[reason]} ({reason})"
 
 
-def propose(raft: Raft, membership: Membership) -> Index:
-    """Leader: start a change. Raises RaftRefusal. Returns the index of the CONFIG entry."""
+def propose(raft: Raft, membership: Membership) -> MembershipChange:
+    """Leader: check a change and start the heartbeat round that confirms it. Raises RaftRefusal."""
     if not raft.is_leader:
         raise RaftRefusal("not_leader")
     if raft.transferee:
@@ -59,7 +64,38 @@ def propose(raft: Raft, membership: Membership) -> Index:
     current = raft.electorate
     if current.index > raft.log.commit or current.membership.is_joint:
         raise RaftRefusal("change_in_progress")
+    if raft.change is not None:
+        raise RaftRefusal("change_in_progress")
     _check(raft, membership)
+    broadcast_heartbeats(raft)
+    deadline = raft.now + raft.config.election_ticks_max
+    change = raft.change = MembershipChange(membership, raft.reads.round, deadline)
+    advance(raft)  # The leader may be a majority by itself.
+    return change
+
+
+def advance(raft: Raft) -> None:
+    """Leader: append the pending change if it is confirmed, or refuse it if its time is up."""
+    change = raft.change
+    if change is None:
+        return
+    if raft.transferee:
+        raft.refuse_change("transferring")
+    elif _is_confirmed(raft, change):
+        raft.change = None
+        change.index = _append(raft, change.membership)
+    elif raft.now >= change.deadline:
+        raft.refuse_change("too_few_alive")
+
+
+def _is_confirmed(raft: Raft, change: MembershipChange) -> bool:
+    voters = change.membership.voters
+    answers = sum(m.id == raft.id or raft.progress[m.id].read_round >= change.round for m in voters)
+    return answers >= majority(len(voters))
+
+
+def _append(raft: Raft, membership: Membership) -> Index:
+    current = raft.electorate
     if _identities(membership.voters) == _identities(current.membership.voters):
         return append_configuration(raft, Membership(_sorted(membership.members)))
     joint = Membership(_sorted(membership.members), current.membership.voters)
@@ -107,14 +143,6 @@ def _check(raft: Raft, wanted: Membership) -> None:
             raise RaftRefusal("not_a_learner")
         if not is_caught_up(raft, raft.progress[member.id]):
             raise RaftRefusal("learner_behind")
-    alive = [m for m in wanted.voters if _is_alive(raft, m.id)]
-    if len(alive) < majority(len(wanted.voters)):
-        raise RaftRefusal("too_few_alive")  # it could never commit another entry
-
-
-def _is_alive(raft: Raft, node: NodeId) -> bool:
-    """A voter that was wiped never answers, and a new leader's grace must not speak for it."""
-    return raft.is_active(node) and (node == raft.id or raft.progress[node].has_answered)
 
 
 def is_caught_up(raft: Raft, progress: Progress) -> bool:

@@ -19,7 +19,7 @@ from coord.raft import (
 from coord.raft.config import RaftConfig
 from coord.raft.messages import Message
 from coord.raft.ready import Ready
-from coord.raft.state import Outstanding, Raft, Role
+from coord.raft.state import MembershipChange, Outstanding, Raft, Role
 from coord.raft.storage import Storage
 from coord.raft.types import (
     NO_NODE,
@@ -115,15 +115,18 @@ class RaftNode:
         does not lead, is handing over, or has too much uncommitted. The list is kept as it is."""
         return proposals.propose(self._raft, payloads)
 
-    def propose_membership(self, membership_wanted: Membership) -> Index:
-        """Leader: start a change of configuration, joint if voters differ, and give the index of
-        its first entry.
+    def propose_membership(self, membership_wanted: Membership) -> MembershipChange:
+        """Leader: request a change of configuration, joint if voters differ.
+
+        The change is appended once a majority of its voters has answered a new heartbeat. A later
+        ``step`` or ``tick`` records the outcome in the result: the index of the first entry, or the
+        refusal too_few_alive, transferring or not_leader.
 
         A new voter must be a learner that has caught up; a JOINING learner becomes a voter by
         itself. A wiped member is replaced in one change, its new incarnation taking over the id
         as a JOINING learner. Raises RaftRefusal: not_leader, transferring, term_not_committed,
         change_in_progress, joint_is_automatic, no_voters, duplicate_id, incarnation_leads,
-        not_a_learner, learner_behind, too_few_alive.
+        not_a_learner, learner_behind.
         """
         return membership.propose(self._raft, membership_wanted)
 

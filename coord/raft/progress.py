@@ -26,7 +26,6 @@ class Progress:
 
     __slots__ = (
         "commit_sent",
-        "has_answered",
         "id",
         "incarnation",
         "inflight",
@@ -64,10 +63,8 @@ class Progress:
         index, or what it needs to count for itself."""
         self.last_heard = now
         """Tick at which it last spoke; its creation counts, as a grace."""
-        self.has_answered = False
-        """It has spoken, to this leader, in this life, and since its link last ended."""
         self.read_round = 0
-        """Newest heartbeat round it has answered in this term."""
+        """Newest heartbeat round it has answered in this term and since its link last ended."""
         self.snapshot: SnapshotMeta | None = None
         """SNAPSHOT only: the file being sent, ..."""
         self.snapshot_offset = 0

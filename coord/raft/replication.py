@@ -29,7 +29,6 @@ def progress_of(raft: Raft, message: Message) -> Progress | None:
     if progress is None or progress.incarnation != message.incarnation:
         return None
     progress.last_heard = raft.now
-    progress.has_answered = True
     return progress
 
 
@@ -170,6 +169,7 @@ def on_heartbeat_response(raft: Raft, message: HeartbeatResponse) -> None:
         sending_file = progress.state is ProgressState.SNAPSHOT
         if not sending_file and not _can_send(raft, progress):
             _ask_position(raft, progress)
+    membership.advance(raft)
 
 
 def advance_commit(raft: Raft) -> None:
@@ -203,7 +203,7 @@ def link_lost(raft: Raft, peer: NodeId) -> None:
     """Its process probably died, perhaps with its disk: nobody relies on it until it answers."""
     progress = raft.progress.get(peer)
     if progress is not None:
-        progress.has_answered = False
+        progress.read_round = 0
     unreachable(raft, peer)
 
 

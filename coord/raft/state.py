@@ -74,6 +74,26 @@ class Parcel:
     bytes: int
 
 
+@dataclass(slots=True)
+class MembershipChange:
+    """A change that the leader appends once a majority of its voters has answered a heartbeat."""
+
+    membership: Membership
+    round: int
+    """The first heartbeat round that was sent after the request."""
+    deadline: int
+    """The tick at which the leader stops waiting for answers."""
+    index: Index | None = None
+    """The index of its first entry, once that is appended."""
+    refusal: str | None = None
+    """The reason, as in ``RaftRefusal``, if it will never be appended."""
+
+    @property
+    def is_pending(self) -> bool:
+        """It has been neither appended nor refused."""
+        return self.index is None and self.refusal is None
+
+
 class Raft:
     """State of one node. See the invariants on the fields and in ``coord.sim.raft_invariants``."""
 
@@ -156,6 +176,8 @@ class Raft:
         self.transferee: NodeId = NO_NODE
         """Leader only: whom it is handing over to; proposals are refused meanwhile."""
         self.transfer_elapsed = 0
+        self.change: MembershipChange | None = None
+        """Leader only: the membership change that waits for answers from its voters."""
         self.stuck_elapsed = 0
         self.stuck_mark = Index(0)
         self.uncommitted: deque[tuple[Index, int]] = deque()
@@ -277,6 +299,12 @@ class Raft:
         )
         self._configuration_changed()
 
+    def refuse_change(self, reason: str) -> None:
+        """Give up the pending membership change, if there is one."""
+        if self.change is not None:
+            self.change.refusal = reason
+            self.change = None
+
     def prune_configurations(self) -> None:
         """The commit index moved: configurations superseded at or below it cannot come back."""
         known = self.configurations
@@ -335,6 +363,7 @@ class Raft:
         self.vouched = self.leader_match = Index(0)
         self.chunk = None
         self.reads.drop_all()
+        self.refuse_change("not_leader")
         self.reset_timer()
 
     def become_follower(self, term: Term, leader: NodeId) -> None:

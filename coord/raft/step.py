@@ -125,6 +125,7 @@ def _tick_leader(raft: Raft, *, beat: bool) -> None:
             return
     transfer.tick(raft)
     snapshots.tick(raft)
+    membership.advance(raft)
     if beat:
         heartbeats.broadcast_heartbeats(raft)
         membership.promote_joining(raft)

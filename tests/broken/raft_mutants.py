@@ -88,7 +88,7 @@ ELECTIONS = (
         "granted = sum(votes.values())",
         "a vote counts in the configuration its voter belongs to",
         ("elected-by-majority", "election-safety"),
-        Run(5, 3, membership=True),
+        Run(16, 3, membership=True),
     ),
     Mutant(
         "stale-votes-count",
@@ -439,6 +439,16 @@ MEMBERSHIPS = (
         Run(0, 3, membership=True),
     ),
     Mutant(
+        "change-trusts-old-answers",
+        22,
+        "membership",
+        "raft.progress[m.id].read_round >= change.round",
+        "raft.is_active(m.id)",
+        "a majority of the new voters answers after a change is requested",
+        ("change-keeps-a-majority",),
+        Scenario("removal_after_a_failure"),
+    ),
+    Mutant(
         "old-majority-not-asked",
         27,
         "electorate",
@@ -446,7 +456,7 @@ MEMBERSHIPS = (
         "        if self.incoming:\n            return first\n",
         "while joint both majorities decide",
         ("committed-on-durable-majority", "leader-completeness"),
-        Run(5, membership=True),
+        Scenario("minority_removes_the_rest"),
     ),
     Mutant(
         "voters-replaced-at-once",

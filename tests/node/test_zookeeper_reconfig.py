@@ -13,7 +13,7 @@ from coord.node.core.replacement import Addresses
 from coord.node.gateway.identity import digest_of
 from coord.node.reconfig import is_in_force, wanted
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
-from tests.node.core.test_replacement import MEMBERS, hello, keeper
+from tests.node.core.test_replacement import MEMBERS, hello, keeper, propose
 from tests.node.single import Single
 from tests.node.zookeeper import Request, ZooPeer, auth, exists, get, put, zoo
 from tests.protocol.jute import i64, text
@@ -31,6 +31,12 @@ def root(single: Single) -> ZooPeer:
     peer = zoo(single)
     peer.ok(auth("digest", b"super:x"))
     return peer
+
+
+def never_applied(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader reports a change as proposed that this node never gets to apply."""
+    monkeypatch.setattr(single.node.keeper, "reconfigure", lambda *_args: Membership(MEMBERS[:2]))
+    monkeypatch.setattr(single.node.keeper, "propose", lambda _change, done: done(None))
 
 
 @pytest.fixture
@@ -98,7 +104,12 @@ def test_several_join_and_leave_in_one_change() -> None:
     keeping.introduced(NodeId(4), hello(44))
     keeping.introduced(NodeId(5), hello(55))
 
-    assert keeping.reconfigure({4: True, 5: False}, [3], keep=True) == [1, 2, 4, 5]
+    assert propose(keeping, keeping.reconfigure({4: True, 5: False}, [3], keep=True)) == [
+        1,
+        2,
+        4,
+        5,
+    ]
     (change,) = raft.proposed
     assert change.members[:2] == MEMBERS[:2]
     assert [(it.id, it.role) for it in change.members[2:]] == [
@@ -113,7 +124,7 @@ def test_a_member_that_lost_its_disk_is_replaced_after_a_change_of_others() -> N
     raft, keeping = keeper()
     keeping.introduced(NodeId(3), hello(99))
     keeping.introduced(NodeId(4), hello(44))
-    keeping.reconfigure({4: True}, [], keep=True)
+    propose(keeping, keeping.reconfigure({4: True}, [], keep=True))
     (raft.membership,) = raft.proposed
     keeping.upkeep()
 
@@ -133,7 +144,7 @@ def test_a_server_can_be_added_before_it_starts(line: str, role: MemberRole, cli
     raft, keeping = keeper()
     arguments = wanted(rq.Reconfig(line, "", "", -1))
     addresses = {node: Addresses(*rest) for node, *rest in arguments["addresses"]}
-    keeping.reconfigure(dict(arguments["joining"]), [], True, addresses)
+    propose(keeping, keeping.reconfigure(dict(arguments["joining"]), [], True, addresses))
     (raft.membership,) = raft.proposed
     awaited = Member(NodeId(4), Incarnation(0), role, "h:1", client, election_port=2)
     assert raft.membership.members[-1] == awaited
@@ -148,7 +159,7 @@ def test_who_is_not_named_leaves_if_all_are() -> None:
     """A whole list replaces the members."""
     raft, keeping = keeper()
 
-    assert keeping.reconfigure({1: True, 2: True}, [], keep=False) == [1, 2]
+    assert propose(keeping, keeping.reconfigure({1: True, 2: True}, [], keep=False)) == [1, 2]
     assert raft.proposed[0].members == MEMBERS[:2]
 
 
@@ -156,7 +167,7 @@ def test_what_is_so_already_is_not_proposed() -> None:
     """Nor is the leaving of somebody unknown."""
     raft, keeping = keeper()
 
-    assert keeping.reconfigure({1: True}, [9], keep=True) == [1, 2, 3]
+    assert propose(keeping, keeping.reconfigure({1: True}, [9], keep=True)) == [1, 2, 3]
     assert raft.proposed == []
 
 
@@ -165,7 +176,7 @@ def test_a_learner_is_promoted() -> None:
     raft, keeping = keeper()
     learner = Member(NodeId(4), Incarnation(14), MemberRole.LEARNER)
     raft.membership = replace(raft.membership, members=(*MEMBERS, learner))
-    keeping.reconfigure({4: True}, [], keep=True)
+    propose(keeping, keeping.reconfigure({4: True}, [], keep=True))
 
     assert raft.proposed[0].members[-1] == replace(learner, role=MemberRole.JOINING)
 
@@ -175,7 +186,7 @@ def test_a_participant_and_an_observer_swap_roles_in_one_change():
     raft, keeping = keeper()
     raft.membership = Membership((MEMBERS[0], replace(MEMBERS[1], role=MemberRole.LEARNER)))
     raft.caught_up = [2]
-    keeping.reconfigure({1: False, 2: True}, [], keep=True)
+    propose(keeping, keeping.reconfigure({1: False, 2: True}, [], keep=True))
 
     assert [it.role for it in raft.proposed[0].members] == [MemberRole.LEARNER, MemberRole.VOTER]
 
@@ -209,7 +220,7 @@ def test_what_cannot_be_is_refused(
     """An unknown node, or nobody left to vote."""
     raft, keeping = keeper()
     with pytest.raises(BadArgumentsError):
-        keeping.reconfigure(joining, leaving, keep=keep)
+        propose(keeping, keeping.reconfigure(joining, leaving, keep=keep))
     assert raft.proposed == []
 
 
@@ -232,7 +243,7 @@ def test_it_is_answered_with_the_configuration_in_force(single: Single) -> None:
 
 def test_a_change_is_waited_for(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
     """As long as it is not applied here; bounded, and then the outcome is unknown."""
-    monkeypatch.setattr(single.node.keeper, "reconfigure", lambda *_args: [1, 2])
+    never_applied(single, monkeypatch)
     peer = root(single)
     peer.send(reconfig(leaving="3"), exists("/"))
     single.pass_ms(5_000)
@@ -246,7 +257,7 @@ def test_a_change_is_waited_for(single: Single, monkeypatch: pytest.MonkeyPatch)
 def test_a_change_under_way_is_told(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
     """With ZooKeeper's error."""
 
-    def busy(*_args: object) -> list[int]:
+    def busy(*_args: object) -> Membership:
         raise MembershipError("another change is under way")
 
     monkeypatch.setattr(single.node.keeper, "reconfigure", busy)
@@ -285,7 +296,7 @@ def test_a_client_that_leaves_is_not_waited_for(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing is sent to it, nothing is left of it."""
-    monkeypatch.setattr(single.node.keeper, "reconfigure", lambda *_args: [1, 2])
+    never_applied(single, monkeypatch)
     peer = root(single)
     peer.send(reconfig(leaving="3"))
     single.node.gateway.lost(peer.conn)
@@ -299,8 +310,13 @@ def test_a_wildcard_address_needs_feature_level_2():
     addresses = {4: Addresses("0.0.0.0:2888", "0.0.0.0:2181", 3888)}
     raft, keeping = keeper(feature_level=1)
     with pytest.raises(BadArgumentsError, match="feature level 2"):
-        keeping.reconfigure({4: False}, [], True, addresses)
+        propose(keeping, keeping.reconfigure({4: False}, [], True, addresses))
     assert raft.proposed == []
 
-    assert keeping.reconfigure({4: False}, [], True, {4: Addresses("h:1", "h:3", 2)})[-1] == 4
-    assert keeper(feature_level=2)[1].reconfigure({4: False}, [], True, addresses)[-1] == 4
+    assert (
+        propose(
+            keeping, keeping.reconfigure({4: False}, [], True, {4: Addresses("h:1", "h:3", 2)})
+        )[-1]
+        == 4
+    )
+    assert keeper(feature_level=2)[1].reconfigure({4: False}, [], True, addresses).find(4)

@@ -155,8 +155,8 @@ class Interaction:
             number = int(word.rstrip("~+"))
             life = Incarnation(incarnation(number) + 100 * self.lives.get(number, 0))
             members.append(Member(NodeId(number), life, marks.get(word[-1], MemberRole.VOTER)))
-        index = self.lab[node].propose_membership(Membership(tuple(members)))
-        return [f"index {index} [{describe_membership(self.lab[node].membership)}]"]
+        change = self.lab[node].propose_membership(Membership(tuple(members)))
+        return [f"[{describe_membership(change.membership)}] waits for round {change.round}"]
 
     def do_link_lost(self, case: Case) -> list[str]:
         node, peer = map(int, case.arguments)

@@ -19,6 +19,7 @@ from coord.raft import (
     Member,
     MemberRole,
     Membership,
+    MembershipChange,
     MemoryStorage,
     Message,
     NodeId,
@@ -30,6 +31,7 @@ from coord.raft import (
     Term,
     bootstrap_entries,
 )
+from coord.raft.messages import Heartbeat, HeartbeatResponse
 
 M = TypeVar("M", bound=Message)
 Filter = Callable[[Message], bool]
@@ -264,10 +266,18 @@ class Lab:
         return index
 
     def change(self, node: int, membership: Membership) -> Index:
-        """Propose another configuration; deliver nothing."""
-        index = self[node].propose_membership(membership)
+        """Request another configuration and deliver only the heartbeat round that confirms it."""
+        change = self.request(node, membership)
+        self.deliver(lambda message: isinstance(message, Heartbeat))
+        self.deliver(lambda message: isinstance(message, HeartbeatResponse))
+        assert change.index is not None
+        return change.index
+
+    def request(self, node: int, membership: Membership) -> MembershipChange:
+        """Request another configuration; deliver nothing."""
+        change = self[node].propose_membership(membership)
         self.collect(node)
-        return index
+        return change
 
     def read(self, node: int, read_id: int) -> bool:
         """Ask for a read; deliver nothing."""

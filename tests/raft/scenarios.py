@@ -80,6 +80,25 @@ def removed_leader(seed: int) -> None:
     )
 
 
+def removal_after_a_failure(seed: int) -> None:
+    """One follower falls silent and the other is to be removed: the two healthy servers go on."""
+    cluster = Cluster(seed)
+    leader = led(cluster)
+    cluster.run(SECOND)
+    silent = another(cluster, leader)
+    cluster.isolate(silent)
+    rest = tuple(m for m in leader.node.membership.members if m.id in (leader.key[0], silent))
+    cluster.change(leader, Membership(rest))
+    cluster.run(2 * SECOND)
+    index = cluster.propose(leader, [b"after"])
+    cluster.run(SECOND)
+    require(
+        index is not None and leader.node.commit >= index,
+        "change-keeps-a-majority",
+        cluster.picture(),
+    )
+
+
 def wiped_follower(seed: int) -> None:
     """A follower loses its disk and comes back under its id, not knowing anything."""
     cluster = Cluster(seed)
@@ -270,16 +289,28 @@ def late_confirmation(seed: int) -> None:
 
 
 def change_in_vain(seed: int) -> None:
-    """A leader cut off from the others starts a change; the entry is replaced by another one."""
+    """A leader is cut off just as it appends a change; the entry is replaced by another one."""
     cluster = Cluster(seed)
     old = led(cluster)
+    cluster.change(old, Membership(old.node.membership.members[:2]))
+    assert cluster.run(SECOND, lambda: old.node.membership.is_joint)
     cluster.isolate(old.key[0])
     cluster.lose_links(old.key[0])
-    cluster.change(old, Membership(old.node.membership.members[:2]))
-    assert old.node.membership.is_joint
     cluster.run(SECOND)
     cluster.recover()
     require(len(old.node.membership.voters) == 3, "replicas-agree", str(old.node.membership))
+
+
+def minority_removes_the_rest(seed: int) -> None:
+    """An isolated leader makes itself the only voter: that must not commit without the others."""
+    cluster = Cluster(seed)
+    old = led(cluster)
+    cluster.isolate(old.key[0])
+    alone = tuple(m for m in old.node.membership.members if m.id == old.key[0])
+    cluster.change(old, Membership(alone))
+    assert old.node.membership.is_joint
+    cluster.run(2 * SECOND)
+    cluster.recover()
 
 
 def racing_writes(seed: int) -> None:

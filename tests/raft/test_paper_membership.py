@@ -269,17 +269,82 @@ def test_configurations_that_make_no_sense_are_refused(wanted: Membership, reaso
     assert lab[1].last_index == before
 
 
-def test_a_change_that_could_not_commit_is_refused() -> None:
-    """Removing one of two voters that are alive, of three, would end in a cluster without
-    a majority."""
+def wait_out(lab: Lab, *without: int) -> None:
+    """Let node 1 lead for longer than the longest election timeout."""
+    for _ in range(lab.peers[1].config.election_ticks_max + 1):
+        lab.tick(1)
+        lab.settle(*without)
+
+
+@pytest.mark.parametrize("silent_ticks", [0, 30])
+def test_a_change_that_could_not_commit_is_refused(silent_ticks: int) -> None:
+    """Removing one of the two living voters of three would leave no majority, however recently
+    the third has answered."""
     lab = Lab(3)
     lab.elect(1)
-    for _ in range(6):
-        lab.tick(1, count=5)
+    wait_out(lab)
+    for _ in range(silent_ticks):
+        lab.tick(1)
         lab.settle(3)
 
-    with pytest.raises(RaftRefusal, match="too_few_alive"):
-        lab.change(1, voters(1, 3))
+    change = lab.request(1, voters(1, 3))
+    wait_out(lab, 3)
+    index = lab.propose(1, b"a")
+    lab.settle(3)
+
+    assert (change.index, change.refusal) == (None, "too_few_alive")
+    assert (lab[1].membership, lab[1].commit) == (voters(1, 2, 3), index)
+
+
+def test_a_refused_change_is_not_appended_when_the_voter_returns() -> None:
+    """The operator was told that nothing happened, and may ask again."""
+    lab = Lab(3)
+    lab.elect(1)
+    lab.request(1, voters(1, 3))
+    wait_out(lab, 3)
+    wait_out(lab)
+    assert lab[1].membership == voters(1, 2, 3)
+
+    lab.change(1, voters(1, 3))
+    lab.settle()
+
+    assert lab[1].membership == voters(1, 3)
+
+
+def test_a_dead_voter_can_be_removed() -> None:
+    """Only a majority of the new voters has to answer."""
+    lab = Lab(5)
+    lab.elect(1)
+
+    lab.request(1, voters(1, 2, 3, 4))
+    lab.settle(4, 5)
+
+    assert lab[1].membership == voters(1, 2, 3, 4)
+
+
+def test_an_answer_to_a_heartbeat_from_before_the_request_does_not_count() -> None:
+    """The voter may have died while its answer was on the way."""
+    lab = Lab(3)
+    lab.elect(1)
+    lab.tick(1, count=5)
+    lab.deliver(lambda message: message.to == 3)
+
+    change = lab.request(1, voters(1, 3))
+    assert lab.deliver(lambda message: message.frm == 3)
+
+    assert change.is_pending
+
+
+def test_a_lost_heartbeat_only_delays_a_change() -> None:
+    """An answer to a later round confirms it too."""
+    lab = Lab(3)
+    lab.elect(1)
+    lab.request(1, voters(1, 3))
+    lab.drop()
+
+    wait_out(lab)
+
+    assert lab[1].membership == voters(1, 3)
 
 
 def test_a_new_leader_does_not_take_a_silent_voter_for_alive() -> None:
@@ -287,24 +352,87 @@ def test_a_new_leader_does_not_take_a_silent_voter_for_alive() -> None:
     lab = Lab(3)
     lab.elect(1, 3)
 
-    with pytest.raises(RaftRefusal, match="too_few_alive"):
-        lab.change(1, voters(1, 3))
+    change = lab.request(1, voters(1, 3))
+    wait_out(lab, 3)
+
+    assert change.refusal == "too_few_alive"
 
 
 def test_a_voter_whose_link_has_ended_is_not_taken_for_alive() -> None:
     """Heard a moment ago, it may have lost its disk since; it counts again once it answers."""
     lab = Lab(3)
     lab.elect(1)
-    lab[1].link_lost(NodeId(3))
+    change = lab.request(1, voters(2, 3))
+    lab.deliver()
+    lab.deliver(lambda message: message.frm == 3)
 
-    with pytest.raises(RaftRefusal, match="too_few_alive"):
-        lab.change(1, voters(1, 3))
+    lab[1].link_lost(NodeId(3))
+    lab.deliver()
+    assert change.is_pending
 
     lab.tick(1, count=5)
     lab.settle()
-    lab.change(1, voters(1, 3))
+    assert lab[2].membership == voters(2, 3)
+
+
+def test_a_joining_learner_that_has_just_died_is_not_promoted() -> None:
+    """With one voter, its promotion would stop the cluster."""
+    lab = Lab(1)
+    lab.elect(1)
+    lab.start(2, empty=True)
+    joining = Membership((member(1), member(2, MemberRole.JOINING)))
+    lab.change(1, joining)
     lab.settle()
-    assert lab[1].membership == voters(1, 3)
+    assert lab[1].statistics().progress[0].caught_up
+
+    wait_out(lab, 2)
+    assert lab[1].membership == joining
+
+    wait_out(lab)
+    assert lab[1].membership == voters(1, 2)
+
+
+def test_a_change_that_waits_for_answers_excludes_others_but_not_writes() -> None:
+    """The second change would be based on a membership that is about to be replaced."""
+    lab = Lab(3)
+    lab.elect(1)
+    change = lab.request(1, voters(1, 3))
+
+    with pytest.raises(RaftRefusal, match="change_in_progress"):
+        lab.request(1, voters(1, 2))
+    index = lab.propose(1, b"a")
+    lab.settle(3)
+
+    assert change.is_pending
+    assert lab[1].commit == index
+
+
+def test_a_change_ends_with_the_leadership() -> None:
+    """It is not appended if the same server leads again."""
+    lab = Lab(3)
+    lab.elect(1)
+    change = lab.request(1, voters(1, 3))
+
+    lab.drop()
+    lab[1].woke_after_stall()
+    lab.elect(1)
+    wait_out(lab)
+
+    assert change.refusal == "not_leader"
+    assert lab[1].membership == voters(1, 2, 3)
+
+
+def test_a_transfer_cancels_a_change_that_waits_for_answers() -> None:
+    """Nothing may be appended while the successor catches up."""
+    lab = Lab(3)
+    lab.elect(1)
+    change = lab.request(1, voters(1, 3))
+
+    lab[1].transfer(NodeId(2))
+    lab.settle()
+
+    assert change.refusal == "transferring"
+    assert (lab[2].role, lab[2].membership) == (Role.LEADER, voters(1, 2, 3))
 
 
 def test_followers_do_not_change_the_configuration() -> None:

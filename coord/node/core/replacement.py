@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.model.errors import BadArgumentsError, MembershipError
+from coord.model.errors import BadArgumentsError, CoordError, MembershipError, NotLeaderError
 from coord.model.features import PUBLISHING_LEVEL
 from coord.model.networks import is_everywhere
 from coord.node.peers.hello import HELLO_BYTES_MAX
@@ -25,7 +25,10 @@ from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
 from coord.store.apply.published_members import can_dial, is_address
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from coord.node.core.driver import Driver
+    from coord.raft import MembershipChange
 
 AWAITED: Final = Incarnation(0)
 ADDRESS_CHARS_MAX: Final = 260
@@ -54,6 +57,8 @@ class MembershipKeeper:
         """What this node, and those whose links are up, say of themselves."""
         self._observers: dict[NodeId, bool] = {}
         """Peers that ask to be observers, and whether they have chosen this cluster yet."""
+        self._requests: list[tuple[MembershipChange, Callable[[CoordError | None], None]]] = []
+        """Operators' changes whose outcome has not been reported yet."""
 
     def shown(self, node: NodeId, hello: dict[str, Any]) -> Member:
         """What a node says of itself, as a learner. Its addresses count if it is a member."""
@@ -100,7 +105,8 @@ class MembershipKeeper:
         return next((member for member in members if member.id == peer), None)
 
     def upkeep(self) -> None:
-        """One step, if one is due; called periodically on the leader."""
+        """Report outcomes and, on the leader, propose a change that is due. Runs periodically."""
+        self.report()
         if not self._driver.accepts_proposals or self._driver.raft.membership.is_joint:
             return
         change = self._next_change()
@@ -208,9 +214,9 @@ class MembershipKeeper:
         leaving: list[int],
         keep: bool,
         addresses: dict[int, Addresses] | None = None,
-    ) -> list[int]:
-        """Propose, as one change, that some leave and that others join as voters (True) or
-        observers; members not named stay if ``keep`` says so. Returns the ids of all members then.
+    ) -> Membership:
+        """The membership after some leave and others join as voters (True) or observers. Members
+        that are not named stay if ``keep`` is true.
 
         ``addresses``: of joining servers, used for those that are not running yet.
         Raises BadArgumentsError, or MembershipError if it is not possible now.
@@ -224,11 +230,7 @@ class MembershipKeeper:
             )
         if not any(member.role is MemberRole.VOTER for member in after.values()):
             raise BadArgumentsError("at least one voter that has caught up must remain")
-        ids = sorted(after)
-        change = Membership(tuple(after[node] for node in ids))
-        if change.members != before.members:
-            self._propose(change)
-        return ids
+        return Membership(tuple(after[node] for node in sorted(after)))
 
     def _joined(
         self, node: int, known: Member | None, addresses: Addresses | None, *, votes: bool
@@ -255,24 +257,48 @@ class MembershipKeeper:
             )
         return member
 
-    def apply_change(self, action: str, node: int) -> None:
-        """Propose it. Raises MembershipError."""
-        self._propose(self.change(action, node))
-
-    def _propose(self, change: Membership) -> None:
+    def propose(self, change: Membership, done: Callable[[CoordError | None], None]) -> None:
+        """Request a change. Either raises CoordError, or calls ``done`` once: with None when the
+        change is in the log or is not needed, or with the error if Raft refuses it later."""
+        if change.members == self._driver.raft.membership.members:
+            done(None)
+            return
         if len(change.encode()) > MEMBERSHIP_BYTES_MAX:
             raise MembershipError(
                 f"too many members: their list would exceed {MEMBERSHIP_BYTES_MAX} bytes"
             )
         try:
-            self._driver.raft.propose_membership(change)
+            self._requests.append((self._driver.raft.propose_membership(change), done))
         except RaftRefusal as refusal:
-            raise MembershipError(f"cannot change membership: {refusal.explanation}") from refusal
+            raise _error(refusal) from refusal
         self._driver.wake()
+        self.report()
+
+    def report(self) -> None:
+        """Answer the requests that Raft has decided.
+
+        Call this before a new configuration is sent to the followers. A leader that removes itself
+        steps down when that commits, and the server that forwarded the request then stops waiting.
+        """
+        while self._requests and not self._requests[0][0].is_pending:
+            change, done = self._requests.pop(0)
+            if change.refusal is None:
+                self._forget_candidates(change.membership)
+                done(None)
+            else:
+                done(_error(RaftRefusal(change.refusal)))
+
+    def _forget_candidates(self, change: Membership) -> None:
         for member in change.members:
             candidate = self._candidates.get(member.id)
             if candidate is not None and candidate.incarnation == member.incarnation:
                 del self._candidates[member.id]  # others with a member's id replace it later
+
+
+def _error(refusal: RaftRefusal) -> CoordError:
+    if refusal.reason == "not_leader":
+        return NotLeaderError("the leader has changed; try again")
+    return MembershipError(f"cannot change membership: {refusal.explanation}")
 
 
 def _awaited(node: int, addresses: Addresses | None) -> Member:

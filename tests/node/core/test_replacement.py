@@ -8,9 +8,16 @@ from typing import Any
 
 import pytest
 
-from coord.model.errors import MembershipError
+from coord.model import requests as rq
+from coord.model.errors import MembershipError, NotLeaderError
+from coord.node.admin import RECONFIGURE
 from coord.node.core.replacement import MembershipKeeper, tolerance
-from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
+from coord.raft import MembershipChange
+from coord.raft.types import Incarnation, Index, Member, MemberRole, Membership, NodeId
+from coord.sim import US_PER_S
+from tests.sim.cluster import Cluster
+from tests.sim.plan import Plan
+from tests.sim.tuned import in_force
 
 MEMBERS = tuple(Member(NodeId(node), Incarnation(10 + node)) for node in (1, 2, 3))
 
@@ -29,10 +36,10 @@ class FakeRaft:
             progress=[SimpleNamespace(id=node, caught_up=True) for node in self.caught_up]
         )
 
-    def propose_membership(self, wanted: Membership) -> int:
+    def propose_membership(self, wanted: Membership) -> MembershipChange:
         """Record it."""
         self.proposed.append(wanted)
-        return 1
+        return MembershipChange(wanted, 1, 1, Index(1))
 
 
 class FakeDriver:
@@ -51,6 +58,14 @@ def keeper(feature_level: int = 2) -> tuple[FakeRaft, MembershipKeeper]:
     """A keeper on the leader, node 1."""
     driver: Any = FakeDriver(feature_level)
     return driver.raft, MembershipKeeper(driver, NodeId(1))
+
+
+def propose(keeping: MembershipKeeper, change: Membership) -> list[int]:
+    """Propose a change that must succeed, and return the ids of its members."""
+    outcomes: list[Any] = []
+    keeping.propose(change, outcomes.append)
+    assert outcomes == [None]
+    return [member.id for member in change.members]
 
 
 def hello(incarnation: int, peer: str = "new:1") -> dict[str, Any]:
@@ -98,7 +113,7 @@ def test_adding_needs_an_introduction_and_makes_a_learner() -> None:
     with pytest.raises(MembershipError, match="not contacted the leader"):
         keeping.change("add", 4)
     keeping.introduced(NodeId(4), hello(77))
-    keeping.apply_change("add", 4)
+    propose(keeping, keeping.change("add", 4))
 
     assert raft.proposed[0].members[3].role is MemberRole.LEARNER
 
@@ -168,7 +183,7 @@ def test_a_change_that_makes_no_sense_says_why(action: str, node: int, reason: s
     raft, keeping = keeper()
 
     with pytest.raises(MembershipError, match=reason):
-        keeping.apply_change(action, node)
+        propose(keeping, keeping.change(action, node))
     assert raft.proposed == []
 
 
@@ -251,7 +266,7 @@ def test_members_are_refused_before_the_hello_overflows():
 
     assert 100 < len(raft.membership.members) < 199
     with pytest.raises(MembershipError, match="too many members"):
-        keeping.apply_change("add", 199)
+        propose(keeping, keeping.change("add", 199))
 
 
 @pytest.mark.parametrize(("level", "expected"), [(1, True), (2, False)])
@@ -266,3 +281,101 @@ def test_addresses_are_withheld_only_at_feature_level_2(level, expected):
 
     assert len(raft.proposed) == 2
     assert [raft.membership.find(node).publish_client for node in (3, 4)] == [expected] * 2
+
+
+# --- whole servers, in virtual time ---------------------------------------------------------------
+
+
+@pytest.fixture
+def cluster():
+    """Three voters with a leader and no clients."""
+    plan = Plan(1, nodes=3)
+    with in_force(plan):
+        made = Cluster(plan)
+        made.prepare()
+        run_for(made, 1)
+        yield made
+
+
+def run_for(cluster, seconds):
+    """Let virtual time pass."""
+    cluster.kernel.run_until(cluster.kernel.now_us + int(seconds * US_PER_S))
+
+
+def leader_first(cluster):
+    """The three servers."""
+    return sorted(cluster.running(), key=lambda member: not member.leads)
+
+
+def ask(member, arguments):
+    """Request a change at a server. Returns the list that receives its answers."""
+    answers = []
+    member.node.admin.ask_leader(object(), rq.Admin(rq.MEMBER_CHANGE, arguments), answers.append)
+    return answers
+
+
+def voters_of(member):
+    """The ids of the voters, as that server knows them."""
+    return {it.id for it in member.node.raft.membership.voters}
+
+
+def without_vote(action, node):
+    """The arguments of a request that takes the vote from a server."""
+    if action == RECONFIGURE:
+        return {"action": action, "joining": [], "leaving": [node], "keep": True}
+    return {"action": action, "id": node}
+
+
+@pytest.mark.parametrize("action", ["remove", "demote", RECONFIGURE])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_change_just_after_a_voter_froze_is_refused(cluster, action, is_forwarded):
+    """The two healthy servers remain a majority, and can remove the frozen one instead."""
+    leader, healthy, frozen = leader_first(cluster)
+    asked = healthy if is_forwarded else leader
+    frozen.process.pause()
+
+    answers = ask(asked, without_vote(action, healthy.id))
+    run_for(cluster, 2)
+    (error,) = answers
+    assert isinstance(error, MembershipError)
+    assert "too_few_alive" in str(error)
+    assert voters_of(leader) == {1, 2, 3}
+
+    answers = ask(asked, without_vote(action, frozen.id))
+    run_for(cluster, 1)
+    assert [type(it) for it in answers] == [list]
+    assert voters_of(healthy) == {leader.id, healthy.id}
+
+
+def test_a_leader_confirms_its_own_removal_before_it_steps_down(cluster):
+    """The follower that forwarded the request would otherwise report an unknown outcome."""
+    leader, follower, _ = leader_first(cluster)
+
+    answers = ask(follower, without_vote("remove", leader.id))
+    run_for(cluster, 1)
+
+    assert [type(it) for it in answers] == [list]
+    assert voters_of(follower) == {1, 2, 3} - {leader.id}
+
+
+def test_a_leader_that_steps_down_before_the_answers_arrive_says_so(cluster):
+    """Nothing was appended, so the client may repeat the request."""
+    leader, *followers = leader_first(cluster)
+
+    answers = ask(leader, without_vote("remove", followers[0].id))
+    leader.node.woke_after_stall(1_000)
+    run_for(cluster, 2)
+
+    assert [type(it) for it in answers] == [NotLeaderError]
+    assert voters_of(leader) == {1, 2, 3}
+
+
+def test_a_dry_run_changes_nothing(cluster):
+    """It is answered at once."""
+    leader, follower, _ = leader_first(cluster)
+
+    ((before, after),) = ask(leader, {**without_vote("remove", follower.id), "dry_run": True})
+    run_for(cluster, 1)
+
+    assert (before["voters"], after["voters"]) == (3, 2)
+    assert voters_of(leader) == {1, 2, 3}
