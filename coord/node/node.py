@@ -371,6 +371,7 @@ class Node:
         if self.raft.membership is not self._membership:
             self._membership = self.raft.membership
             self._transport.set_members(self._membership)
+            self.keeper.report()
 
     def on_send_failed(self, peer: NodeId) -> None:
         """Forwarded commands may be among what was dropped."""

@@ -18,6 +18,7 @@ FOCUSES: Final = {
     "wiped-disk-votes": "members",
     "two-changes-at-once": "changes",
     "change-before-first-commit": "young-leaders",
+    "change-trusts-old-answers": "removals-after-failures",
     "old-majority-not-asked": "joint-elections",
     "voters-replaced-at-once": "members",
     "configuration-not-persisted": "restarts",

@@ -111,13 +111,25 @@ _CONSENSUS: Final = {
     "changes-in-vain": Focus(
         scripts=(
             (
-                Step("isolate", length_ms=(1_800, 2_600), who="leader"),
-                *(Step("remove", (10, 60), who="follower") for _ in range(5)),
+                # The answers that confirm the change still arrive, but its entry cannot leave.
+                Step("one-way", length_ms=(1_800, 2_600), who="leader", phase="confirming"),
+                Step("remove", (10, 60), who="follower"),
             ),
         ),
         calm_ms=3_000,
         is_plain=True,
         plan={"nodes": 3, "spares": 1, "depth": 1, "think_ms": 4_000, "fault_ms": 12_000},
+    ),
+    "removals-after-failures": Focus(
+        scripts=(
+            (
+                Step("wipe", length_ms=(1_000, 2_000), who="follower"),
+                *(Step("remove", (10, 60), who="follower") for _ in range(3)),
+            ),
+        ),
+        calm_ms=3_000,
+        is_plain=True,
+        plan={"nodes": 3, "depth": 1, "think_ms": 4_000, "fault_ms": 6_000},
     ),
     "leaders-demoted": Focus(
         scripts=((Step("demote"), Step("promote", (1_000, 1_500))),),

@@ -17,6 +17,7 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.events import Change, ChangeKind, WatchEvent
 from coord.model.znode import CreateMode, Stat
+from coord.node.gateway.reads import PINNED_LIFETIME_MS
 from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
 from coord.protocol.native.client import encode_request
 from coord.protocol.native.server import NativeCodec
@@ -159,7 +160,8 @@ def _limits() -> str:
          limits.CONNECTION_OUTBOX_BYTES_MAX),
         ("watches of a connection", limits.WATCHES_PER_CONNECTION_MAX),
         ("names in a page of children", limits.PAGE_CHILDREN_MAX),
-        ("ms that the pages of a listing may take", limits.PINNED_LISTING_MS_MAX),
+        ("ms between two page requests of a listing", limits.PINNED_LISTING_MS_MAX),
+        ("ms from the first page request of a listing to the last", PINNED_LIFETIME_MS),
         ("bytes of a part of a revision, unless a single change is larger", PART_BYTES_MAX),
         ("ms between messages of an idle stream", BOOKMARK_MS),
     ]  # fmt: skip

@@ -50,6 +50,7 @@ IN_PHASE: Final[dict[str, Callable[[Cluster], bool]]] = {
     "election": _any_of(_elects),
     "snapshot": _snapshot_arrives,
     "joint": _any_of(lambda raft: raft.membership.is_joint),
+    "confirming": _any_of(lambda raft: raft._raft.change is not None),
     "transfer": _any_of(lambda raft: bool(raft.transferee)),
     "installing": _any_of(lambda raft: raft._raft.installing is not None),
     "verified": _snapshot_is_ahead,

@@ -55,9 +55,9 @@ ROLES: Final = ("any", "leader", "follower", "learner")
 PHASES: Final = ("", "uncommitted", "election", "snapshot", "joint", "transfer")
 """What a fault waits for, a second at most: entries that no majority has, a node that campaigns, a
 snapshot on its way in, a joint configuration, a transfer of leadership."""
-DIRECTED_PHASES: Final = ("installing", "verified")
-"""Phases that drawn plans do not wait for: a snapshot that has arrived whole, and one that has been
-verified, neither being in force yet."""
+DIRECTED_PHASES: Final = ("confirming", "installing", "verified")
+"""Phases that drawn plans do not wait for: a membership change that waits for answers, a
+snapshot that has arrived whole, and one that has been verified. None is in force yet."""
 PROGRAMS: Final = (
     "register",
     "counter",
