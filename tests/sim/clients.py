@@ -7,13 +7,14 @@ is sent again under its number after every reconnect, and only the log can leave
 from __future__ import annotations
 
 from collections import OrderedDict, deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import errors
 from coord.model import requests as rq
 from coord.protocol.native.client import OPENING, ClientCodec, NoticePush, Reply, encode_request
 from coord.sim import US_PER_MS, End, Network, Process, host_name
-from tests.sim.history import History, Op, Outcome, Repeat, SessionLife
+from tests.sim.history import History, Login, Op, Outcome, Repeat, SessionLife
 
 if TYPE_CHECKING:
     from tests.sim.programs import Intent, Program
@@ -40,6 +41,8 @@ KEPT_MAX: Final = 4
 FORGETS: Final = 0.3
 ASKS_AGAIN: Final = 0.2
 """How often a client that comes back asks for answers that it has had."""
+LOGINS_MAX: Final = 3
+"""After so many refusals on one connection, a client goes on without a login."""
 
 
 class _Sent:
@@ -104,6 +107,11 @@ class SimClient:
         self._pump_due = False
         self._credential = str(getattr(program, "credential", ""))
         self._auth_xid = 0
+        self._choose_login: Callable[[], tuple[str, str]] | None = getattr(program, "login", None)
+        self._presented = ("", "")
+        self._logins: list[Login] = []
+        """Those of the present connection."""
+        self._attached = 0
         self._reset_session()
 
     def _reset_session(self) -> None:
@@ -225,6 +233,8 @@ class SimClient:
                 self.history.sessions[self._session].confirmed_us = pinged_us
             return
         if reply.xid == self._auth_xid:
+            if self._choose_login is not None:
+                self._on_login(reply)
             return
         sent = self._sent.get(reply.xid)
         if sent is None:
@@ -294,10 +304,30 @@ class SimClient:
             self._breach("attach", f"{last_seq} said to be applied, {known}")
         self.history.sessions[session].confirmed_us = self._connect_us
         self._revision = max(self._revision, reply.revision)
+        self._attached, self._logins = reply.revision, []
+        if self._choose_login is not None:
+            self._prove(*self._choose_login())
+            return
+        if self._credential:
+            self._prove("digest", self._credential)
+        self._go_on()
+
+    def _on_login(self, reply: Reply) -> None:
+        assert self._choose_login is not None
+        name, (scheme, credential) = self.process.name, self._presented
+        login = Login(
+            name, scheme, credential, self._attached, reply.code, reply.revision, self._now()
+        )
+        self.history.logins.append(login)
+        self._logins.append(login)
+        if reply.code and len(self._logins) < LOGINS_MAX:
+            self._prove(*self._choose_login())
+        else:
+            self._go_on()
+
+    def _go_on(self) -> None:
         self._ready = True
         self._pinged_us = self._now()
-        if self._credential:
-            self._prove()
         waiting, self._sent = self._sent, OrderedDict()
         if self._stream.random() < ASKS_AGAIN:
             for answered in self._kept:
@@ -306,11 +336,12 @@ class SimClient:
             self._transmit(sent)
         self._pump()
 
-    def _prove(self) -> None:
+    def _prove(self, scheme: str, credential: str) -> None:
         assert self._end is not None
         self._xid += 1
         self._auth_xid = self._xid
-        auth = rq.Auth("digest", self._credential.encode())
+        self._presented = (scheme, credential)
+        auth = rq.Auth(scheme, credential.encode())
         self._end.write(encode_request(self._xid, auth))
 
     def _expired(self) -> None:
@@ -374,6 +405,8 @@ class SimClient:
         assert self._end is not None
         self._xid += 1
         self._sent[self._xid] = sent
+        if self._logins and not sent.again:
+            sent.op.logins += (self._logins[-1],)
         seq = sent.op.seq
         acked = min(self._acked, seq - 1) if seq else 0
         if self._kept:

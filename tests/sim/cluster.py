@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from coord.model.types import SessionId
 from coord.node.peers.bootstrap import InitialMember
@@ -21,10 +21,11 @@ from coord.sim import (
     Trace,
     host_name,
 )
-from tests.sim import apps, programs
+from tests.sim import apps, level_2_programs, programs
 from tests.sim.app_client import AppClient
 from tests.sim.chores import EndState, Setup
 from tests.sim.clients import SimClient
+from tests.sim.faults import accounts
 from tests.sim.faults.clocks import WILD_PPM
 from tests.sim.healing import Settled, Stuck, banish, choose_core
 from tests.sim.history import FINAL_READER, History
@@ -56,6 +57,7 @@ PlainClient = SimClient | LibraryClient | ZkClient
 Client = PlainClient | AppClient
 _CLIENTS: Final[dict[str, tuple[type[PlainClient], ...]]] = {
     "restricted": (SimClient,),
+    "user": (SimClient,),
     "limited": (SimClient, LibraryClient),
     "reader": (ReadOnlyClient,),
     "asker": (AskingClient,),
@@ -80,7 +82,7 @@ class Cluster:
             InitialMember(NodeId(node), *self.addresses(node)) for node in range(1, plan.nodes + 1)
         ]
         drifts = (0, plan.drift_ppm, -plan.drift_ppm)
-        machines = plan.nodes + plan.spares
+        machines = plan.nodes + plan.spares + plan.observers
         self.members = {
             node: Member(self, node, drifts[(node - 1) % len(drifts)])
             for node in range(1, machines + 1)
@@ -122,7 +124,7 @@ class Cluster:
         """Start in good weather and make the nodes that the programs use."""
         for member in self.members.values():
             member.start()
-        intents = programs.setup(self.plan.keys)
+        intents = programs.setup(self.plan.keys) + level_2_programs.setup(self.plan.programs)
         program = Setup(intents)
         wanted = len(intents)
         client = SimClient(
@@ -139,6 +141,22 @@ class Cluster:
         client.stopping = True
         client.hang_up()
         client.process.crash()
+        if self.plan.level > 1 or self.plan.observers:
+            self._until(self._is_complete, SETUP_US, "raise the level and add the observers")
+        if self.plan.level > 1 and "user" in self.plan.programs:
+            for change in accounts.FIRST_CHANGES:
+                self._set_up_account(change)
+
+    def _is_complete(self) -> bool:
+        """The founders and the observers are members, and each of them is at the plan's level."""
+        members, plan = self._in_force(), self.plan
+        return len(members) == plan.nodes + plan.observers and all(
+            it.store is not None and it.store.machine.feature_level == plan.level for it in members
+        )
+
+    def _set_up_account(self, change: dict[str, Any]) -> None:
+        request = accounts.ask(self, 1, change)
+        self._until(lambda: request.code == 0, SETUP_US, "set up accounts")
 
     def add_clients(self) -> None:
         """One client per program in turn."""
@@ -204,6 +222,7 @@ class Cluster:
 
     def _program(self, kind: str, name: str) -> programs.Program:
         stream = self.kernel.streams.get(f"program/{name}")
+        entry_bytes = self.plan.knobs_in_force().command_bytes
         made: dict[str, Callable[[], programs.Program]] = {
             "register": lambda: programs.Register(name, stream, self.plan.keys),
             "counter": programs.Counter,
@@ -216,6 +235,8 @@ class Cluster:
             "directory": lambda: Directory(stream),
             "reader": lambda: Reader(name, stream, self.plan.keys),
             "asker": lambda: Asker(name, stream),
+            "bulk": lambda: level_2_programs.Bulk(name, stream, entry_bytes),
+            "user": lambda: level_2_programs.User(name, stream, self.history),
         }
         return made[kind]()
 

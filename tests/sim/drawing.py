@@ -7,8 +7,10 @@ the rest, so that runs differ in kind and not only in order.
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from typing import Final
 
+from coord.model.features import FEATURE_LEVEL
 from coord.sim import US_PER_MS, Streams
 from tests.sim.plan import FAULTS, MORE_FAULTS, MORE_PROGRAMS, PHASES, PROGRAMS, Fault, Plan
 
@@ -58,13 +60,81 @@ TINY: Final = {
 }
 """Values of a knob that are far smaller than any operator's. Each is left alone in half of the
 plans."""
+LARGE: Final = {
+    "command_bytes": (1_000, 2_500),
+    "step_operations": (1, 2, 3),
+    "listed_names": (1, 2, 4),
+}
+"""Values of the knobs that make a request of modest size a large one."""
+CURRENT_CHANCE: Final = 0.8
+LARGE_CHANCE: Final = 0.85
+PROGRAM_CHANCE: Final = 0.8
+OBSERVER_CHANCE: Final = 0.6
+SHORTENED_FROM_MS: Final = 20_000
+SHORTENED_TO: Final = 0.6
+ACCOUNT_FAULTS: Final = 6
+ACCOUNT_LEAD_MS: Final = 10
 
 
 def draw(seed: int) -> Plan:
     """The plan of a seed."""
+    plan = draw_at_level_1(seed)
+    _draw_level_2(Streams(seed).get("plan/level-2"), plan)
+    return plan
+
+
+def draw_at_level_1(seed: int) -> Plan:
+    """The same without observers, accounts and large requests."""
     plan = draw_usual(seed)
     _draw_more(Streams(seed).get("plan/more"), plan)
     return plan
+
+
+def _draw_level_2(stream: random.Random, plan: Plan) -> None:
+    """Most clusters start at the current level, with large requests, accounts and an observer. The
+    others start at level 1 and are upgraded."""
+    if stream.random() < OBSERVER_CHANCE:
+        plan.observers = 1
+        _shorten(plan)
+    more: list[Fault] = []
+    if stream.random() < CURRENT_CHANCE:
+        plan.level = FEATURE_LEVEL
+    else:
+        for _ in range(3):  # Half of these faults upgrade only one server.
+            at_ms = stream.randrange(plan.fault_ms // 2)
+            more.append(Fault(at_ms, "upgrade", length_ms=300, pick=stream.randrange(PICKS)))
+    for name, values in LARGE.items():
+        if stream.random() < LARGE_CHANCE:
+            setattr(plan.knobs, name, stream.choice(values))
+    if stream.random() < PROGRAM_CHANCE:
+        plan.programs = ("user", *plan.programs)
+        more += _draw_account_changes(stream, plan)
+    if stream.random() < PROGRAM_CHANCE:
+        at = stream.randrange(3)  # A client's place decides which protocol it speaks.
+        plan.programs = (*plan.programs[:at], "bulk", *plan.programs[at:])
+        plan.clients += "user" in plan.programs
+    plan.faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_ms))
+
+
+def _shorten(plan: Plan) -> None:
+    """Most of a long run's cost is heartbeats, and another server adds half as many again. Such a
+    run has the same faults and operations in less time."""
+    if plan.fault_ms >= SHORTENED_FROM_MS:
+        for name in ("fault_ms", "think_ms", "snapshot_ms"):
+            setattr(plan, name, int(getattr(plan, name) * SHORTENED_TO))
+        plan.faults = tuple(replace(it, at_ms=int(it.at_ms * SHORTENED_TO)) for it in plan.faults)
+
+
+def _draw_account_changes(stream: random.Random, plan: Plan) -> list[Fault]:
+    """Half of them come just before another fault, so that it finds them under way."""
+    found = []
+    for _ in range(ACCOUNT_FAULTS):
+        at_ms = stream.randrange(plan.fault_ms)
+        if plan.faults and stream.randrange(2):
+            at_ms = max(0, stream.choice(plan.faults).at_ms - stream.randrange(ACCOUNT_LEAD_MS))
+        length_ms, pick = stream.randrange(MORE_LENGTH_MS), stream.randrange(PICKS)
+        found.append(Fault(at_ms, "accounts", length_ms=length_ms, pick=pick))
+    return found
 
 
 def _draw_more(stream: random.Random, plan: Plan) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import msgpack
 
 from jepsen_lite.replay.codes import CREATE, DELETE, EXPIRE_SESSION, MULTI, OPEN_SESSION, SET
-from tests.sim.history import Committed, History, Op, Outcome
-from tests.sim.model import Model
+from tests.sim.history import AccountRequest, Committed, History, Op, Outcome
+from tests.sim.model import EDIT_ACCOUNTS, Model
 
 WORLD = ((31, "world", "anyone"),)
 STEP_US = 1_000
@@ -43,6 +43,19 @@ class Handmade:
     def expire_session(self) -> int:
         """End the session from the service's side."""
         return self._commit((EXPIRE_SESSION, self.session, 1, 0, 0, None, {}))
+
+    def change_accounts(
+        self, arguments: dict[str, Any], edits: list[tuple[bytes, bytes | None]]
+    ) -> AccountRequest:
+        """An operator's request that is sent, committed as these edits, and acknowledged."""
+        request = AccountRequest(arguments, self._tick(), code=0, body=("",))
+        self._tick()
+        self._commit(
+            (EDIT_ACCOUNTS, 0, 0, 0, 0, None, b"", self.model.tree.accounts.version, edits)
+        )
+        request.complete_us = self._tick()
+        self.history.account_requests.append(request)
+        return request
 
     def _commit(self, fields: tuple[Any, ...]) -> int:
         index = self.model.index + 1

@@ -25,6 +25,35 @@ class Outcome(Enum):
     INFO = "info"
 
 
+class Login(NamedTuple):
+    """A credential that a client presented, and the reply. ``attached`` is the revision at which
+    its session had come to that server."""
+
+    client: str
+    scheme: str
+    credential: str
+    attached: int
+    code: int
+    revision: int
+    complete_us: int
+
+
+@dataclass(slots=True)
+class AccountRequest:
+    """An operator's change or listing of accounts. ``code`` is None without a reply."""
+
+    arguments: dict[str, Any]
+    invoke_us: int
+    complete_us: int = -1
+    code: int | None = None
+    body: tuple[Any, ...] = ()
+
+    @property
+    def token(self) -> str:
+        """The token that it has created; empty if there is none or no reply has named it."""
+        return str(self.body[0]) if self.code == 0 and "action" in self.arguments else ""
+
+
 @dataclass(slots=True)
 class Op:
     """One operation of one client.
@@ -48,6 +77,8 @@ class Op:
     body: tuple[Any, ...] = ()
     who: tuple[tuple[str, str], ...] = ()
     """(scheme, id) of what its client had proven."""
+    logins: tuple[Login, ...] = ()
+    """The last login of each connection that it was sent on, if its client logs in."""
     sent_again: bool = False
     """Its place among its session's requests is that of the last time it was sent."""
 
@@ -267,6 +298,8 @@ class History:
     holdings: list[Holding] = field(default_factory=list)
     sightings: list[Sighting] = field(default_factory=list)
     counts: list[Counted] = field(default_factory=list)
+    account_requests: list[AccountRequest] = field(default_factory=list)
+    logins: list[Login] = field(default_factory=list)
     reached: Counter[str] = field(default_factory=Counter)
     """Situations that clients know themselves to have been in (see ``run.SITUATIONS``)."""
     replay: Any = None

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 from coord.raft.types import EntryKind, HardState, Index, Membership, SnapshotMeta, Term
 from coord.raft.violation import require
 from coord.sim.raft_invariants import ClusterChecker, Key
-from tests.sim import upgrade
 from tests.sim.core_rules import CoreRules
 from tests.sim.history import Committed, History
 from tests.sim.watched import WatchedNode
@@ -145,7 +144,9 @@ class Invariants:
         for member in self._members.values():
             if member.node is not None and member.store is not None:
                 level = member.store.machine.feature_level
-                self.reached["feature level raised"] += level >= upgrade.NEXT_LEVEL
+                is_raised = member.is_upgraded and level == member.version
+                self.reached["feature level raised"] += is_raised
+                self.reached["upgrade from level 1"] += is_raised and level == 2
                 self.reached["digests compared"] += bool(member.store.machine.digests)
 
     def check(self, member: Member) -> None:

@@ -27,7 +27,7 @@ from coord.store.log.raft_log import RaftLog
 from coord.store.memory_store import SimDisk, open_memory_store
 from coord.store.recovery.snapshot_store import SnapshotPolicy
 from coord.store.store import MemberStore, StoreOptions
-from tests.sim import upgrade
+from tests.sim import rare_paths, upgrade
 from tests.sim.clients import PORT
 from tests.sim.invariants import DurableView
 from tests.sim.live_digest import LiveDigest
@@ -74,7 +74,7 @@ class Member:
         self.given: Callable[[list[LogSlice]], list[LogSlice]] = lambda slices: slices
         """What the state machine gets of what is committed; a control may falsify it."""
         self.lives = 0
-        self.version = upgrade.LEVEL
+        self.version = cluster.plan.level
         """Feature level of the version installed on the machine."""
         self.digest: LiveDigest
         """Of the state machine that ``watch_machine`` has seen last."""
@@ -104,6 +104,11 @@ class Member:
     def leads(self) -> bool:
         """This node believes to lead."""
         return self.node is not None and self.node.driver.is_leader
+
+    @property
+    def is_upgraded(self) -> bool:
+        """The next version is installed (see ``upgrade``)."""
+        return self.version > self._cluster.plan.level
 
     def holds_everything(self, last: int) -> bool:
         """Every entry that was applied anywhere is durable here."""
@@ -194,6 +199,7 @@ class Member:
             feature_level=self.version,
             peer=peer,
             client=client,
+            observer=self.id > cluster.plan.nodes + cluster.plan.spares,
         )
         roster = Roster(own.node_id, {m.id: m.peer for m in cluster.initial}, {})
         roster.set_members(membership, 0)
@@ -248,11 +254,11 @@ class Member:
         cluster.sabotage(self)
         node.start()
         cluster.network.listen(self.process, PORT, self._accept)
-        if self.version >= upgrade.NEXT_LEVEL:
+        if self.is_upgraded:
             upgrade.Marker(self, node)
 
     def _limits(self) -> type[ApplyLimits]:
-        return ApplyLimits if self.version < upgrade.NEXT_LEVEL else upgrade.NextLimits
+        return upgrade.next_limits(self.version) if self.is_upgraded else ApplyLimits
 
     def reached(self, situation: str) -> None:
         """Something worth having been in."""
@@ -375,6 +381,8 @@ class _Front:
         except ProtocolError as error:
             raise AssertionError(f"a simulated client broke the protocol: {error}") from error
         if items:
+            if self._conn.session and rare_paths.is_observer(self._node):
+                self._member.reached("client on an observer")
             self._node.gateway.receive(self._conn, items)
 
     def on_end(self) -> None:

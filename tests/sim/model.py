@@ -1,4 +1,4 @@
-"""Adapts jepsen-lite's reference model to the simulator's log and read operations."""
+"""Adapts jepsen-lite's reference model to the simulator's log, accounts and read operations."""
 
 from __future__ import annotations
 
@@ -8,8 +8,13 @@ import msgpack
 
 from jepsen_lite.replay import log
 from jepsen_lite.replay.codes import (
+    CHECK,
     CREATE,
+    DELETE,
+    MAY_CREATE,
+    MAY_DELETE,
     MAY_READ,
+    MAY_WRITE,
     MULTI,
     NO_AUTH,
     NO_NODE,
@@ -17,26 +22,52 @@ from jepsen_lite.replay.codes import (
     OK,
     SET,
 )
-from jepsen_lite.replay.tree import Tree
-from jepsen_lite.replay.znode import permits
+from jepsen_lite.replay.tree import Tree, _RefusedError
+from jepsen_lite.replay.znode import Identities, permits
+from tests.sim.accounts_model import Accounts
 from tests.sim.history import Op
 
 EVERYBODY: Final = ((31, "world", "anyone"),)
+EDIT_ACCOUNTS: Final = 307
 WRITE_PART: Final = 308
 JOIN_PARTS: Final = 309
 COUNT_SUBTREE: Final = 320
 Answer = tuple[int, tuple[Any, ...]]
 """(code, body)."""
+_ROLE_NEEDS: Final = {CREATE: MAY_CREATE, DELETE: MAY_DELETE, SET: MAY_WRITE, CHECK: MAY_READ}
+"""For the operations that clients with a login send."""
+
+
+class TreeWithRoles(Tree):
+    """Refuses an operation that the writer's roles do not allow, before it looks at the znode."""
+
+    def __init__(self, *, check_acls: bool) -> None:
+        super().__init__(check_acls=check_acls)
+        self.accounts = Accounts()
+        self.writer: Identities = ()
+
+    def stamp(self, wall_ms: int, who: Identities) -> None:
+        """See Tree."""
+        super().stamp(wall_ms, who)
+        self.writer = who
+
+    def _operation(self, kind: int, session: int, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        wanted = _ROLE_NEEDS.get(kind)
+        if wanted and not self.accounts.allows(self.writer, args[0], wanted):
+            raise _RefusedError(NO_AUTH)
+        return super()._operation(kind, session, args)
 
 
 class Model(log.Model):
-    """Also accepts null data, writes in parts, and the command of the simulated next release
-    (``upgrade.MARK``)."""
+    """Also accepts null data, writes in parts, accounts, and the command of the simulated next
+    release (``upgrade.MARK``)."""
 
-    no_ops = (*log.Model.no_ops, WRITE_PART, COUNT_SUBTREE, 399)
+    no_ops = (*log.Model.no_ops, EDIT_ACCOUNTS, WRITE_PART, COUNT_SUBTREE, 399)
+    tree: TreeWithRoles
 
     def __init__(self, *, check_acls: bool = True) -> None:
         super().__init__(check_acls=check_acls)
+        self.tree = TreeWithRoles(check_acls=check_acls)
         self._parts: dict[tuple[int, int, int], list[bytes]] = {}
         """By session, generation and seq."""
 
@@ -46,6 +77,8 @@ class Model(log.Model):
             return super().apply(index, entry_kind, payload)
         stamp, command = payload[:16], payload[16:]
         kind, session, generation, seq, _, _, *args = msgpack.unpackb(command, strict_map_key=False)
+        if kind == EDIT_ACCOUNTS and args[1] == self.tree.accounts.version:
+            self.tree.accounts = self.tree.accounts.edited(args[2])
         if kind in (WRITE_PART, JOIN_PARTS):
             row = self.sessions.get(session)
             parts = self._parts.setdefault((session, generation, seq), [])

@@ -39,14 +39,14 @@ from tests.sim.run import SITUATIONS, Result
 from tests.sim.tally import Tally
 
 SCHEDULES: Final = 6_500
-"""They bring ``HOURS``: a run lasts half a minute of simulated time, on average."""
+"""They bring ``HOURS``: a run lasts about 23 simulated seconds, on average."""
 TWICE: Final = 200
 WILD: Final = 200
 """Runs whose clocks are beyond every bound."""
 DRAWN: Final = 200
 MEASURED: Final = 300
 """Runs under coverage, which makes them slower; what they execute, all execute."""
-HOURS: Final = 50.0
+HOURS: Final = 40.0
 ACKNOWLEDGED_MIN: Final = 100
 STRUCK_MIN: Final = 0.2
 """Share of the runs that each kind of fault must strike."""

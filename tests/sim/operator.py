@@ -36,9 +36,16 @@ class Operator:
         self._network = network
         self.process.start()
 
-    def ask(self, node: int, op: int, arguments: dict[str, object], then: Answered) -> None:
-        """Send one request to a node; ``then`` gets its answer if it is no refusal."""
-        question = _Question(self, rq.Admin(op, arguments), then)
+    def ask(
+        self,
+        node: int,
+        op: int,
+        arguments: dict[str, object],
+        then: Answered,
+        refused: Answered = lambda _reply: None,
+    ) -> None:
+        """Send one request to a node; ``then`` gets its answer, or ``refused`` its refusal."""
+        question = _Question(self, rq.Admin(op, arguments), then, refused)
         self.waiting += 1
         self.changes += question.is_change
         name = host_name(node)
@@ -48,11 +55,14 @@ class Operator:
 class _Question:
     """One connection: a request and what comes back."""
 
-    def __init__(self, operator: Operator, request: rq.Admin, then: Answered) -> None:
+    def __init__(
+        self, operator: Operator, request: rq.Admin, then: Answered, refused: Answered
+    ) -> None:
         self.is_change = request.op == rq.MEMBER_CHANGE
         self._operator = operator
         self._request = request
         self._then = then
+        self._refused = refused
         self._codec = ClientCodec()
         self._end: End | None = None
         self._is_over = False
@@ -99,6 +109,7 @@ class _Question:
                     self._operator.has_lost_change = True
                 if message.code:
                     self._operator.refused += 1
+                    self._refused(message)
                 else:
                     self._operator.answered += 1
                     self._then(message)

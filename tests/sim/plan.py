@@ -9,7 +9,7 @@ transfer), so that it keeps its meaning when other faults are removed from the l
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Final
 
 from coord.raft import RaftConfig
@@ -50,6 +50,8 @@ DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "fold-error")
 meaning when one is added."""
 MORE_FAULTS: Final = ("tree-lost", "count")
 """Kinds that ``drawing`` adds to some plans, for themselves."""
+LEVEL_2_FAULTS: Final = ("accounts",)
+"""Kinds that ``drawing`` adds to most plans."""
 ROLES: Final = ("any", "leader", "follower", "learner")
 """Whom a fault strikes; ``n1``, ``n2``, … name one machine. Who is not there is anybody."""
 PHASES: Final = ("", "uncommitted", "election", "snapshot", "joint", "transfer")
@@ -70,6 +72,8 @@ PROGRAMS: Final = (
 )
 MORE_PROGRAMS: Final = ("limited", "directory", "reader", "asker")
 """Programs that ``drawing`` adds to some plans."""
+LEVEL_2_PROGRAMS: Final = ("bulk", "user")
+"""Programs that ``drawing`` adds to most plans."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,16 +90,16 @@ class Fault:
     pick: int = 0
 
     def __post_init__(self) -> None:
-        kinds, phases = (*FAULTS, *DIRECTED, *MORE_FAULTS), (*PHASES, *DIRECTED_PHASES)
-        if self.kind not in kinds or self.phase not in phases:
+        kinds = (*FAULTS, *DIRECTED, *MORE_FAULTS, *LEVEL_2_FAULTS)
+        if self.kind not in kinds or self.phase not in (*PHASES, *DIRECTED_PHASES):
             raise ValueError(f"no such fault: {self}")
 
 
 @dataclass(slots=True)
 class Knobs:
     """Settings of the product, small here so that limits and their rare branches are met often.
-    The names are those of RaftConfig, SnapshotPolicy and ApplyLimits; the last six are constants of
-    the product (see ``tuned``)."""
+    The names are those of RaftConfig, SnapshotPolicy and ApplyLimits; those from ``fold_entries``
+    on are constants of the product (see ``tuned`` and ``rare_paths``)."""
 
     max_slice_bytes: int = 1 << 20
     max_inflight: int = 64
@@ -123,6 +127,13 @@ class Knobs:
     part_bytes: int = 256 << 10
     """A part of a watched revision."""
     node_writes_in_flight: int = 20_000
+    command_bytes: int = 0
+    """A larger write is sent in parts, which needs level 2. Here and below, 0 leaves the product's
+    own values."""
+    step_operations: int = 0
+    """A command with more operations is decoded, applied and committed in steps."""
+    listed_names: int = 0
+    """A directory with more children is listed in steps, and changes are merged into the list."""
 
     def of_raft(self) -> dict[str, Any]:
         """Those of RaftConfig."""
@@ -139,6 +150,10 @@ class Plan:
     nodes: int = 3
     spares: int = 0
     """Machines that belong to no cluster at first and may be added."""
+    observers: int = 0
+    """Further machines, which ask to join as observers."""
+    level: int = 1
+    """The feature level of the version that is installed at first."""
     clients: int = 5
     depth: int = 2
     """Requests a client keeps in flight."""
@@ -175,6 +190,10 @@ class Plan:
     knobs: Knobs = field(default_factory=Knobs)
     weather: Conditions = field(default_factory=Conditions)
     disk: DiskConditions = field(default_factory=DiskConditions)
+
+    def knobs_in_force(self) -> Knobs:
+        """Level 1 has no writes in parts, and would refuse what exceeds ``command_bytes``."""
+        return self.knobs if self.level > 1 else replace(self.knobs, command_bytes=0)
 
 
 def to_dict(plan: Plan) -> dict[str, Any]:

@@ -9,8 +9,9 @@ from typing import Final
 
 from jepsen_lite.replay.codes import CHILDREN, DATA
 from jepsen_lite.replay.log import Answer
-from jepsen_lite.replay.znode import ModelChange, parent_path
-from tests.sim.history import Committed, History
+from jepsen_lite.replay.znode import Identities, ModelChange, parent_path
+from tests.sim.accounts_model import Accounts
+from tests.sim.history import Committed, History, Login
 from tests.sim.model import Model
 
 RECURSIVE: Final = 2
@@ -34,7 +35,19 @@ class Replay:
     """Term → index of its first entry."""
     changes: list[tuple[int, ModelChange]] = field(default_factory=list)
     hidden_at: dict[str, int] = field(default_factory=dict)
+    accounts: dict[int, Accounts] = field(default_factory=lambda: {0: Accounts()})
+    """Each version of the accounts, by the index of the entry that made it."""
+    writers: dict[int, Identities] = field(default_factory=dict)
+    """The identities in each command."""
     last: int = 0
+
+    def accounts_at(self, revision: int) -> Accounts:
+        """The accounts once ``revision`` was applied."""
+        return self.accounts[max(index for index in self.accounts if index <= revision)]
+
+    def proven_by(self, login: Login) -> Identities | None:
+        """What an accepted login has proven; None if it should have been refused."""
+        return self.accounts_at(login.revision).login(login.scheme, login.credential)
 
     def is_open(self, session: int, revision: int) -> bool:
         """Whether the session was open once ``revision`` was applied."""
@@ -90,13 +103,16 @@ def replayed(log: list[Committed]) -> Replay:
     model, replay = Model(), Replay()
     for entry in log:
         replay.term_starts.setdefault(entry.term, entry.index)
-        before = len(model.sessions)
+        before, accounts = len(model.sessions), model.tree.accounts
         answer = model.apply(entry.index, entry.kind, entry.payload)
         replay.last = entry.index
         replay.changes += [(entry.index, change) for change in model.tree.changes]
         if answer is None:
             continue
         replay.answers[entry.index] = answer
+        replay.writers[entry.index] = model.tree.writer
+        if model.tree.accounts is not accounts:
+            replay.accounts[entry.index] = model.tree.accounts
         if len(model.sessions) > before:
             replay.opened[entry.index] = entry.index
             replay.timeouts_ms[entry.index] = answer.arguments[0]

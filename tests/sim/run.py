@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final
 
 from coord.sim import US_PER_S, Trace
@@ -19,13 +20,16 @@ from jepsen_lite.replay.codes import (
     TRANSACTION,
 )
 from jepsen_lite.replay.reserved import CONFIG
+from tests.sim import rare_paths
 from tests.sim.checkers import judge
 from tests.sim.cluster import Cluster
 from tests.sim.drawing import draw
+from tests.sim.faults.accounts import FIRST_CHANGES
 from tests.sim.healing import Stuck
 from tests.sim.history import Asked, History, Outcome
-from tests.sim.model import Model
+from tests.sim.model import EDIT_ACCOUNTS, Model
 from tests.sim.plan import Plan
+from tests.sim.replay import replay_of
 from tests.sim.tuned import in_force
 
 PROBLEMS_SHOWN = 10
@@ -70,6 +74,7 @@ SITUATIONS: Final = (
     "watch taken back",
     "membership published",
     "tree not trusted",
+    *rare_paths.PATHS,
 )
 """Entries that repeat or overtake others, sessions in every kind of trouble, and what nodes go
 through: a suite that never gets there proves nothing about it."""
@@ -126,7 +131,7 @@ def run_plan(
     cluster = Cluster(plan, trace)
     alter(cluster)
     try:
-        with in_force(plan):
+        with in_force(plan), rare_paths.counted(cluster.invariants.reached):
             cluster.prepare()
             cluster.add_clients()
             cluster.suffer()
@@ -173,8 +178,26 @@ def _seen_by_clients(history: History) -> Counter[str]:
     for op in history.ops:
         guards = op.kind == "multi" and any(part[0] == GUARD for part in op.args[0])
         found["guard refused"] += guards and op.code == TRANSACTION
-        found["ACL refused"] += op.code == NO_AUTH
+        found["role refused" if op.logins else "ACL refused"] += op.code == NO_AUTH
         found["quota refused"] += op.code == QUOTA_EXCEEDED
+    return found
+
+
+def _seen_of_accounts(history: History) -> Counter[str]:
+    """The changes of accounts in the log, and the logins."""
+    replay, found = replay_of(history), Counter[str]()
+    for before, after in pairwise(replay.accounts.values()):
+        if after.version > len(FIRST_CHANGES):
+            found["user changed"] += after.users != before.users
+            found["role changed"] += after.roles != before.roles
+            found["token changed"] += after.tokens != before.tokens
+    nonces = {it.arguments[0] for it in replay.answers.values() if it.kind == EDIT_ACCOUNTS}
+    found["account changes in conflict"] = len(nonces) - (len(replay.accounts) - 1)
+    for login in history.logins:
+        if login.code:
+            found["login refused"] += 1
+        elif replay.proven_by(login):
+            found["login by token" if login.scheme == "token" else "login by password"] += 1
     return found
 
 
@@ -203,7 +226,7 @@ def _situations(history: History) -> Counter[str]:
             found[EXECUTED.get(answer.kind, "")] += 1
         else:
             found[REFUSED.get(answer.code, "repeated")] += 1
-    found += _seen_by_clients(history)
+    found += _seen_by_clients(history) + _seen_of_accounts(history)
     found["lost answer"] += sum(op.outcome is Outcome.INFO and op.is_write for op in history.ops)
     return found
 

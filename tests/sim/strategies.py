@@ -11,10 +11,13 @@ from typing import Final
 
 from hypothesis import strategies as st
 
+from coord.model.features import FEATURE_LEVEL
 from coord.sim import Conditions, DiskConditions
-from tests.sim.drawing import LENGTH_MS_MIN, OPERATIONS_MIN, PICKS, TINY
+from tests.sim.drawing import LARGE, LENGTH_MS_MIN, OPERATIONS_MIN, PICKS, TINY
 from tests.sim.plan import (
     FAULTS,
+    LEVEL_2_FAULTS,
+    LEVEL_2_PROGRAMS,
     MORE_FAULTS,
     MORE_PROGRAMS,
     PHASES,
@@ -31,7 +34,7 @@ FAULTS_LEAST: Final = (0, 4, 8)
 """One of these: left alone, Hypothesis draws short lists."""
 LENGTH_MS_MAX: Final = 3_000
 DIGIT_BITS: Final = 6
-KINDS: Final = (*FAULTS, *MORE_FAULTS)
+KINDS: Final = (*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS)
 PROGRAMS_MAX: Final = 6
 
 
@@ -75,19 +78,22 @@ def _faults(draw: st.DrawFn) -> tuple[Fault, ...]:
 
 @st.composite
 def _knobs(draw: st.DrawFn) -> Knobs:
-    tiny = draw(st.lists(st.sampled_from(sorted(TINY)), max_size=len(TINY), unique=True))
-    return replace(Knobs(), **{name: draw(st.sampled_from(TINY[name])) for name in tiny})
+    values = {**TINY, **LARGE}
+    tiny = draw(st.lists(st.sampled_from(sorted(values)), max_size=len(values), unique=True))
+    return replace(Knobs(), **{name: draw(st.sampled_from(values[name])) for name in tiny})
 
 
 @st.composite
 def plans(draw: st.DrawFn) -> Plan:
     """Any plan of moderate size."""
-    program = st.sampled_from((*PROGRAMS, *MORE_PROGRAMS))
+    program = st.sampled_from((*PROGRAMS, *MORE_PROGRAMS, *LEVEL_2_PROGRAMS))
     programs = draw(st.lists(program, min_size=1, max_size=PROGRAMS_MAX, unique=True))
     return Plan(
         seed=draw(number(0, (1 << 32) - 1)),
         nodes=draw(st.sampled_from((3, 3, 3, 5))),
         spares=draw(st.integers(0, 2)),
+        observers=draw(st.integers(0, 1)),
+        level=draw(st.sampled_from((FEATURE_LEVEL, FEATURE_LEVEL, 1))),
         clients=draw(st.integers(2, 5)),
         depth=draw(st.integers(1, 3)),
         library_every=draw(st.integers(0, 3)),

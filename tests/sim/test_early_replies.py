@@ -10,8 +10,8 @@ import os
 import pytest
 
 from coord.store.lookahead import lookahead
-from tests.sim import keeping, upgrade
-from tests.sim.drawing import draw
+from tests.sim import keeping
+from tests.sim.drawing import draw_at_level_1
 from tests.sim.run import run_plan
 
 SEEDS = range(1, 1 + int(os.environ.get("COORD_SIM_STALLED_SEEDS", "3")))
@@ -40,7 +40,6 @@ def _stall(applier, stream, has_faults):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_checker_holds(seed, monkeypatch):
     """Linearizability, session order and the order of events do not depend on who answers."""
-    monkeypatch.setattr(upgrade, "LEVEL", upgrade.NEXT_LEVEL)
     monkeypatch.setattr(lookahead, "SHORT_BYTES", 90)  # Most transactions are then skipped.
     monkeypatch.setattr(lookahead, "LONG_BYTES", 90)
     servers, has_faults = [], []
@@ -58,7 +57,8 @@ def test_every_checker_holds(seed, monkeypatch):
 
         cluster.sabotage, cluster.suffer = sabotage, suffer
 
-    plan = draw(seed)
+    plan = draw_at_level_1(seed)
+    plan.level = 2
     plan.keys, plan.think_ms, plan.patience_ms = 8, 10, 2_000  # Busy, and rarely in conflict.
     plan.fault_ms = min(plan.fault_ms, 6_000)
     plan.faults = tuple(fault for fault in plan.faults if fault.at_ms < plan.fault_ms)[::2]

@@ -8,14 +8,17 @@ from typing import Final
 import pytest
 from hypothesis import find, given
 
+from coord.model.features import FEATURE_LEVEL
 from coord.sim import US_PER_MS
-from tests.sim.drawing import TINY, draw, draw_usual
+from tests.sim.drawing import LARGE, TINY, draw, draw_at_level_1, draw_usual
 from tests.sim.faults import TABLE
 from tests.sim.phases import IN_PHASE
 from tests.sim.plan import (
     DIRECTED,
     DIRECTED_PHASES,
     FAULTS,
+    LEVEL_2_FAULTS,
+    LEVEL_2_PROGRAMS,
     MORE_FAULTS,
     MORE_PROGRAMS,
     PHASES,
@@ -61,8 +64,8 @@ def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
     """No name without an act, none that swarm selection leaves out."""
     faults = [fault for seed in SEEDS for fault in draw(seed).faults]
 
-    assert set(TABLE) == {*FAULTS, *DIRECTED, *MORE_FAULTS}
-    assert {fault.kind for fault in faults} == {*FAULTS, *MORE_FAULTS}
+    assert set(TABLE) == {*FAULTS, *DIRECTED, *MORE_FAULTS, *LEVEL_2_FAULTS}
+    assert {fault.kind for fault in faults} == {*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS}
     assert {fault.who for fault in faults} == set(ROLES)
     assert {fault.phase for fault in faults} == set(PHASES)
     assert {*PHASES, *DIRECTED_PHASES} == {"", *IN_PHASE}
@@ -72,7 +75,7 @@ def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
     """Limits are met, and so is what happens without meeting them."""
     drawn = [draw(seed).knobs for seed in SEEDS]
 
-    for name in TINY:
+    for name in (*TINY, *LARGE):
         values = {getattr(knobs, name) for knobs in drawn}
         assert getattr(Knobs(), name) in values, name
         assert len(values) > 1, name
@@ -80,15 +83,29 @@ def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
 
 def test_what_few_runs_have_changes_nothing_else() -> None:
     """It is drawn apart: a plan without it is the usual one of its seed."""
-    more = [seed for seed in SEEDS if draw(seed) != draw_usual(seed)]
+    more = [seed for seed in SEEDS if draw_at_level_1(seed) != draw_usual(seed)]
 
     assert len(SEEDS) // 4 < len(more) < len(SEEDS)
     for seed in SEEDS:
-        plan, usual = draw(seed), draw_usual(seed)
+        plan, usual = draw_at_level_1(seed), draw_usual(seed)
         plan.programs = tuple(name for name in plan.programs if name not in MORE_PROGRAMS)
         left = [fault for fault in plan.faults if fault not in usual.faults]
         assert plan.programs == usual.programs
         assert {fault.kind for fault in left} <= {*MORE_FAULTS, "isolate", "one-way", "add"}
+
+
+def test_most_plans_test_the_current_level() -> None:
+    """They have its workloads, its lowered thresholds and an observer. Some start at level 1."""
+    plans = [draw(seed) for seed in SEEDS]
+    current = [plan for plan in plans if plan.level == FEATURE_LEVEL]
+    half = len(plans) // 2
+
+    assert half < len(current) < len(plans)
+    assert sum(plan.observers > 0 for plan in plans) > half
+    for name in LEVEL_2_PROGRAMS:
+        assert sum(name in plan.programs[: plan.clients] for plan in current) > half, name
+    for name in LARGE:
+        assert sum(getattr(plan.knobs, name) > 0 for plan in current) > half, name
 
 
 def test_most_clients_wait_until_they_can_have_been_served() -> None:

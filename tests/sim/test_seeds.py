@@ -9,20 +9,25 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Iterable
+import tomllib
+from collections import Counter
+from functools import cache
 from typing import Final
 
 import pytest
 
-from tests.sim import keeping
-from tests.sim.drawing import draw_usual
-from tests.sim.plan import FAULTS, Plan
+from tests.sim import keeping, rare_paths
+from tests.sim.drawing import draw
+from tests.sim.plan import FAULTS
 from tests.sim.run import Result, run_plan
 
 SEEDS: Final = range(1, 501)
 SEEDS_PER_TEST: Final = 5
 SEEDS_RUN: Final = SEEDS[: int(os.environ.get("COORD_SIM_SEEDS", len(SEEDS)))]
 """CI has time for only a part of them."""
+SEEDS_COUNTED: Final = SEEDS_RUN[:100]
+"""Those of CI. They run on the worker that counts their paths, so that none runs twice."""
+COUNTED: Final = pytest.mark.xdist_group("counted-seeds")
 ACKNOWLEDGED_MIN: Final = 100
 """Operations that each run must bring to an end, whatever its faults: a run in which nothing
 happens proves nothing."""
@@ -30,12 +35,15 @@ REGRESSIONS: Final = sorted({name for name, _ in keeping.corpus()})
 TWICE: Final = "1-6"
 
 
-def _hold(plans: Iterable[Plan]) -> list[Result]:
-    results = [run_plan(plan) for plan in plans]
+@cache
+def _result_of(seed: int) -> Result:
+    return run_plan(draw(seed))
+
+
+def _hold(results: list[Result]) -> None:
     failed = [result for result in results if result.problems]
 
     assert not failed, "\n\n".join(map(keeping.report, failed))
-    return results
 
 
 @pytest.mark.long
@@ -44,7 +52,7 @@ def _hold(plans: Iterable[Plan]) -> list[Result]:
 @pytest.mark.parametrize("name", REGRESSIONS)
 def test_a_plan_that_once_failed_holds(name: str) -> None:
     """What a regression file's plans found stays fixed."""
-    _hold(keeping.load(keeping.REGRESSIONS / f"{name}.json"))
+    _hold([run_plan(plan) for plan in keeping.load(keeping.REGRESSIONS / f"{name}.json")])
 
 
 def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
@@ -57,18 +65,56 @@ def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
 
 @pytest.mark.simulation
 @pytest.mark.long
-@pytest.mark.parametrize("first", SEEDS_RUN[::SEEDS_PER_TEST])
+@pytest.mark.parametrize(
+    "first",
+    [
+        pytest.param(first, marks=[COUNTED] if first in SEEDS_COUNTED else [])
+        for first in SEEDS_RUN[::SEEDS_PER_TEST]
+    ],
+)
 def test_clusters_hold(first: int) -> None:
     """Under the faults of each seed's plan everything promised holds, and the cluster recovers."""
-    results = _hold(map(draw_usual, range(first, first + SEEDS_PER_TEST)))
+    results = [_result_of(seed) for seed in range(first, first + SEEDS_PER_TEST)]
 
+    _hold(results)
     idle = {r.plan.seed: r.acknowledged for r in results if r.acknowledged < ACKNOWLEDGED_MIN}
     assert not idle, f"operations acknowledged, by seed: {idle}"
 
 
+@pytest.mark.simulation
+@pytest.mark.long
+@pytest.mark.timeout(900)  # If it is selected alone, it runs the schedules itself.
+@COUNTED
+def test_the_seeds_reach_every_rare_path() -> None:
+    """A path that no schedule reaches is not tested. ``python -m tests.sim`` prints the counts."""
+    runs = Counter(
+        name
+        for seed in SEEDS_COUNTED
+        for name in rare_paths.PATHS
+        if _result_of(seed).reached[name]
+    )
+    table = "\n".join(f"{runs[name]:4} {name}" for name in rare_paths.PATHS)
+
+    assert all(runs[name] for name in rare_paths.PATHS), f"of {len(SEEDS_COUNTED)} runs:\n{table}"
+
+
+def test_the_compiled_simulator_can_lower_thresholds_and_count() -> None:
+    """A compiled module has its constants and calls built in, so it must stay a source there."""
+    tools = tomllib.loads((keeping.ROOT / "pyproject.toml").read_text())["tool"]["coord"]
+    compiled = {f"{package}.{it}" for package, names in tools["compiled"].items() for it in names}
+    targets = [*(target for _, target, _ in rare_paths.THRESHOLDS), *rare_paths.PROBES.values()]
+    changed = {
+        holder.__module__ if isinstance(holder, type) else holder.__name__
+        for target in targets
+        for holder in rare_paths.holders_of(target)
+    }
+
+    assert sorted((changed & compiled) - set(tools["simulated"]["sources"])) == []
+
+
 def test_each_fault_is_in_a_fifth_of_the_seeds() -> None:
     """No kind of fault is left to chance: swarm selection reaches each often enough."""
-    plans = [draw_usual(seed) for seed in SEEDS]
+    plans = [draw(seed) for seed in SEEDS]
 
     for kind in FAULTS:
         struck = sum(any(fault.kind == kind for fault in plan.faults) for plan in plans)

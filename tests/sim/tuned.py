@@ -16,14 +16,14 @@ from coord.store import memory_store
 from coord.store.apply import retention, state_machine
 from coord.store.tables import write_behind
 from coord.watch import matching, notify
-from tests.sim import upgrade
+from tests.sim import rare_paths, upgrade
 from tests.sim.plan import Plan
 
 
 @contextmanager
 def in_force(plan: Plan) -> Iterator[None]:
     """Run with the plan's numbers, and with the next version's code where nodes are upgraded."""
-    knobs = plan.knobs
+    knobs = plan.knobs_in_force()
     assert knobs.sample_entries % knobs.fold_entries == 0
     numbers: list[tuple[ModuleType, str, object]] = [
         (retention, "_FOLD_MASK", knobs.fold_entries - 1),
@@ -45,7 +45,8 @@ def in_force(plan: Plan) -> Iterator[None]:
         for module, name, value in numbers:
             setattr(module, name, value)
         defaults["bytes_max"] = knobs.part_bytes
-        yield
+        with rare_paths.lowered(knobs):
+            yield
     finally:
         for module, name, value in before:
             setattr(module, name, value)

@@ -1,8 +1,8 @@
-"""A next version of coord, as far as a cluster can tell: it knows feature level 2.
+"""A next version of coord, as far as a cluster can tell: it knows the level after the plan's.
 
-Level 2 brings one entry type (a mark, with a record of its own among the facts of the tree) and one
-wider record: the row of a session names the entry that wrote it as well. A member of this version
-knows neither, and what reaches it ends it: a cluster must not write them before every member has
+That level brings one entry type (a mark, with a record of its own among the facts of the tree) and
+one wider record: the row of a session names the entry that wrote it as well. An older member knows
+neither, and what reaches it ends it: a cluster must not write them before every member has
 announced the level. Rows of before stay as they are until their session changes, so that the next
 version meets both widths: in trees it finds when it starts, and in snapshots.
 """
@@ -10,7 +10,8 @@ version meets both widths: in trees it finds when it starts, and in snapshots.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, cast
+from functools import cache
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import msgpack
 
@@ -29,8 +30,6 @@ if TYPE_CHECKING:
     from coord.store.tables.write_behind import WriteBehind
     from tests.sim.member import Member
 
-LEVEL: Final = 1
-NEXT_LEVEL: Final = 2
 MARK: Final = 399
 MARK_MS: Final = 250
 _RECORD: Final = b"marks"
@@ -42,6 +41,14 @@ ROW_FIELDS: Final = 6
 
 class NextLimits(ApplyLimits):
     """Given to the state machine of a node of the next version: tells it from an older one."""
+
+    level: ClassVar[int]
+
+
+@cache
+def next_limits(level: int) -> type[NextLimits]:
+    """Those of a next version that supports ``level``."""
+    return type("NextLimits", (NextLimits,), {"level": level})
 
 
 def mark(text: str) -> bytes:
@@ -103,7 +110,8 @@ def _write_row(run: Run, row: SessionRow) -> None:
     """What decides is the level at this entry: the members cut their batches differently."""
     packed = row.encode()[CRC_BYTES:]
     level = run.others("facts").load(FEATURE_LEVEL)
-    if level is not None and msgpack.unpackb(level[CRC_BYTES:]) >= NEXT_LEVEL:
+    assert isinstance(run.limits, NextLimits)
+    if level is not None and msgpack.unpackb(level[CRC_BYTES:]) >= run.limits.level:
         packed = msgpack.packb((*msgpack.unpackb(packed), run.index))
     run.put("sessions", session_key(row.id), packed)
 
@@ -180,8 +188,8 @@ class Marker:
         self._member.process.call_later(MARK_MS, self._write)
 
     def _write(self) -> None:
-        node = self._node
-        if node.driver.accepts_proposals and node.store.machine.feature_level >= NEXT_LEVEL:
+        node, level = self._node, self._member.version
+        if node.driver.accepts_proposals and node.store.machine.feature_level >= level:
             node.driver.propose([mark(self._member.process.name)])
             self._member.reached("entry of the next version")
         self._later()

@@ -6,6 +6,7 @@
 - ``sessions``: nobody expired early, nobody told so falsely, ephemerals live as their sessions.
 - ``registers``: jepsen-lite's search for a legal order that does not believe the claimed one.
 - ``counts``: a node that counts its tree counts right.
+- ``accounts``: changes of users, roles and tokens happen once, and logins follow them.
 
 A sentence begins with ``checker/rule: ``, both names stable: what is broken on purpose counts as
 found by the name of a rule, never by an exception.
@@ -16,7 +17,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from tests.sim.checkers import counts, exactly_once, fencing, registers, sessions, watches, witness
+from tests.sim.checkers import (
+    accounts,
+    counts,
+    exactly_once,
+    fencing,
+    registers,
+    sessions,
+    watches,
+    witness,
+)
 from tests.sim.history import History
 
 Checker = Callable[[History], list[str]]
@@ -30,6 +40,7 @@ CHECKERS: Final[tuple[tuple[str, Checker], ...]] = (
     ("watches", watches.check),
     ("fencing", fencing.check),
     ("counts", counts.check),
+    ("accounts", accounts.check),
 )
 
 

@@ -12,10 +12,11 @@ from collections import deque
 from typing import Final
 
 from jepsen_lite.checkers.order import is_same_transaction
-from jepsen_lite.replay.codes import CLOSE_SESSION
+from jepsen_lite.replay.codes import CLOSE_SESSION, MAY_READ, NO_AUTH
 from jepsen_lite.replay.log import Answer
 from tests.sim.history import UNKNOWN_REVISION, Committed, History, Op, Outcome
 from tests.sim.model import Model, answer_to
+from tests.sim.replay import replay_of
 
 LINEARIZABLE: Final = 0
 KINDS: Final = {1: "create", 2: "delete", 5: "set", 7: "set_acl", 14: "multi", 302: "close"}
@@ -64,7 +65,7 @@ def _replay(history: History) -> tuple[Executed, list[str]]:
     executed: Executed = {}
     last = history.log[-1].index if history.log else 0
     for entry in history.log:
-        at = _check_reads(model, reads, at, problems)
+        at = _check_reads(history, model, reads, at, problems)
         answer = model.apply(entry.index, entry.kind, entry.payload)
         if answer is None or not answer.executed or not answer.seq:
             continue
@@ -74,7 +75,7 @@ def _replay(history: History) -> tuple[Executed, list[str]]:
                 f"witness/twice: {key} executed at {executed[key].index} and {entry.index}"
             )
         executed[key] = answer
-    at = _check_reads(model, reads, at, problems)
+    at = _check_reads(history, model, reads, at, problems)
     problems += [
         f"witness/future: {op} names a revision after the log's end {last}" for op in reads[at:]
     ]
@@ -86,17 +87,27 @@ def _is_placed(op: Op) -> bool:
     return op.outcome is Outcome.OK and op.revision != UNKNOWN_REVISION
 
 
-def _check_reads(model: Model, reads: list[Op], at: int, problems: list[str]) -> int:
+def _check_reads(
+    history: History, model: Model, reads: list[Op], at: int, problems: list[str]
+) -> int:
     """Compare the reads of this revision; the place of the first later one."""
     while at < len(reads) and reads[at].revision == model.index:
         op = reads[at]
-        code, body = answer_to(model.tree, op)
+        code, body = answer_to(model.tree, op) if _has_role(history, model, op) else (NO_AUTH, ())
         if op.code != code or (code == 0 and _plain(op.body[: len(body)]) != _plain(body)):
             problems.append(
                 f"witness/read: {op} got {op.body!r:.120}, the model says {code} {body!r:.120}"
             )
         at += 1
     return at
+
+
+def _has_role(history: History, model: Model, op: Op) -> bool:
+    """Whether the present roles allow a read to the login of its connection."""
+    if not op.logins or op.logins[-1].code:
+        return True
+    who = replay_of(history).proven_by(op.logins[-1]) or ()
+    return model.tree.accounts.allows(who, op.args[0], MAY_READ)
 
 
 def _plain(value: object) -> object:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from tests.sim.faults import clients, clocks, disks, members, networks, processes
+from tests.sim.faults import accounts, clients, clocks, disks, members, networks, processes
 from tests.sim.strike import Strike
 
 TABLE: Final[dict[str, Callable[[Strike], None]]] = {
@@ -15,5 +15,6 @@ TABLE: Final[dict[str, Callable[[Strike], None]]] = {
     **clocks.TABLE,
     **members.TABLE,
     **clients.TABLE,
+    **accounts.TABLE,
 }
-"""What each kind in ``plan.FAULTS``, ``plan.DIRECTED`` and ``plan.MORE_FAULTS`` does."""
+"""What each kind of fault in ``plan`` does."""

@@ -19,7 +19,7 @@ from coord.raft.types import Member as Listed
 from coord.raft.types import MemberRole, Membership
 from coord.sim import US_PER_S
 from coord.store.query.counts import tree_counts
-from tests.sim import programs, upgrade
+from tests.sim import programs
 from tests.sim.history import Counted
 from tests.sim.member import Member
 from tests.sim.strike import Strike
@@ -109,15 +109,15 @@ def _upgrade(strike: Strike) -> None:
     if strike.stream.randrange(2):
         ids = strike.ids()
         strike.stream.shuffle(ids)
-    strike.in_vain = all(strike.cluster.members[node].version >= upgrade.NEXT_LEVEL for node in ids)
+    strike.in_vain = all(strike.cluster.members[node].is_upgraded for node in ids)
     for turn, node in enumerate(ids):
         strike.at(turn * strike.length_us, partial(_upgrade_one, strike.cluster.members[node]))
 
 
 def _upgrade_one(member: Member) -> None:
-    if member.version < upgrade.NEXT_LEVEL:
+    if not member.is_upgraded:
         member.process.crash()
-        member.version = upgrade.NEXT_LEVEL
+        member.version += 1
         member.start()
 
 

@@ -1,0 +1,141 @@
+"""The checkers reject histories in which accounts, logins or roles behave wrongly."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+
+from jepsen_lite.replay.codes import NO_AUTH, NO_NODE, NODE_EXISTS
+from tests.sim.accounts_model import ACCESS, password_key
+from tests.sim.checkers import accounts, witness
+from tests.sim.checkers.accounts import AUTH_FAILED
+from tests.sim.handmade import Handmade
+from tests.sim.history import AccountRequest, Login, SessionLife
+from tests.sim.naming import names_in
+
+ANN = (("sasl", "ann"), ("proof", "password:2"))
+
+
+def _user(password, version):
+    return (["staff"], [b"salt", password_key(password, b"salt")], version)
+
+
+def _login(made, password, code=0):
+    index = made.model.index
+    login = Login("c1", "digest", f"ann:{password}", index, code, index, made.now_us)
+    made.history.logins.append(login)
+    return login
+
+
+def _change(made, key, record, **arguments):
+    return made.change_accounts(arguments, [(b"accounts/" + key, msgpack.packb(record))])
+
+
+@pytest.fixture
+def made():
+    """The user ann may write /a and has done so."""
+    made = Handmade()
+    made.history.sessions[made.open_session()] = SessionLife(made.session, 10_000)
+    made.create("/a")
+    made.create("/b")
+    grants = [["/a", "write"]]
+    _change(
+        made, b"role/staff", {"/a": ACCESS["write"]}, action="add_role", role="staff", grants=grants
+    )
+    ann = {"name": "ann", "password": "one", "add_roles": ["staff"]}
+    _change(made, b"user/ann", _user(b"one", 2), action="add_user", **ann)
+    made.who = ANN
+    made.set("/a", b"x").logins = (_login(made, "one"),)
+    assert _found(made) == ()
+    return made
+
+
+def _found(made):
+    made.history.replay = None
+    return names_in(accounts.check(made.history) + witness.check(made.history))
+
+
+def _new_password(made):
+    return _change(
+        made, b"user/ann", _user(b"two", 3), action="update_user", name="ann", password="two"
+    )
+
+
+def test_a_change_must_be_what_was_asked_for(made):
+    """Here the log holds another password."""
+    made.history.account_requests[-1].arguments["password"] = "other"
+
+    assert _found(made) == ("accounts/unasked", "accounts/lost")
+
+
+def test_a_change_happens_once(made):
+    """Even if repeating it changes nothing."""
+    grant = {"action": "grant", "role": "staff", "path": "/a", "access": "write"}
+    for _ in range(2):
+        request = _change(made, b"role/staff", {"/a": ACCESS["write"]}, **grant)
+        request.code = None
+    assert _found(made) == ()
+
+    made.history.account_requests.pop()
+
+    assert _found(made) == ("accounts/unasked",)
+
+
+def test_a_change_is_applied_before_it_is_acknowledged(made):
+    """A reply that precedes the entry does not count for it."""
+    request = _new_password(made)
+    request.complete_us = request.invoke_us
+
+    assert "accounts/lost" in _found(made)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "right", "wrong"),
+    [
+        ({"action": "add_user", "name": "ann"}, (NODE_EXISTS, ()), (NO_NODE, ())),
+        ({"kind": "users"}, (0, ([{"name": "ann", "roles": ["staff"]}],)), (0, ([],))),
+    ],
+)
+def test_a_stale_answer_is_found(made, arguments, right, wrong):
+    """Refusals and listings must reflect every change that was complete before."""
+    request = AccountRequest(arguments, made.now_us, made.now_us + 1, *right)
+    made.history.account_requests.append(request)
+    assert _found(made) == ()
+
+    request.code, request.body = wrong
+
+    assert _found(made) == ("accounts/answer",)
+
+
+@pytest.mark.parametrize(
+    ("password", "code", "is_right"),
+    [("two", 0, True), ("one", AUTH_FAILED, True), ("one", 0, False), ("two", AUTH_FAILED, False)],
+)
+def test_only_the_current_password_logs_in(made, password, code, is_right):
+    """After a change, the old one is refused and the new one accepted."""
+    _new_password(made)
+    _login(made, password, code)
+
+    assert _found(made) == (() if is_right else ("accounts/login",))
+
+
+def test_a_write_keeps_its_login(made):
+    """Without it, no role would restrict the write."""
+    made.who = None
+    made.set("/b", b"x").logins = (made.history.logins[0],)
+
+    assert _found(made) == ("accounts/identity",)
+
+
+@pytest.mark.parametrize(("path", "is_revoked"), [("/b", False), ("/a", True)])
+def test_roles_restrict_reads_and_writes(made, path, is_revoked):
+    """A path outside the grants is refused, and so is any path once the password has changed."""
+    if is_revoked:
+        _new_password(made)
+    write, read = made.set(path, b"y"), made.get(path)
+    write.logins = read.logins = (made.history.logins[0],)
+    assert write.code == NO_AUTH
+
+    write.code = 0
+
+    assert _found(made) == ("witness/read", "witness/answer")
