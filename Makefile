@@ -11,7 +11,7 @@
 #
 #   make test-long        simulation sweeps, the browser, other languages' clients and fault tests
 #   make test-lowest      test with the oldest allowed version of each dependency; use Python 3.11
-#   make sim              SCHEDULES=6500 new simulated schedules, line coverage and planted bugs;
+#   make sim              SCHEDULES=8000 new simulated schedules, line coverage and planted bugs;
 #                         up to an hour. LEDGER=FILE records the results
 #   make sim SEED=17      replay one schedule; PLAN=FILE replays the plans in a file
 #   make campaign         TOTAL=100000 schedules, resumed from .sim/campaign.jsonl or LEDGER=FILE
@@ -63,7 +63,7 @@ DIR ?= .coord
 WORKERS ?= 2
 SEED ?=
 PLAN ?=
-SCHEDULES ?= 6500
+SCHEDULES ?= 8000
 LEDGER ?=
 TOTAL ?= 100000
 IMAGES ?=

@@ -35,7 +35,7 @@ _READS_A_TICK: Final = 20
 COUNTING: Final = {
     "coord/node/gateway/gateway.py": ("asked = self.traffic.asked", "asked[kind] += 1"),
     "coord/node/core/driver.py": ("self.proposed += count",),
-    "coord/node/gateway/traffic.py": (
+    "coord/node/gateway/base/traffic.py": (
         "traffic.timed = request",
         "self._observe(traffic.timed, elapsed_ms)",
     ),

@@ -22,12 +22,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import coord
 from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, wiring, words
-from coord.app.allocator import reuse_large_blocks
 from coord.app.collector import Collector
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
 from coord.app.parts import Parts
-from coord.app.scheduling import request_short_slices
 from coord.app.scrub import Scrubber
 from coord.app.supervision import Notifier, parent_has_ended
 from coord.app.takeover import Takeover
@@ -44,7 +42,7 @@ from coord.tls.acceptor import PENDING_MAX
 if TYPE_CHECKING:
     from coord.app.tls import ServerTls
     from coord.config import Config
-    from coord.node.gateway.audit import Audit
+    from coord.node.gateway.auth.audit import Audit
     from coord.node.node import Node
     from coord.node.peers.transport import PeerTransport
     from coord.server.http.app import HttpDoor
@@ -81,8 +79,6 @@ def run(
     tls = wiring.make_tls(config)
     config = _within_descriptor_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    reuse_large_blocks()
-    request_short_slices()
     with contextlib.ExitStack() as sockets:
         client = sockets.enter_context(binding.bind(config.node.client, "client"))
         peer = sockets.enter_context(binding.bind(config.node.peer, "peer"))
@@ -217,11 +213,10 @@ class Application:
             transport.close()
             store.close(clean=True)
             return OK
-        node, writer, scheduler = wiring.make_node(
-            config, store, transport, self._parts, self._fatal, self._tls
+        node, writer, node_loop = wiring.make_node(
+            config, store, transport, self._parts, self._fatal, self._tls, self._audit
         )
         remember_leaders(node, config.node.dir)
-        node.gateway.audit = self._audit
         if decision is not None:
             # Only now, with somebody to hear them, may the others send messages.
             transport.introduce(hello_after(hello, decision))
@@ -241,7 +236,7 @@ class Application:
         await self._stop_asked.wait()
         scrubber.stop()
         await self._leave(node, listener, http_server, transport)
-        scheduler.stop()
+        node_loop.stop()
         node.stop()
         transport.close()
         writer.close()

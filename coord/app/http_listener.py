@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import importlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from coord.app import binding, words
 from coord.config.loader import http_names
+from coord.server.listener import handshakes_under
 
 if TYPE_CHECKING:
     import socket
@@ -46,7 +48,10 @@ async def start(
     collector = words.make_collector(config, node, clients)
     listener = HttpDoor(node, names, config.node.http_trusted, guards, collector)
     try:
-        await (listener.start(sock, acceptor.wrap) if acceptor else listener.start(sock))
+        if acceptor:
+            await listener.start(sock, partial(acceptor.wrap, run=handshakes_under(node.scheduler)))
+        else:
+            await listener.start(sock)
     except OSError as error:
         raise binding.explained(error, config.node.http, "HTTP") from error
     page = f"{'https' if acceptor else 'http'}://{_page(config)}/"

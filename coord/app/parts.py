@@ -1,4 +1,4 @@
-"""The parts of a node that touch the machine: its clock, its scheduler, its dice."""
+"""The parts of a node that touch the machine: its clock, its event loop, its dice."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class SystemClock:
         return time.time_ns() // NANOSECONDS_PER_MS
 
 
-class LoopScheduler:
+class NodeLoop:
     """Calls on the node's loop, until ``stop``."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

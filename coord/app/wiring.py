@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import coord
-from coord.app.parts import LoopScheduler, Parts
+from coord.app.parts import NodeLoop, Parts
 from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import TICK_MS
 from coord.model.user_input import decode_text
-from coord.node.gateway.audit import Audit
+from coord.node.gateway.auth.audit import Audit
 from coord.node.node import Node
 from coord.node.peers.bootstrap import InitialMember, digest_of
 from coord.node.peers.hello import PROCESS_BYTES, Hello
@@ -277,10 +277,11 @@ def make_node(
     parts: Parts,
     on_fatal: Callable[[BaseException], None],
     tls: ServerTls | None = None,
-) -> tuple[Node, MeasuredLogWriter, LoopScheduler]:
-    """The member, what makes its log durable, and its scheduler. Call on the node's loop."""
+    audit: Audit | None = None,
+) -> tuple[Node, MeasuredLogWriter, NodeLoop]:
+    """The member, what makes its log durable, and its event loop. Call on the node's loop."""
     loop = asyncio.get_running_loop()
-    scheduler = LoopScheduler(loop)
+    node_loop = NodeLoop(loop)
     writer = writer_of(
         store.log, loop.call_soon_threadsafe, loop.add_reader, direct=config.storage.direct_io
     )
@@ -293,17 +294,18 @@ def make_node(
         replace(settings_of(config, store), network_status=network_status),
         store,
         parts.clock,
-        scheduler,
+        node_loop,
         transport,
         writer,
         parts.random_bytes,
         parts.jitter,
         on_fatal,
-        offload=scheduler.offload,
+        offload=node_loop.offload,
+        audit=audit,
     )
     node.keeper.shown(node.id, transport.own.as_dict())
     transport.position = lambda: store.machine.applied_index
     transport.set_feature_level(store.machine.feature_level)
     node.features.on_level = transport.set_feature_level
     transport.before_input = once_per_turn(loop.time, node.ticker.check)
-    return node, writer, scheduler
+    return node, writer, node_loop

@@ -34,13 +34,13 @@ from coord.model.acl import (
     permits,
     unpack,
 )
-from coord.model.copying import to_end
 from coord.model.errors import CoordError, NoAuthError
 from coord.model.events import ChangeKind, WatchEvent
 from coord.model.features import LEVEL_2
 from coord.model.limits import PATH_BYTES_MAX
 from coord.model.networks import is_loopback
 from coord.model.paths import QUOTA, ROOT, check_path, join, parent_of
+from coord.model.steps import to_end
 
 Who = tuple[Identity, ...]
 _Decoded = tuple[dict[str, int], int, list[str]]

@@ -18,7 +18,6 @@ import msgpack
 
 from coord.model import requests
 from coord.model.acl import Identity
-from coord.model.copying import joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.limits import COMMAND_BYTES_MAX, WRITE_PART_BYTES
 from coord.model.null_data import NULL_DATA
@@ -38,6 +37,7 @@ EDIT_ACCOUNTS: Final = 307
 WRITE_PART: Final = 308
 JOIN_PARTS: Final = 309
 COUNT_SUBTREE: Final = 320
+"""Release 0.2.0 proposed it as a hint. It changes nothing, but logs can contain it."""
 
 KIND_OF: Final = requests.KIND_OF
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(autoreset=True).pack
@@ -48,7 +48,6 @@ _OPERATION_ENTRIES: Final = 5
 """Encoding an operation field by field costs as much as this many ACL entries."""
 _COPIED_BYTES_MAX: Final = 65_535
 """A longer value has the header ``_BIN32``."""
-_HEAD_BYTES: Final = 32
 _BIN32: Final = struct.Struct(">BI")
 _BIN32_TYPE: Final = 0xC6
 _array_head: Final[Callable[[int], bytes]] = msgpack.Packer(autoreset=True).pack_array_header
@@ -104,7 +103,7 @@ def encode_in_steps(
             yield
     else:
         yield from _add_in_steps(pieces, (*head, *_fields(request)))
-    return (yield from joined_in_steps(pieces))
+    return b"".join(pieces)
 
 
 def _add_in_steps(pieces: list[bytes], fields: tuple[Any, ...]) -> Generator[None, None, None]:
@@ -147,18 +146,6 @@ def _field_pieces(field: Any) -> list[bytes]:
 
 def _fields(operation: Any) -> Any:
     return (operation[0], None, *operation[2:]) if operation[1] is NULL_DATA else operation
-
-
-def writer_of(command: bytes) -> int:
-    """The session of a client's write, or 0 for any other command. Decodes only the start."""
-    unpacker = msgpack.Unpacker(max_buffer_size=_HEAD_BYTES)
-    unpacker.feed(command[:_HEAD_BYTES])
-    try:
-        unpacker.read_array_header()
-        kind, session = unpacker.unpack(), unpacker.unpack()
-    except (ValueError, msgpack.UnpackException):
-        return 0
-    return session if type(kind) is type(session) is int and kind < OPEN_SESSION else 0
 
 
 def entry_count(write: bytes) -> int:
@@ -219,11 +206,6 @@ def raise_feature_level(level: int) -> bytes:
     return _pack((RAISE_FEATURE_LEVEL, 0, 0, 0, 0, None, level))
 
 
-def count_subtree(path: str) -> bytes:
-    """Announce that the zookeeper_stats znode ``path`` will be created. It changes no record."""
-    return _pack((COUNT_SUBTREE, 0, 0, 0, 0, None, path))
-
-
 def end_all_sessions() -> bytes:
     """End every session, after a restore."""
     return _pack((END_ALL_SESSIONS, 0, 0, 0, 0, None))
@@ -244,6 +226,14 @@ def redacted(payload: bytes) -> bytes:
         return payload
     nonce, version, _ = decode(payload)[2][6:]
     return payload[: STAMP.size] + edit_accounts(nonce, version, [])
+
+
+_EXPIRE_HEAD: Final = expire_session(0, 0, {})[:4]
+
+
+def expired_by(payload: bytes) -> int:
+    """The session that an entry expires, or 0 for any other entry."""
+    return int(decode(payload)[2][1]) if payload.startswith(_EXPIRE_HEAD, STAMP.size) else 0
 
 
 def stamped(stamp: bytes, command: bytes) -> bytes:

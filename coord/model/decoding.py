@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import Any, Final
 
 import msgpack
+
+from coord.model.limits import KIB
 
 SHORT_ARRAY_MAX: Final = 32
 """msgpack allocates an array before it reads the items. Arrays nest 1,024 deep, so a few kilobytes
@@ -36,6 +39,13 @@ def first_value_bytes(data: bytes | memoryview) -> int:
         raise ValueError("incomplete input") from error
     size: int = scanner.tell()
     return size
+
+
+def unpacker_of(data: bytes, start: int = 0, *, use_list: bool = True) -> msgpack.Unpacker:
+    """An Unpacker that copies ``data`` only as far as it is read. Offsets count from ``start``."""
+    stream = BytesIO(data)
+    stream.seek(start)
+    return msgpack.Unpacker(stream, read_size=64 * KIB, use_list=use_list)
 
 
 def checked_fields(values: Any, *kinds: Any, signed: bool = False) -> list[Any]:

@@ -25,10 +25,10 @@ from coord.model.acl import (
     Identity,
 )
 from coord.model.authorization import TreeView, acl_allows, role_allows
-from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.inherit_rules import CALLER, CREATORS, RECIPE_PATH, SCHEME
 from coord.model.paths import check_path, parent_of
+from coord.model.steps import to_end
 
 
 def with_inherited_acl(

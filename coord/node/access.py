@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coord.model import requests as rq
+from coord.node.admin.status import NodeStatus
 from coord.node.core.leaders import REASONS as ELECTION_REASONS
 from coord.raft import Role
 from coord.store.log.log_writer import MeasuredLogWriter
@@ -25,15 +26,21 @@ if TYPE_CHECKING:
     from coord.model.errors import CoordError
     from coord.model.histogram import Histogram
     from coord.node.core.leaders import Leadership
-    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.base.connection import Connection
     from coord.node.node import Node
     from coord.node.settings import NodeSettings
-    from coord.node.status import NodeStatus
     from coord.raft.node import ProgressStatistics
     from coord.raft.types import Member, NodeId, SnapshotMeta
     from coord.store.query.reader import TreeReader
 
-__all__ = ["ELECTION_REASONS", "Condition", "Measurements", "NodeAccess", "SessionRow"]
+__all__ = [
+    "ELECTION_REASONS",
+    "Condition",
+    "Measurements",
+    "NodeAccess",
+    "NodeStatus",
+    "SessionRow",
+]
 
 
 class Condition(NamedTuple):
@@ -71,9 +78,10 @@ class NodeAccess:
         self.id = node.id
         self.clock = node.clock
         self.gateway = node.gateway
-        self.logins = node.logins
-        self.reads = node.reads
+        self.logins = node.gateway.logins
+        self.reads = node.gateway.reads
         self.registry = node.registry
+        self.scheduler = node.scheduler
 
     @property
     def settings(self) -> NodeSettings:
@@ -112,7 +120,7 @@ class NodeAccess:
         self, conn: Connection, peer: NodeId, done: Callable[[list[Any] | CoordError], None]
     ) -> None:
         """Request a peer's status on behalf of a connection. Raises LimitError."""
-        self._node.admin.ask_member(conn, peer, rq.Admin(rq.STATUS, {}), done)
+        self._node.calls.ask(conn, peer, rq.Admin(rq.STATUS, {}), done)
 
     # --- tree and sessions ----------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """Builds one server from its components and passes the driver's events to them.
 
-The clock, scheduler, transport and store are arguments. ``Node`` opens no socket and starts no
+The clock, event loop, transport and store are arguments. ``Node`` opens no socket and starts no
 thread, so ``coord.app`` and the simulator run the same code.
 """
 
@@ -9,8 +9,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.features import LIMITS_LEVEL
-from coord.node.account_admin import AccountAdmin
-from coord.node.admin import CALL_MS_MAX, Admin
+from coord.node.admin.accounts import AccountAdmin
+from coord.node.admin.inspection import BASELINE_MS, Inspector
+from coord.node.admin.peer_calls import CALL_MS_MAX, PeerCalls
+from coord.node.admin.reconfig import Reconfigurer
+from coord.node.admin.requests import Admin
+from coord.node.admin.status import NodeStatus, describe
 from coord.node.core.digest_exchange import DigestExchange
 from coord.node.core.driver import Driver
 from coord.node.core.features import FeatureKeeper
@@ -21,62 +25,44 @@ from coord.node.core.quota_warnings import QuotaWarnings
 from coord.node.core.replacement import MembershipKeeper
 from coord.node.core.space_tracker import SpaceBook
 from coord.node.disk_guard import DiskGuard
-from coord.node.gateway.attach import Attachments
-from coord.node.gateway.barrier import ReadBarrier
-from coord.node.gateway.early_replies import EarlyReplies
+from coord.node.gateway.auth.hashing import HashQueue
+from coord.node.gateway.base.sampler import ADJUST_MS
+from coord.node.gateway.context import Context
 from coord.node.gateway.gateway import Gateway
-from coord.node.gateway.hashing import HashQueue
-from coord.node.gateway.liveness import Liveness
-from coord.node.gateway.logins import Logins
-from coord.node.gateway.multi_reads import MultiReads
-from coord.node.gateway.queries import Questions
-from coord.node.gateway.reads import ReadRounds, ReadServer
-from coord.node.gateway.sampler import ADJUST_MS
-from coord.node.gateway.sasl import SaslLogins
-from coord.node.gateway.streams import Streams
-from coord.node.gateway.time_slices import Turns
-from coord.node.gateway.traffic import NodeTraffic
-from coord.node.gateway.verifier import Verifier
-from coord.node.gateway.watch_requests import WatchRequests
-from coord.node.inspection import BASELINE_MS, Inspector
 from coord.node.peer_router import PeerRouter
 from coord.node.periodic import PeriodicTasks
-from coord.node.reconfig import Reconfigurer
-from coord.node.status import NodeStatus, describe
+from coord.node.scheduler import Scheduler
 from coord.node.ticker import Ticker
-from coord.node.time_slices import TimeSlices
 from coord.raft import NO_NODE, Index, MemberRole, RaftNode
 from coord.session.expiry import CHECK_INTERVAL_MS
 from coord.session.heartbeats import BATCH_INTERVAL_MS
-from coord.store.query.reader import TreeReader
 from coord.watch.notify import BOOKMARK_MS
-from coord.watch.registry import WatchRegistry
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.ports import Clock, Offload, Scheduler, Transport
+    from coord.node.gateway.auth.audit import Audit
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.ports import Clock, Loop, Offload, Transport
     from coord.node.settings import NodeSettings
     from coord.raft.types import NodeId, SnapshotMeta, Term
     from coord.store.apply.applied import AppliedBatch
     from coord.store.log.log_writer import LogWriter
+    from coord.store.query.reader import TreeReader
     from coord.store.store import MemberStore
 
 UPKEEP_MS: Final = 100
-HANDSHAKE_CHECK_MS: Final = 200
 HOUSEKEEPING_MS: Final = 1_000
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 40
 """Between two batches of nodes to reap when one look has found many."""
-BARRIER_MS_MAX: Final = 2_000
-"""How long a failed login or an account request waits for this server to catch up."""
 
 
-def _inline(scheduler: Scheduler) -> Offload:
+def _inline(loop: Loop) -> Offload:
     """For simulations and tests, which have no threads."""
 
     def offload(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        scheduler.call_soon(lambda: done(work()))
+        loop.call_soon(lambda: done(work()))
 
     return offload
 
@@ -89,14 +75,17 @@ class Node:
         settings: NodeSettings,
         store: MemberStore,
         clock: Clock,
-        scheduler: Scheduler,
+        loop: Loop,
         transport: Transport,
         log_writer: LogWriter,
         random_bytes: Callable[[int], bytes],
         jitter: Callable[[int], int],
         on_fatal: Callable[[BaseException], None],
         offload: Offload | None = None,
+        stopwatch: Callable[[], int] | None = None,
+        audit: Audit | None = None,
     ) -> None:
+        """``stopwatch`` measures time slices, by default with ``clock``."""
         self.settings = settings
         self.store = store
         self.clock = clock
@@ -107,156 +96,56 @@ class Node:
         raft = RaftNode(settings.raft, store.log, jitter, Index(store.machine.applied_index))
         self.raft = raft
         self.log_writer = log_writer
-        self.driver = driver = Driver(raft, store, log_writer, transport, scheduler, clock, self)
-        self.leaders = LeaderBook(self.id, clock, self.is_linked)
-        self.driver.on_transfer = self.leaders.handing_over
-        self.reader = TreeReader(store.tree)
-        self.registry = WatchRegistry(settings.watches_per_connection_max, settings.watch_bytes_max)
-        self.rounds = ReadRounds()
-        self.slices = TimeSlices(scheduler, clock)
-        self.slices.priority = self.driver.priority
-        self.driver.applier.report = self.slices.report
-        self.slices.before_turn = self.driver.flush_if_due
-        self.turns = Turns(self.slices)
-        self.reads = ReadServer(self.reader, self.registry, clock)
-        self.streams = Streams(self.registry, self.reader, store, self.turns)
-        self.streams.on_crowd = self.driver.outbox.hurry
-        self.streams.hold_apply = self._hold_apply
-        self.forwarder = Forwarder(self.driver, scheduler)
-        self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
-        self.liveness = Liveness(
-            driver, store, clock, scheduler, self.id, self.rounds, self.spaces, settings.grace_ms
+        self.scheduler = scheduler = Scheduler(loop, stopwatch or clock.monotonic_ms)
+        self.driver = driver = Driver(
+            raft, store, log_writer, transport, loop, scheduler, clock, self
         )
-        self.driver.applier.on_quorum = self.liveness.expiry.on_round_confirmed
-        self.keeper = MembershipKeeper(self.driver, self.id)
-        self.features = FeatureKeeper(self.driver, store, self.id, settings.feature_level)
-        self.housekeeping = Housekeeping(self.driver, store, log_writer)
-        self._make_accounts(offload or _inline(scheduler), random_bytes)
-        self.admin = self._make_admin()
-        self.gateway = self._make_gateway(scheduler, random_bytes)
-        self.gateway.attachments = self._attachments(random_bytes)
-        self.admin.gateway = self.gateway
-        self.liveness.gateway = self.gateway
-        self.forwarder.bind(self._unapplied)
-        self.ticker = Ticker(clock, scheduler, self._tick, self.woke_after_stall, settings.stall_ms)
+        self.leaders = LeaderBook(self.id, clock, self.is_linked)
+        self.forwarder = Forwarder(driver, loop, self._unapplied)
+        self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
+        self.keeper = MembershipKeeper(driver, self.id)
+        self.features = FeatureKeeper(driver, store, self.id, settings.feature_level)
+        self.housekeeping = Housekeeping(driver, store, log_writer)
+        context = Context(settings, driver, self.forwarder, clock, loop, scheduler, self)
+        self.registry = context.registry
+        self.rounds = context.rounds
+        self._tree = context.tree
+        self._event_queues = context.queues
+        hashing = HashQueue(offload or _inline(loop))
+        self.account_admin = AccountAdmin(context, hashing, random_bytes)
+        self.calls = calls = PeerCalls(driver)
+        self.inspector = Inspector(
+            context, calls, log_writer, self._status_dict, self.is_linked, jitter
+        )
+        self.admin = admin = Admin(
+            context,
+            self.keeper,
+            self.housekeeping,
+            self._status_dict,
+            self.account_admin,
+            self.inspector,
+            calls,
+        )
+        self.gateway = Gateway(
+            context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit
+        )
+        self.liveness = self.gateway.liveness
+        self.ticker = Ticker(clock, loop, self._tick, self.woke_after_stall, settings.stall_ms)
         self.quota_warnings = QuotaWarnings(clock, lambda: self.driver.is_leader)
-        self.digests = DigestExchange(self.id, self.driver, store, on_fatal)
-        self.disk_guard = DiskGuard(self.driver, self.spaces, self.gateway)
+        self.digests = DigestExchange(self.id, driver, store, on_fatal)
+        self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
         self.peers = PeerRouter(
-            self.driver,
+            driver,
             self.forwarder,
             self.liveness,
-            self.admin,
+            admin,
+            calls,
             self.digests,
             self.keeper,
             self.features,
         )
-        self.inspector = Inspector(self, jitter)
         self._membership = raft.membership
         self._periodic = PeriodicTasks(self._upkeep_table())
-
-    def _make_accounts(self, offload: Offload, random_bytes: Callable[[int], bytes]) -> None:
-        store, clock, settings, forwarder = self.store, self.clock, self.settings, self.forwarder
-        hashing = HashQueue(offload)
-        self._barrier = barrier = ReadBarrier(self.rounds, forwarder.wake, clock, BARRIER_MS_MAX)
-        self.logins = Logins(
-            Verifier(
-                lambda: store.machine.accounts,
-                settings,
-                clock,
-                hashing,
-                barrier,
-                self.turns.slices,
-                random_bytes,
-            ),
-            clock,
-            lambda: self.reader.revision,
-            forwarder.forward,
-            is_required=settings.auth_required,
-        )
-        self.account_admin = AccountAdmin(
-            store,
-            forwarder,
-            barrier,
-            hashing,
-            clock,
-            random_bytes,
-            settings.super_digest,
-            self.slices,
-        )
-
-    def _make_admin(self) -> Admin:
-        return Admin(
-            self.driver,
-            self.store,
-            self.reader,
-            self.keeper,
-            self.housekeeping,
-            self._status_dict,
-            self.settings.super_digest,
-            self.account_admin,
-        )
-
-    def _make_gateway(self, scheduler: Scheduler, random_bytes: Callable[[int], bytes]) -> Gateway:
-        turns, applier = self.turns, self.driver.applier
-        early = EarlyReplies(
-            self.store,
-            applier,
-            self.reads,
-            self.rounds,
-            self.registry,
-            self.clock,
-            self.settings.ephemerals_per_session_max,
-        )
-        applier.on_behind = early.on_behind
-        gateway = Gateway(
-            self.store,
-            self.reads,
-            self.rounds,
-            self.streams,
-            (
-                Questions(self.reads, turns),
-                MultiReads(self.reads, turns, self.settings.multi_bytes_max),
-                WatchRequests(self.registry, self.reads, turns),
-                SaslLogins(self.logins, random_bytes),
-                Reconfigurer(
-                    self.admin,
-                    self.raft,
-                    self.store,
-                    self.clock,
-                    scheduler,
-                    is_allowed=self.settings.reconfig,
-                ),
-            ),
-            self.forwarder,
-            self.liveness,
-            self.admin,
-            NodeTraffic(self.clock),
-            turns,
-            self.logins,
-            self.clock,
-            early,
-            offers_read_only=self.settings.read_only,
-            multi_bytes_max=self.settings.multi_bytes_max,
-            ephemerals_max=self.settings.ephemerals_per_session_max,
-        )
-        turns.gateway = gateway
-        self.driver.proposals.is_contended = gateway.admission.pacer.is_contended
-        return gateway
-
-    def _attachments(self, random_bytes: Callable[[int], bytes]) -> Attachments:
-        return Attachments(
-            self.gateway,
-            self.store,
-            self.forwarder,
-            self.rounds,
-            self.clock,
-            random_bytes,
-            self.settings.clamp_timeout_ms,
-            self._handshake_info,
-            self.driver.applier.cost,
-            self.settings.sessions_max,
-        )
 
     def _upkeep_table(self) -> tuple[tuple[int, Callable[[], None]], ...]:
         """(interval in ms, what to do that often)."""
@@ -265,21 +154,21 @@ class Node:
             (UPKEEP_MS, self.features.upkeep),
             (UPKEEP_MS, self._settle),
             (CHECK_INTERVAL_MS, self.liveness.expiry.check),
+            (BATCH_INTERVAL_MS, self.gateway.attachments.upkeep),
             (BATCH_INTERVAL_MS, self.liveness.send_batch),
-            (HANDSHAKE_CHECK_MS, self.gateway.attachments.expire),
             (PROGRESS_CHECK_MS, self.forwarder.check_progress),
-            (PROGRESS_CHECK_MS, self.reads.pages.expire),
+            (PROGRESS_CHECK_MS, self.gateway.reads.pages.expire),
             (HOUSEKEEPING_MS, self.housekeeping.check),
             (HOUSEKEEPING_MS, self.disk_guard.check_space),
             (STUCK_LOOK_MS, self.disk_guard.check_log),
-            (CALL_MS_MAX, self.admin.expire),
+            (CALL_MS_MAX, self.calls.expire),
             (HOUSEKEEPING_MS, self.account_admin.expire),
-            (HOUSEKEEPING_MS, self.logins.expire),
-            (HANDSHAKE_CHECK_MS, self._barrier.check),
+            (HOUSEKEEPING_MS, self.gateway.logins.expire),
+            (UPKEEP_MS, self.rounds.run_callbacks),
             (CALL_MS_MAX, self.gateway.close_idle),
             (self.settings.reap_interval_ms, self._reap),
             (REAP_AGAIN_MS, self._reap_more),
-            (BOOKMARK_MS // 2, self._bookmark),
+            (BOOKMARK_MS // 2, self.gateway.streams.bookmark),
             (ADJUST_MS, self.inspector.sampler.adjust),
             (BASELINE_MS, self.inspector.take_baseline),
         )
@@ -297,7 +186,7 @@ class Node:
         """Stop at once; the store is closed by the caller."""
         self.ticker.stop()
         self.driver.stop()
-        self.reads.pages.close()
+        self.gateway.reads.pages.close()
         self.reader.close()
 
     def drain(self) -> None:
@@ -320,7 +209,7 @@ class Node:
 
     def _tick(self) -> None:
         self.liveness.now_ms = self.clock.monotonic_ms()
-        self.slices.tick(self.liveness.now_ms)
+        self.scheduler.tick(self.liveness.now_ms)
         self.gateway.tick(has_space=self.store.writes_allowed())
         self.driver.tick()
         if self.liveness.expiry.has_more:
@@ -343,14 +232,19 @@ class Node:
         if self.housekeeping.has_more_to_reap:
             self._reap()
 
-    def _bookmark(self) -> None:
-        self.streams.bookmark(self.gateway.send)
-        self.gateway.flush()
+    # --- GatewayEvents --------------------------------------------------------------------------
 
-    def _hold_apply(self, is_held: bool) -> None:
-        self.driver.applier.is_held = is_held
-        if not is_held:
-            self.driver.wake()
+    def on_resumed(self, conn: Connection) -> None:
+        """Serve the connection's queued requests."""
+        self.gateway.dispatcher.serve_later(conn)
+
+    def on_closed(self, conn: Connection) -> None:
+        """Release what the connection holds."""
+        self.gateway.lost(conn)
+
+    def on_apply_released(self) -> None:
+        """Continue to apply."""
+        self.driver.wake()
 
     # --- DriverEvents ---------------------------------------------------------------------------
 
@@ -367,7 +261,7 @@ class Node:
         if self.forwarder.commands:
             self.forwarder.flush()
         if self.rounds.is_wanted:
-            self.rounds.start(self.driver)
+            self.rounds.start()
         if self.raft.membership is not self._membership:
             self._membership = self.raft.membership
             self._transport.set_members(self._membership)
@@ -382,20 +276,29 @@ class Node:
         """Entries were applied: answer, notify, compare."""
         if self.store.machine.feature_level < LIMITS_LEVEL <= self.settings.feature_level:
             self.features.upkeep()  # The first clients of a new cluster need its full limits.
-        self.gateway.on_applied(batch)
+        self.gateway.results.on_applied(batch)
         if batch.over_quota:
             self.quota_warnings.note(batch.over_quota)
-        self.liveness.expiry.on_applied()
+        self.liveness.expiry.activate()
         self.digests.on_applied()
+
+    def holds_apply(self) -> bool:
+        """Whether apply must wait for watch events."""
+        return self._event_queues.holds_apply
 
     def on_apply_stalled(self) -> None:
         """Writes to the tree keep failing."""
         self.disk_guard.on_apply_stalled()
 
+    def on_quorum(self, read_id: int) -> None:
+        """Acknowledge the heartbeats that waited for that round."""
+        self.liveness.expiry.on_round_confirmed(read_id)
+
     def on_reads_confirmed(self, read_id: int) -> None:
         """Serve the reads of that round."""
-        self.gateway.on_reads_confirmed(read_id)
-        self._barrier.check()
+        self.rounds.confirmed = max(self.rounds.confirmed, read_id)
+        self.gateway.dispatcher.serve_readers()
+        self.rounds.run_callbacks()
 
     def on_reads_dropped(self) -> None:
         """Ask again for everything that waits."""
@@ -405,20 +308,21 @@ class Node:
         """Whatever the old leader had not done goes to the new one."""
         self.leaders.changed(term, leader)
         self.liveness.on_leadership()
-        self.admin.on_leadership()
+        self.calls.on_leadership()
         self.rounds.retry()
         if leader:
             self.forwarder.resend()
-        self.liveness.expiry.on_applied()
+        self.liveness.expiry.activate()
+
+    def on_transfer(self, term: Term) -> None:
+        """Record the reason for the next change of leader."""
+        self.leaders.handing_over(term)
 
     def on_installed(self) -> None:
         """The tree is another one: every client comes back and resumes."""
         self.gateway.abandon_all("draining", "this server has installed a snapshot; reconnect")
-        self.gateway.early.reset()
-        self.reads.pages.close()
-        self.reader.close()
-        self.reader = TreeReader(self.store.tree)
-        self.reads.reader = self.streams.reader = self.admin.reader = self.reader
+        self.gateway.reads.pages.close()
+        self._tree.reopen()
         self.account_admin.abandon()
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
@@ -431,9 +335,14 @@ class Node:
 
     # --- facts ----------------------------------------------------------------------------------
 
+    @property
+    def reader(self) -> TreeReader:
+        """The applied tree. Installing a snapshot replaces it."""
+        return self._tree.reader
+
     def _unapplied(self) -> list[bytes]:
         handshakes, accounts = self.gateway.attachments.unapplied(), self.account_admin.unapplied()
-        return [*handshakes, *accounts, *self.gateway.unapplied()]
+        return [*handshakes, *accounts, *self.gateway.writer.unapplied()]
 
     def is_linked(self, peer: NodeId) -> bool:
         """Whether a link to the peer is up."""
@@ -461,12 +370,3 @@ class Node:
 
     def _status_dict(self) -> dict[str, Any]:
         return self.statistics().as_dict()
-
-    def _handshake_info(self) -> dict[str, Any]:
-        return {
-            "node": int(self.id),
-            "version": self.settings.version,
-            "history_id": self.store.machine.history_id,
-            "leader": int(self.raft.leader),
-            "drift_ppm": self.settings.drift_ppm,
-        }

@@ -18,13 +18,14 @@ from coord.raft import Incarnation
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.admin import Admin
+    from coord.node.admin.peer_calls import PeerCalls
+    from coord.node.admin.requests import Admin
     from coord.node.core.digest_exchange import DigestExchange
     from coord.node.core.driver import Driver
     from coord.node.core.features import FeatureKeeper
     from coord.node.core.forwarding import Forwarder
     from coord.node.core.replacement import MembershipKeeper
-    from coord.node.gateway.liveness import Liveness
+    from coord.node.gateway.sessions.liveness import Liveness
     from coord.raft import NodeId
 
 
@@ -37,6 +38,7 @@ class PeerRouter:
         forwarder: Forwarder,
         liveness: Liveness,
         admin: Admin,
+        calls: PeerCalls,
         digests: DigestExchange,
         keeper: MembershipKeeper,
         features: FeatureKeeper,
@@ -45,6 +47,7 @@ class PeerRouter:
         self._forwarder = forwarder
         self._liveness = liveness
         self._admin = admin
+        self._calls = calls
         self._digests = digests
         self._keeper = keeper
         self._features = features
@@ -86,6 +89,6 @@ _PEER_TABLE: Final[dict[type, Callable[[PeerRouter, NodeId, Any], None]]] = {
     Touches: lambda router, peer, message: router._liveness.expiry.on_touches(peer, message),
     TouchesConfirmed: lambda router, _peer, message: router._liveness.on_confirmed(message),
     AdminCall: lambda router, peer, message: router._admin.on_call(peer, message),
-    AdminAnswer: lambda router, _peer, message: router._admin.on_answer(message),
+    AdminAnswer: lambda router, _peer, message: router._calls.on_answer(message),
     DigestSample: lambda router, peer, message: router._digests.on_sample(peer, message),
 }

@@ -1,4 +1,4 @@
-"""Interfaces to the clock, scheduler and network, implemented by the app and the simulator."""
+"""Interfaces to the clock, event loop and network, implemented by the app and the simulator."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Cancellable(Protocol):
         ...
 
 
-class Scheduler(Protocol):
+class Loop(Protocol):
     """Runs calls on the node's one thread."""
 
     def call_soon(self, call: Callable[[], None], /) -> object:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from coord.model.limits import TICK_MS
 
 if TYPE_CHECKING:
-    from coord.node.ports import Cancellable, Clock, Scheduler
+    from coord.node.ports import Cancellable, Clock, Loop
 
 BURST_TICKS_MAX: Final = 5
 """Ticks made up for at once when the loop is late; time beyond that is let go, so that a busy
@@ -26,14 +26,14 @@ class Ticker:
     def __init__(
         self,
         clock: Clock,
-        scheduler: Scheduler,
+        loop: Loop,
         on_tick: Callable[[], None],
         on_stall: Callable[[int], None],
         stall_ms: int,
     ) -> None:
         assert stall_ms > BURST_TICKS_MAX * TICK_MS, "made-up ticks must not count as a stall"
         self._clock = clock
-        self._scheduler = scheduler
+        self._loop = loop
         self._on_tick = on_tick
         self._on_stall = on_stall
         self._stall_ms = stall_ms
@@ -83,4 +83,4 @@ class Ticker:
 
     def _schedule(self) -> None:
         delay_ms = max(1, self._due_ms - self._clock.monotonic_ms())
-        self._timer = self._scheduler.call_later(delay_ms, self._fire)
+        self._timer = self._loop.call_later(delay_ms, self._fire)

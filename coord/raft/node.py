@@ -371,15 +371,6 @@ class RaftNode:
         """A write has been under way for longer than a leader may be stuck."""
         return self._raft.disk_is_stuck
 
-    def in_flight(self, count_max: int) -> list[bytes]:
-        """The payloads that are not yet both committed and durable here. Empty if there are more
-        than ``count_max``."""
-        log = self._raft.log
-        first = Index(max(min(log.commit, log.stable) + 1, log.tail.first))
-        if not 0 <= log.last - first < count_max:
-            return []
-        return [payload for run in log.tail.read(first, log.last) for payload in run.payloads]
-
     def statistics(self) -> RaftStatistics:
         """An immutable picture of everything."""
         raft = self._raft

@@ -6,7 +6,7 @@ Entries are opaque: a payload is bytes that only the state machine understands.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import NewType
 
@@ -218,13 +218,3 @@ class ReadState:
 
     read_id: int
     index: Index
-
-
-@dataclass(slots=True)
-class SoftState:
-    """Volatile facts for logs and clients."""
-
-    leader: NodeId = NO_NODE
-    role: str = "follower"
-    term: Term = Term(0)
-    learners_caught_up: tuple[NodeId, ...] = field(default=())

@@ -12,8 +12,6 @@ import socket
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from coord.tls.acceptor import Factory
 
 ACCEPTED_AT_ONCE: Final = 16
@@ -26,14 +24,11 @@ log = logging.getLogger(__name__)
 
 
 class Accepting:
-    """Owns a listening socket. Connections stay in its backlog while ``must_wait`` is true."""
+    """Owns a listening socket."""
 
-    def __init__(
-        self, sock: socket.socket, factory: Factory, must_wait: Callable[[], bool]
-    ) -> None:
+    def __init__(self, sock: socket.socket, factory: Factory) -> None:
         self._sock = sock
         self._factory = factory
-        self._must_wait = must_wait
         self._loop = asyncio.get_running_loop()
         self._starting: set[asyncio.Task[Any]] = set()
         sock.setblocking(False)
@@ -52,7 +47,7 @@ class Accepting:
 
     def _accept_some(self) -> None:
         for _ in range(ACCEPTED_AT_ONCE):
-            if self._must_wait() or len(self._starting) >= 2 * ACCEPTED_AT_ONCE:
+            if len(self._starting) >= 2 * ACCEPTED_AT_ONCE:
                 return
             try:
                 accepted, _address = self._sock.accept()

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final, cast
 
 from coord.model.errors import ProtocolError
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX, DATA_BYTES_MAX, REPLY_BURST_BYTES
-from coord.node.gateway.connection import Phase
+from coord.node.gateway.base.connection import Phase
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import WORD_BYTES, Front, sniff
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.tls.failures import TLS_NOT_ENABLED
 
 if TYPE_CHECKING:
-    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.gateway import Gateway
     from coord.server.newcomers import Newcomers
 
@@ -106,7 +106,7 @@ class ClientConnection(asyncio.Protocol):
             items = codec.feed(data)
         except ProtocolError as error:
             self._gateway.traffic.limits.refused(conn, error)
-            self._gateway.end(conn, "protocol", str(error))
+            self._gateway.replies.end(conn, "protocol", str(error))
             return
         if items:
             self._gateway.receive(conn, items)

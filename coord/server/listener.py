@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from coord.model.limits import DATA_BYTES_MAX, INPUT_BYTES_MAX, OUTPUT_BYTES_MAX
 from coord.node.peers.link import set_keepalive
+from coord.node.scheduler import Priority, Scheduler, named
 from coord.protocol.sniff import SNIFF_TIMEOUT_MS
 from coord.server.accepting import Accepting
 from coord.server.connection import Words
 from coord.server.newcomers import Newcomers
-from coord.server.pacing import CROWD_TIMEOUT_MS_MIN, HEARTBEAT_BYTES_MAX, PacedConnection, Shared
-from coord.server.read_queue import QueuedTransport, ReadQueues
-from coord.tls.acceptor import Acceptor, Factory, FailureLog
+from coord.server.pacing import PacedConnection, Shared
+from coord.server.read_queue import QueuedTransport, ReadQueue
+from coord.tls.acceptor import Acceptor, Factory, FailureLog, RunSteps
 from coord.tls.stream import TlsStream
 
 if TYPE_CHECKING:
@@ -27,10 +28,13 @@ KEEPALIVE_IDLE_S: Final = 30
 KEEPALIVE_INTERVAL_S: Final = 10
 REFUSALS_PER_LINE: Final = 1_000
 """Refused connections per log line: a stampede must not fill the disk."""
-BACKLOG_REQUESTS_SERVED: Final = 8
-"""In one iteration, before the other requests of a backlog join the crowd."""
 
 log = logging.getLogger(__name__)
+
+
+def handshakes_under(scheduler: Scheduler) -> RunSteps:
+    """Run TLS handshakes ahead of requests, because reconnecting clients depend on them."""
+    return lambda steps: scheduler.add(steps, named("TLS handshakes"), Priority.CONTROL)
 
 
 class ClientListener:
@@ -58,13 +62,12 @@ class ClientListener:
         self.request_bytes_max = request_bytes_max
         self.before_input = before_input
         self.newcomers = Newcomers(SNIFF_TIMEOUT_MS)
-        self.shared = Shared(gateway.slices, input_bytes_max, output_bytes_max)
-        self.read_queues = ReadQueues()
+        self.shared = Shared(input_bytes_max, output_bytes_max)
+        self.read_queue = ReadQueue()
         self.refused = 0
         self.tls_failures = FailureLog("client")
         self._connections_max = connections_max
         self._per_address_max = per_address_max
-        self._crowded = min(connections_max, per_address_max) // 2
         self._on_closed = on_closed
         self._server: Accepting | None = None
         self._is_stopping = False
@@ -80,12 +83,8 @@ class ClientListener:
         factory: Factory = self._accept
         if tls is not None:
             tls.pending_max = self._handshakes_max
-            factory = tls.wrap(factory)
-        self._server = Accepting(sock, factory, self._is_making_room)
-
-    def _is_making_room(self) -> bool:
-        """Clients that reconnect must not be refused because their old connections still count."""
-        return bool(self.shared.closing) and len(self._open) > self._crowded
+            factory = tls.wrap(factory, handshakes_under(self.gateway.scheduler))
+        self._server = Accepting(sock, factory)
 
     def _handshakes_max(self) -> int:
         return max(1, self._connections_max - len(self._open))
@@ -180,7 +179,7 @@ class ListenedConnection(PacedConnection):
             cast("asyncio.Transport", tcp).abort()
             return
         self._host = host
-        self._socket = self._listener.read_queues.add(cast("asyncio.Transport", tcp))
+        self._socket = self._listener.read_queue.add(cast("asyncio.Transport", tcp))
         queued: Any = self._socket
         if isinstance(transport, TlsStream):
             transport.raw = queued
@@ -191,25 +190,13 @@ class ListenedConnection(PacedConnection):
     def data_received(self, data: bytes) -> None:
         """Requests."""
         if self._host is not None:
-            listener = self._listener
-            listener.before_input()
-            if listener.read_queues.in_backlog and len(data) > HEARTBEAT_BYTES_MAX:
-                self._join_crowd(listener.read_queues)
+            self._listener.before_input()
             super().data_received(data)
-
-    def _join_crowd(self, queues: ReadQueues) -> None:
-        """A backlog is read first and served later, so that the heartbeats in it are seen soon.
-        A few other clients' requests among an existing crowd's keep their priority."""
-        conn = self._conn
-        if conn is not None and not conn.crowd_reads and conn.timeout_ms >= CROWD_TIMEOUT_MS_MIN:
-            queues.backlog_requests += 1
-            if queues.backlog_requests > BACKLOG_REQUESTS_SERVED:
-                conn.crowd_reads = 1
 
     def connection_lost(self, exc: Exception | None) -> None:
         """The client is gone."""
         if self._socket is not None:
-            self._listener.read_queues.remove(self._socket)
+            self._listener.read_queue.remove(self._socket)
             self._socket = None
         if self._host is not None:
             host, self._host = self._host, None

@@ -1,8 +1,8 @@
 """The leader's policy: whose contact counts, and who is proposed to end. Pure.
 
 Rules (for guarantee 4 in docs/guide/guarantees.md):
-  1. Contact counts only while this node leads and has applied its own term's first entry; from
-     that moment every session has its whole timeout again.
+  1. Contact counts only while this node leads and knows which sessions earlier leaders have ended;
+     from that moment every session has its whole timeout again.
   2. The end of a session is proposed at deadline + grace, naming its generation. From then on its
      contact is refused until the log has decided, so that nobody is told *alive* of a session that
      a committed entry is about to end.
@@ -113,7 +113,7 @@ class ExpiryPolicy:
     # --- leadership ------------------------------------------------------------------------------
 
     def activate(self, sessions: Iterable[int], lookup: Lookup, now_ms: int) -> None:
-        """This node leads and has applied its own term's first entry.
+        """Start to count contact.
 
         ``sessions``: the ids of all open sessions. Each gets its whole timeout: what an earlier
         leader acknowledged is unknown, but cannot reach further. They are loaded through ``lookup``
@@ -184,9 +184,9 @@ class ExpiryPolicy:
 
     # --- ending ----------------------------------------------------------------------------------
 
-    def check(self, now_ms: int, most: int = EXPIRIES_AT_ONCE) -> list[Expiry]:
+    def check(self, now_ms: int) -> list[Expiry]:
         """Sessions to propose to end now; call it every CHECK_INTERVAL_MS. Each comes once.
-        After a result of ``most``, more may be due."""
+        After a result of EXPIRIES_AT_ONCE, more may be due."""
         if not self._active:
             return []
         self._observe(now_ms)
@@ -202,7 +202,7 @@ class ExpiryPolicy:
                     "pauses": [[now_ms - pause.ended_ms, pause.gap_ms] for pause in self._pauses],
                 },
             )
-            for overdue in self._tracker.overdue(now_ms, self._grace_ms, most)
+            for overdue in self._tracker.overdue(now_ms, self._grace_ms, EXPIRIES_AT_ONCE)
         ]
 
     def is_ending(self, session: int) -> bool:

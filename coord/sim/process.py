@@ -68,7 +68,7 @@ class ProcessClock:
 
 
 class Process(Target):
-    """One process, also its scheduler (see ``coord.node.ports.Scheduler``).
+    """One process, also its event loop (see ``coord.node.ports.Loop``).
 
     Invariant: a process that is not alive is not paused and has no backlog.
     """
@@ -113,7 +113,7 @@ class Process(Target):
         for event in waited:
             self.kernel.insert(self.kernel.now_us, event)
 
-    # --- scheduler ------------------------------------------------------------------------------
+    # --- event loop -----------------------------------------------------------------------------
 
     def call_soon(self, call: Callable[[], None]) -> None:
         """Run after what is ready now."""

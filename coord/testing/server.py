@@ -23,7 +23,7 @@ from coord.testing.network import MemoryTransport, Network
 
 
 class _Process:
-    """The scheduler and log writer of a server. After ``close``, none of its callbacks run."""
+    """The event loop and log writer of a server. After ``close``, none of its callbacks run."""
 
     def __init__(self, log: RaftLog) -> None:
         self._loop = asyncio.get_running_loop()

@@ -8,15 +8,12 @@ import ssl
 import time
 import weakref
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, cast
 
 from coord.tls.failures import HANDSHAKE_RECORD, TLS_REQUIRED, HandshakeError
 from coord.tls.stream import TlsStream
 
-TURN_S: Final = 0.003
-"""Time for handshakes in one iteration of the event loop. Each takes a millisecond or more, so
-thousands in one iteration would delay heartbeats beyond the election timeout."""
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 HANDSHAKE_BYTES_MAX: Final = 512 * 1_024
 """Leaves room for requests that follow the handshake at once."""
@@ -29,8 +26,20 @@ LOG_LINES_MAX: Final = 32
 """Within one interval, each address and cause is logged once, up to this many lines."""
 
 Factory = Callable[[], asyncio.BaseProtocol]
+RunSteps = Callable[[Iterator[None]], None]
+"""Takes the steps of a generator later. Each step of a handshake takes a millisecond or more."""
 
 log = logging.getLogger(__name__)
+
+
+def _one_step_per_iteration(steps: Iterator[None]) -> None:
+    """For listeners that have no scheduler: the peer port, and those of a server that waits."""
+
+    def step() -> None:
+        if next(steps, True) is None:
+            _one_step_per_iteration(steps)
+
+    asyncio.get_running_loop().call_soon(step)
 
 
 class FailureLog:
@@ -88,9 +97,9 @@ class Acceptor:
         """Invariant: both queues hold only pending connections, oldest first."""
         self._is_scheduled = False
 
-    def wrap(self, factory: Factory) -> Factory:
+    def wrap(self, factory: Factory, run: RunSteps = _one_step_per_iteration) -> Factory:
         """The factory to give to ``create_server`` instead of ``factory``."""
-        return lambda: _Accepted(self, factory)
+        return lambda: _Accepted(self, factory, run)
 
     def plaintext_connections(self) -> int:
         """Open connections that do not use TLS."""
@@ -119,20 +128,16 @@ class Acceptor:
         if timer is not None:
             timer.cancel()
 
-    def enqueue(self, stream: _Accepted) -> None:
+    def enqueue(self, stream: _Accepted, run: RunSteps) -> None:
         """Schedule the next step of a handshake."""
         (self._finishing if stream.has_begun else self._starting)[stream] = None
-        self._schedule()
-
-    def _schedule(self) -> None:
-        if not self._is_scheduled and (self._finishing or self._starting):
+        if not self._is_scheduled:
             self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._run)
+            run(self._steps())
 
-    def _run(self) -> None:
+    def _steps(self) -> Iterator[None]:
         """Finish handshakes before starting others, and start the newest first: under overload the
         oldest are about to be abandoned by their clients, which would waste the work."""
-        until_s = time.perf_counter() + TURN_S
         while self._finishing or self._starting:
             if self._finishing:
                 stream = next(iter(self._finishing))
@@ -140,20 +145,19 @@ class Acceptor:
             else:
                 stream, _ = self._starting.popitem()
             stream.step()
-            if time.perf_counter() >= until_s:
-                break
+            yield
         self._is_scheduled = False
-        self._schedule()
 
 
 class _Accepted(TlsStream):
     """An accepted connection."""
 
-    def __init__(self, acceptor: Acceptor, factory: Factory) -> None:
+    def __init__(self, acceptor: Acceptor, factory: Factory, run: RunSteps) -> None:
         super().__init__(acceptor.other)
         self.has_begun = False
         self._acceptor = acceptor
         self._factory = factory
+        self._run = run
         self._host = ""
         self._received = 0
         self._has_failed = False
@@ -172,7 +176,7 @@ class _Accepted(TlsStream):
             self.abort()
         elif not self._has_failed:
             super().handshake_received(data)
-            self._acceptor.enqueue(self)
+            self._acceptor.enqueue(self, self._run)
             if self._received > READ_AHEAD_BYTES:
                 self.raw.pause_reading()
 

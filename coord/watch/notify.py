@@ -47,16 +47,14 @@ class Encodings:
     """Encodes a part once for all streams that receive it. Valid while the batch's events live.
 
     ``load`` adds the values that an event leaves out. ``in_pieces`` frames an event that is larger
-    than a part, and ``preload`` first reads its values in steps.
+    than a part.
     """
 
     def __init__(
         self,
         load: Callable[[WatchEvent], WatchEvent] = lambda event: event,
         in_pieces: InPieces | None = None,
-        preload: Callable[[WatchEvent], Iterator[None]] = lambda _event: iter(()),
     ) -> None:
-        self.preload = preload
         self.load = load
         self.in_pieces = in_pieces
         self._known: dict[tuple[int, ...], bytes] = {}
@@ -99,10 +97,7 @@ def pushes(
             is_last = is_end and part is parts[-1]
             is_large = with_values and event_bytes(part[0], with_values=True) > PART_BYTES_MAX
             if is_large and shared.in_pieces is not None:
-                for _ in shared.preload(part[0]):
-                    yield 0, b""
                 whole = shared.load(part[0])
-                yield 0, b""
                 yield revision, shared.in_pieces(watch_id, revision, number, is_last, whole)
             else:
                 changes = shared.of(codec, part, with_values=with_values)

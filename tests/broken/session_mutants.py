@@ -6,15 +6,15 @@ from typing import Final
 
 from tests.broken.mutant import Edit, Mutant, one
 
-_LIVENESS = "coord.node.gateway.liveness"
-_LEADER = "coord.node.gateway.leader_expiry"
+_LIVENESS = "coord.node.gateway.sessions.liveness"
+_LEADER = "coord.node.gateway.sessions.leader_expiry"
 _EXPIRY = "coord.session.expiry"
 _TRACKER = "coord.session.tracker"
 _BATCHES = "coord.session.heartbeats"
 _GATEWAY = "coord.node.gateway.gateway"
-_READS = "coord.node.gateway.reads"
-_ATTACH = "coord.node.gateway.attach"
-_ADMIN = "coord.node.admin"
+_READS = "coord.node.gateway.reads.short_reads"
+_ATTACH = "coord.node.gateway.sessions.attach"
+_ADMIN = "coord.node.admin.requests"
 
 EXPIRY: Final = (
     Mutant(
@@ -171,7 +171,7 @@ ORDER: Final = (
         "an installation sends every client to attach again",
         "coord.node.node",
         'self.gateway.abandon_all("draining", "this server has installed a snapshot; reconnect")',
-        "self.gateway.flush()",
+        "self.gateway.replies.flush()",
         "installs",
     ),
     one(

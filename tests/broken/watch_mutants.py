@@ -7,10 +7,10 @@ from typing import Final
 from tests.broken.mutant import Edit, Mutant, one
 
 _MATCHING = "coord.watch.matching"
-_DELIVERY = "coord.node.gateway.delivery"
-_STREAMS = "coord.node.gateway.streams"
-_CATCH_UP = "coord.node.gateway.catch_up"
-_REARM = "coord.node.gateway.watch_requests"
+_DELIVERY = "coord.node.gateway.watches.delivery"
+_STREAMS = "coord.node.gateway.watches.streams"
+_CATCH_UP = "coord.node.gateway.watches.catch_up"
+_REARM = "coord.node.gateway.watches.watch_requests"
 
 FIRING: Final = (
     one(

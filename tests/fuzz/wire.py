@@ -23,8 +23,8 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.events import Change, ChangeKind, WatchEvent
-from coord.node.gateway.audit import Audit
-from coord.node.gateway.connection import Connection
+from coord.node.gateway.auth.audit import Audit
+from coord.node.gateway.base.connection import Connection
 from coord.node.peers import codec, hello, messages
 from coord.protocol.framing import frame
 from coord.protocol.native import client

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.model import sorting
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 
 
 @given(st.lists(st.integers(0, 20)))

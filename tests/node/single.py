@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Hands:
-    """Clock, scheduler and log writer: nothing happens until the test says so."""
+    """Clock, event loop and log writer: nothing happens until the test says so."""
 
     def __init__(self) -> None:
         self.now_ms = 1_000
@@ -33,6 +33,14 @@ class Hands:
         self.later: list[tuple[int, int, Callable[[], object], list[bool]]] = []
         self.writes: deque[tuple[LogWrite, Callable[[BaseException | None], None]]] = deque()
         self.disk_works = True
+        self.step_ms = 0
+        """What each reading of the stopwatch adds. With 0, no time slice ever ends."""
+        self._elapsed_ms = 0
+
+    def stopwatch(self) -> int:
+        """Measures time slices."""
+        self._elapsed_ms += self.step_ms
+        return self._elapsed_ms
 
     def monotonic_ms(self) -> int:
         """Time moves with ``Single.run``."""
@@ -171,7 +179,9 @@ class Peer:
 class Moved:
     """A node and the hands that move it. Its id is 1; ``others`` are members too."""
 
-    def __init__(self, transport: Transport, others: tuple[Member, ...], **settings: Any) -> None:
+    def __init__(
+        self, transport: Transport, others: tuple[Member, ...], audit: Any = None, **settings: Any
+    ) -> None:
         self.hands = Hands()
         noise = random.Random(7)
         store = open_memory_store(SimDisk(), StoreOptions(NodeId(1), noise.randbytes))
@@ -190,6 +200,8 @@ class Moved:
             noise.randbytes,
             noise.randrange,
             self._fatal,
+            stopwatch=self.hands.stopwatch,
+            audit=audit,
         )
         self.fatal: BaseException | None = None
         self.node.start()

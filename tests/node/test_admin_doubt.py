@@ -7,8 +7,8 @@ from typing import Any, cast
 
 from coord.model import requests as rq
 from coord.model.errors import ConnectionLostError
-from coord.node.admin import Admin
-from coord.node.gateway.connection import Connection
+from coord.node.admin.requests import Admin
+from coord.node.gateway.base.connection import Connection
 
 
 def passing() -> tuple[Admin, list[Any]]:

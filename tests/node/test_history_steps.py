@@ -9,12 +9,13 @@ import pytest
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 from coord.model.errors import CompactedError
 from coord.model.znode import CreateMode
-from coord.node import admin, subtree_history
+from coord.node.admin import requests as admin
+from coord.node.admin import subtree_history
 from coord.node.core.lock_paths import CONTENDER, keep_lock_path
-from coord.node.gateway import watch_replay
+from coord.node.gateway.watches import history_cache as watch_replay
 from coord.server.http.backend import as_of
 from coord.server.http.backend.read_checks import ReadChecks
 from coord.server.http.ui import feed

@@ -8,7 +8,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthError
 from coord.model.features import FEATURE_LEVEL
-from coord.node.gateway import sampler
+from coord.node.gateway.base import sampler
 from tests.node.accounts import change, logged_in
 from tests.node.single import Peer, Single, create, get, put
 

@@ -12,7 +12,7 @@ from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, ProtocolError, TooLargeError
 from coord.model.limits import SESSIONLESS_IDLE_MS_MAX
-from coord.node.gateway.identity import digest_of
+from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.framing import LENGTH
 from coord.protocol.native.requests import ADMIN_OPERATIONS
 from tests.node.single import Peer, Single, get

@@ -9,12 +9,12 @@ import pytest
 
 from coord.model import acl as acls
 from coord.model.acl import ALL, OPEN, READ, Acl
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 from coord.model.errors import CompactedError, NoAuthError
 from coord.model.requests import HISTORY, Admin, Create, Delete, SetAcl
 from coord.model.znode import CreateMode
-from coord.node import subtree_history
-from coord.node.subtree_history import _revision_at, changed_since, changed_since_in_steps
+from coord.node.admin import subtree_history
+from coord.node.admin.subtree_history import _revision_at, changed_since, changed_since_in_steps
 from coord.store.query import history
 from tests.node.gateway.test_long_requests import count_entries
 from tests.node.gateway.test_time_slices import growth

@@ -17,7 +17,7 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.events import Change, ChangeKind, WatchEvent
 from coord.model.znode import CreateMode, Stat
-from coord.node.gateway.reads import PINNED_LIFETIME_MS
+from coord.node.gateway.reads.pages import PINNED_LIFETIME_MS
 from coord.protocol.framing import REPLY_FRAME_BYTES_MAX
 from coord.protocol.native.client import encode_request
 from coord.protocol.native.server import NativeCodec

@@ -13,8 +13,8 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
-from coord.node.gateway.connection import Connection
-from coord.node.time_slices import TimeSlices
+from coord.node.gateway.base.connection import Connection
+from coord.node.scheduler import TimeSlices
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.listener import ClientListener

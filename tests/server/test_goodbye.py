@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from coord.model.limits import MIB
-from coord.node.time_slices import TimeSlices
+from coord.node.scheduler import TimeSlices
 from coord.server import connection
 from coord.server.listener import ClientListener
 from tests.node.single import Hands

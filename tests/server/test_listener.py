@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from coord.node.gateway.connection import Connection
-from coord.node.time_slices import TimeSlices
+from coord.node.gateway.base.connection import Connection
+from coord.node.scheduler import TimeSlices
 from coord.protocol.native.client import encode_request
 from coord.server.listener import BACKLOG_REQUESTS_SERVED, ClientListener, ListenedConnection
 from tests.node.single import Hands, Single, get

@@ -7,8 +7,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.limits import KIB, MIB
-from coord.node.gateway.connection import CROWD_READS
-from coord.node.time_slices import CROWD_WRITE_WORK, HEARTBEATS_AT_ONCE, INLINE_WORK, TURN_WORK
+from coord.node.gateway.base.connection import CROWD_READS
+from coord.node.scheduler import CROWD_WRITE_WORK, HEARTBEATS_AT_ONCE, INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.sniff import HELLO, VERSION
 from coord.server.newcomers import Newcomers
@@ -229,7 +229,7 @@ async def test_a_write_is_proposed_while_a_job_runs_alone(single):
     writer.paced.data_received(encode_request(2, rq.Set("/", bytes(50), -1), 1, 0))
     reader.send(get("/a-path-longer-than-a-heartbeat", 2))
 
-    assert single.node.gateway.admission.writes_in_flight == 1
+    assert single.node.gateway.window.writes_in_flight == 1
     assert not reader.replies
     single.run()
     assert (writer.replies[-1].code, len(reader.replies)) == (0, 1)
@@ -340,7 +340,7 @@ async def test_a_crowd_is_charged_for_applying_its_writes(single):
     for socket in sockets:
         socket.paced.data_received(encode_request(2, put("/a/longer/path", b""), 1, 0))
 
-    admission = single.node.gateway.admission
+    admission = single.node.gateway.window
     while single.hands.soon:
         before = admission.writes_in_flight
         single.hands.soon.popleft()()

@@ -375,7 +375,7 @@ class Cluster:
 
     def _refusing(self) -> list[int]:
         nodes = {member.id: member.node for member in self._in_force()}
-        return [it for it, node in nodes.items() if node and not node.gateway.admission.has_space]
+        return [it for it, node in nodes.items() if node and not node.gateway.window.has_space]
 
     def _has_done_enough(self) -> bool:
         done = sum(client.writes_done + client.reads_done for client in self.clients)

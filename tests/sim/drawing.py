@@ -64,6 +64,7 @@ LARGE: Final = {
     "command_bytes": (1_000, 2_500),
     "step_operations": (1, 2, 3),
     "listed_names": (1, 2, 4),
+    "slice_end_percent": (3, 15, 50),
 }
 """Values of the knobs that make a request of modest size a large one."""
 CURRENT_CHANCE: Final = 0.8

@@ -31,9 +31,10 @@ from tests.sim import rare_paths, upgrade
 from tests.sim.clients import PORT
 from tests.sim.invariants import DurableView
 from tests.sim.live_digest import LiveDigest
+from tests.sim.time_slices import SlicedLoop
 
 if TYPE_CHECKING:
-    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.base.connection import Connection
     from coord.raft import LogSlice
     from coord.store.apply.applied import AppliedBatch
     from coord.store.apply.state_machine import StateMachine
@@ -237,16 +238,19 @@ class Member:
         self.writer = writer
         store.attach(self._post, writer)
         raft = RaftConfig(store.node_id, store.incarnation, **cluster.plan.knobs.of_raft())
+        slices = cluster.kernel.streams.get(f"slices/{self.id}")
+        loop = SlicedLoop(self.process, slices, cluster.plan.knobs.slice_end_percent)
         node = self.node = Node(
             NodeSettings(raft, feature_level=self.version, read_only=cluster.plan.read_only),
             store,
             self.process.clock,
-            self.process,
+            loop,
             _CheckedTransport(self, transport),
             writer,
             self._random.randbytes,
             self._random.randrange,
             self._fatal,
+            stopwatch=loop.stopwatch,
         )
         transport.position = lambda: store.machine.applied_index
         transport.before_input = node.ticker.check

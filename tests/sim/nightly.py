@@ -1,6 +1,6 @@
 """Everything that the simulator is for, once a night: ``make sim``.
 
-    python -m tests.sim.nightly [--schedules 6500] [--seeds-from N | --ledger FILE] [--json]
+    python -m tests.sim.nightly [--schedules 8000] [--seeds-from N | --ledger FILE] [--json]
 
 1. every plan that ever failed;
 2. new seeds, of which the first 200 a second time under another hash seed;
@@ -38,7 +38,7 @@ from tests.sim.plan import FAULTS
 from tests.sim.run import SITUATIONS, Result
 from tests.sim.tally import Tally
 
-SCHEDULES: Final = 6_500
+SCHEDULES: Final = 8_000
 """They bring ``HOURS``: a run lasts about 23 simulated seconds, on average."""
 TWICE: Final = 200
 WILD: Final = 200
@@ -46,7 +46,7 @@ WILD: Final = 200
 DRAWN: Final = 200
 MEASURED: Final = 300
 """Runs under coverage, which makes them slower; what they execute, all execute."""
-HOURS: Final = 40.0
+HOURS: Final = 50.0
 ACKNOWLEDGED_MIN: Final = 100
 STRUCK_MIN: Final = 0.2
 """Share of the runs that each kind of fault must strike."""

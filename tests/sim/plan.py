@@ -134,6 +134,8 @@ class Knobs:
     """A command with more operations is decoded, applied and committed in steps."""
     listed_names: int = 0
     """A directory with more children is listed in steps, and changes are merged into the list."""
+    slice_end_percent: int = 0
+    """The chance that a time slice ends at any one step. See ``time_slices``."""
 
     def of_raft(self) -> dict[str, Any]:
         """Those of RaftConfig."""

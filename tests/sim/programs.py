@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, READ_ONLY, WRITE, Acl
 from coord.model.znode import CreateMode, Stat
-from coord.node.gateway.identity import digest_of
+from coord.node.gateway.auth.identity import digest_of
 from jepsen_lite.replay.codes import CREATE, SET
 from tests.sim.checkers import registers
 from tests.sim.history import Op, Outcome

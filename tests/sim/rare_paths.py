@@ -26,16 +26,16 @@ if TYPE_CHECKING:
 THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("command_bytes", "coord.model.commands:COMMAND_BYTES_MAX", 1),
     ("command_bytes", "coord.model.commands:WRITE_PART_BYTES", 0.5),
-    ("command_bytes", "coord.node.gateway.admission:WINDOW_BYTES", 1),  # At most one entry.
+    ("command_bytes", "coord.node.gateway.writes.window:WINDOW_BYTES", 1),  # At most one entry.
+    ("command_bytes", "coord.node.gateway.writes.window:SMALL_BYTES_MAX", 1),  # The same.
     ("step_operations", "coord.store.apply.batch:STEP_OPERATIONS", 2),
-    ("step_operations", "coord.store.apply.batch:LONG_STEP_OPERATIONS", 1),
     ("step_operations", "coord.store.apply.long_commands:DECODED_AT_ONCE", 1),
     ("step_operations", "coord.store.apply.long_commands:LONG_COMMAND_BYTES", 100),
     ("step_operations", "coord.store.tables.journal:SPILL_BYTES", 400),
     ("step_operations", "coord.store.tables.write_behind:SETTLED_RECORDS", 2),
-    ("listed_names", "coord.node.gateway.listings:LISTED_BETWEEN", 1),
-    ("listed_names", "coord.node.gateway.listings:LISTED_AT_ONCE", 2),
-    ("listed_names", "coord.node.gateway.listings:CHUNK_NAMES", 1),
+    ("listed_names", "coord.node.gateway.reads.listings:LISTED_BETWEEN", 1),
+    ("listed_names", "coord.node.gateway.reads.listings:LISTED_AT_ONCE", 2),
+    ("listed_names", "coord.node.gateway.reads.listings:CHUNK_NAMES", 1),
 )
 """A knob, a constant, and the constant's value as a multiple of the knob. A knob of 0 leaves its
 constants alone."""
@@ -48,7 +48,9 @@ PROBES: Final = {
     "history stored in steps": "coord.store.tables.journal:JournalWriter.spill_in_steps",
     "large commit": "coord.store.tables.write_behind:BehindTable.merge_ahead",
     "large commit of deletes": "coord.store.tables.write_behind:_in_key_order",
-    "listing merge": "coord.node.gateway.listings:Listing.update",
+    "listing merge": "coord.node.gateway.reads.listings:Listing.update",
+    "write waited for the window": "coord.node.gateway.writes.window:Window.wait",
+    "watches matched in steps": "coord.node.scheduler:Scheduler.run_alone",
 }
 """A path is reached when its function is called or, if that is a generator, when it pauses."""
 

@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from types import ModuleType
 
 from coord.node.core import applier
-from coord.node.gateway import admission, publication
+from coord.node.gateway.watches import delivery
+from coord.node.gateway.writes import window
 from coord.store import memory_store
 from coord.store.apply import retention, state_machine
 from coord.store.tables import write_behind
@@ -31,13 +32,13 @@ def in_force(plan: Plan) -> Iterator[None]:
         (state_machine, "DIGEST_SAMPLE_MS", 0),
         (write_behind, "FOLD_CHANGES", knobs.behind_changes),
         (applier, "APPLY_ENTRIES_MAX", knobs.apply_entries),
-        (admission, "NODE_WRITES_IN_FLIGHT_MAX", knobs.node_writes_in_flight),
+        (window, "NODE_WRITES_IN_FLIGHT_MAX", knobs.node_writes_in_flight),
         (state_machine, "apply_command", upgrade.apply_command),
         (retention, "_fold", upgrade.fold_sessions),
         (memory_store, "StateMachine", upgrade.open_machine),
     ]
     if knobs.part_bytes < notify.PART_BYTES_MAX:
-        numbers += [(matching, "STEP_ITEMS", 2), (publication, "EVENT_WORK", 3_000)]
+        numbers += [(matching, "STEP_ITEMS", 2), (delivery, "STEP_ITEMS", 2)]
     before = [(module, name, getattr(module, name)) for module, name, _ in numbers]
     defaults: dict[str, object] = notify.split.__kwdefaults__ or {}
     part_bytes = defaults["bytes_max"]

@@ -1,4 +1,4 @@
-"""Applies committed log entries to the tree in time slices, so that the event loop keeps running.
+"""Applies committed log entries to the tree as a job, so that the event loop keeps running.
 
 Between batches it advances the flush of the tree. After a storage error it retries the same batch.
 It also holds each linearizable read until its read index has been applied.
@@ -15,32 +15,23 @@ from coord.model.errors import (
     StorageError,
 )
 from coord.model.limits import KIB
-from coord.node.commit_priority import RETRY_MS
-from coord.node.core.apply_cost import ApplyCost
+from coord.node.scheduler import Job, Priority
 from coord.raft import Index, LogSlice
 from coord.raft.unstable import cut_to_bytes, payload_bytes
 from coord.store.apply.state_machine import cut_batch
 from coord.store.query.counts import FLUSHED_BYTES_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable
 
-    from coord.node.commit_priority import CommitPriority
+    from coord.model.steps import Steps
     from coord.node.core.events import DriverEvents
-    from coord.node.ports import Clock, Scheduler
-    from coord.node.time_slices import Describe
+    from coord.node.ports import Loop
+    from coord.node.scheduler import Scheduler
     from coord.raft import RaftNode, ReadState
     from coord.store.apply.applied import AppliedBatch
     from coord.store.store import MemberStore
 
-APPLY_BUDGET_MS: Final = 5
-"""An apply that takes longer is cut here and continued after ticks, heartbeats and peers."""
-CONTINUED_BUDGET_MS: Final = 1
-"""For the rest of a long batch. Another client's write waits for one slice at each of its hops."""
-SLOW_STEP_MS: Final = 5
-"""A long command rests after a step this slow, for as long as the step took, ..."""
-REST_MS_MAX: Final = 15
-"""... up to this. Other writes then make several hops between two steps."""
 APPLY_ENTRIES_MAX: int = 4_096
 """Not Final: a compiled copy would hold the number, and simulated nodes are given smaller ones."""
 APPLY_BYTES_MAX: Final = 64 * KIB
@@ -48,7 +39,7 @@ APPLY_BYTES_MAX: Final = 64 * KIB
 APPLY_CHANGES_MAX: Final = 1_000
 """A short command that ends a session can make 10,000 changes."""
 FLUSH_POLL_MS: Final = 2
-"""How often an otherwise idle loop checks on a flush or a count that is waiting."""
+"""How often an otherwise idle loop checks on a flush that runs on a thread."""
 APPLY_RETRY_MS: Final = 200
 APPLY_FAILURES_TO_LEAVE: Final = 10
 """After 2 s of failed applies a leader hands over."""
@@ -63,30 +54,28 @@ class Applier:
         self,
         raft: RaftNode,
         store: MemberStore,
+        loop: Loop,
         scheduler: Scheduler,
-        clock: Clock,
         events: DriverEvents,
         wake: Callable[[], None],
+        on_progress: Callable[[], None],
         fail: Callable[[BaseException], None],
-        priority: CommitPriority,
     ) -> None:
+        """``wake`` has the driver call ``run``. ``on_progress`` is called after each batch."""
         self.raft = raft
         self._store = store
+        self._loop = loop
         self._scheduler = scheduler
-        self._clock = clock
         self._events = events
         self._wake = wake
+        self._on_progress = on_progress
         self._fail = fail
-        self._priority = priority
         self._suspended = False
         self._current: list[LogSlice] = []
         self._committed: list[LogSlice] = []
-        self._applying: Generator[None, None, AppliedBatch] | None = None
-        """The batch ``_current`` on its way into the tree."""
-        self._is_long = False
-        """The last slice was long work, which gives way to small writes."""
-        self._is_count_waiting = False
-        self._apply_pause_due = False
+        self._applying: Steps[AppliedBatch] | None = None
+        """The steps that apply the batch ``_current``."""
+        self._has_job = False
         self._is_poll_due = False
         self._reads: deque[tuple[int, Index]] = deque()
         self._storage_failures: tuple[type[Exception], ...] = (
@@ -102,22 +91,6 @@ class Applier:
         """Each with the count of flushes that it waits for."""
         self._apply_failures = 0
         self.applied_entries = 0
-        self.cost = ApplyCost()
-        self.is_held = False
-        """Set while watch delivery catches up. Wake the driver after clearing it."""
-        self.report: Callable[[int, Describe], None] = lambda _took_ms, _describe: None
-        """Told how long a run took that used up its budget."""
-        self.on_quorum: Callable[[int], None] = lambda _read_id: None
-        """Told of a read round as soon as a majority has confirmed it."""
-        self.is_behind = False
-        """The last run left committed entries unapplied, although the tree can be written."""
-        self.blocks_replies = False
-        """Set while no later write can be answered ahead of apply, which then must not rest."""
-        self.backlogs = 0
-        """How often ``is_behind`` has become true."""
-        self.on_behind: Callable[[], bool] = lambda: False
-        """Called once per run while ``is_behind``. Returns True if it needs the next iteration of
-        the loop more urgently than apply does."""
 
     @property
     def is_stuck(self) -> bool:
@@ -133,30 +106,10 @@ class Applier:
         """Queue entries that are committed and durable on this server."""
         self._committed.extend(committed)
 
-    def entries_after(self, index: int) -> list[LogSlice]:
-        """The unapplied slices that contain entries after ``index``."""
-        found: list[LogSlice] = []
-        for pieces in (self._committed, [] if self._applying is None else self._current):
-            for piece in reversed(pieces):
-                if piece.last <= index:
-                    break
-                found.append(piece)
-        found.reverse()
-        return found
-
-    def round_at(self, index: int) -> int:
-        """The last read round that applying ``index`` will confirm, or 0."""
-        confirmed = 0
-        for read_id, read_index in self._reads:
-            if read_index > index:
-                break
-            confirmed = max(confirmed, read_id)
-        return confirmed
-
     def add_reads(self, states: list[ReadState]) -> None:
         """Confirm each read round as soon as its index has been applied."""
         self._reads.extend((state.read_id, state.index) for state in states)
-        self.on_quorum(max(state.read_id for state in states))
+        self._events.on_quorum(max(state.read_id for state in states))
         self._confirm_reads()
 
     def drop_reads(self) -> None:
@@ -184,7 +137,7 @@ class Applier:
 
     def suspend(self) -> None:
         """Abandon the batch and the flush in progress, and apply nothing until ``resume``."""
-        self._suspended, self.is_behind = True, False
+        self._suspended = True
         self._put_back()
         self._store.machine.drop_fold()
 
@@ -198,69 +151,43 @@ class Applier:
         self._flush_waiters = deque((0, then) for _, then in self._flush_waiters)
 
     def run(self) -> None:
-        """Apply what is committed, at most APPLY_BUDGET_MS at a time."""
-        if self._suspended:
-            return
-        was_behind = self.is_behind
-        if was_behind and self.on_behind() and not self._apply_pause_due:
-            self._pause_apply(0)
-        if not self._apply_pause_due:
-            began_ms, before = self._clock.monotonic_ms(), self.applied_entries
-            self._apply_slice(began_ms)
-            self.cost.add(self._clock.monotonic_ms() - began_ms, self.applied_entries - before)
-        has_entries = bool(self._committed) or self._applying is not None
-        self.is_behind = has_entries and not self._apply_failures and not self._suspended
-        if self.is_behind and not was_behind:
-            self.backlogs += 1
-            self.on_behind()
+        """Begin to apply what is committed, unless that is in progress."""
+        if not self._has_job and self._may_continue():
+            self._has_job = True
+            self._scheduler.start(self._apply_all(), self._describe, Priority.APPLY)
 
-    def _apply_slice(self, began_ms: int) -> None:
-        budget_ms, index = APPLY_BUDGET_MS, -1
-        if self._is_long and not self.blocks_replies and self._priority.must_wait():
-            self._pause_apply(RETRY_MS)
-            return
-        if self._applying is not None:
-            budget_ms, index = CONTINUED_BUDGET_MS, self._store.machine.current_index
-        deadline_ms = began_ms + budget_ms
-        while self.has_work() and not self.is_held:
+    def _may_continue(self) -> bool:
+        return not self._suspended and self.has_work() and not self._events.holds_apply()
+
+    def _apply_all(self) -> Job:
+        while self._may_continue():
+            sleep_ms: int | None = None
             try:
-                has_waited = self._apply_step()
+                if self._apply_step():
+                    self._continue_flush_later()
+                    break
             except self._fatal_failures as error:
                 self._applying, self._suspended = None, True
                 self._fail(error)
-                return
             except self._storage_failures as error:
                 self._apply_failed(error)
-                return
-            over_ms = self._clock.monotonic_ms() - deadline_ms
-            if has_waited or over_ms >= 0:
-                took_ms = over_ms + budget_ms
-                if over_ms > 0:
-                    self.report(took_ms, self._describe)
-                self._is_long = not self.blocks_replies and self._is_long_work(index)
-                if self._is_long:
-                    self._priority.has_run(took_ms)
-                if has_waited and (self._store.tree.is_waiting or self._is_count_waiting):
-                    self._poll()
-                elif self._is_long and over_ms + CONTINUED_BUDGET_MS >= SLOW_STEP_MS:
-                    self._pause_apply(min(took_ms, REST_MS_MAX))
-                elif self.has_work():
-                    self._pause_apply(0)
-                return
+                sleep_ms = APPLY_RETRY_MS
+            if self._may_continue():
+                yield sleep_ms
+        self._has_job = False
 
-    def _is_long_work(self, index: int) -> bool:
-        """Whether one command has taken a whole slice, or a backlog is slow because of long ACLs.
-        A backlog of ordinary commands must not rest."""
-        machine = self._store.machine
-        if self._applying is not None and machine.current_index == index:
-            return True
-        return bool(self._committed) and machine.meets_long_acls
+    def _continue_flush_later(self) -> None:
+        """A flush that nothing waits for takes one step per iteration of the loop."""
+        if self._store.tree.is_waiting:
+            self._poll()
+        elif self.has_work():
+            self._wake()
 
     def _poll(self) -> None:
-        """Unlike a pause, this lets entries that are committed meanwhile be applied at once."""
+        """The job does not sleep, so that entries committed meanwhile are applied at once."""
         if not self._is_poll_due:
             self._is_poll_due = True
-            self._scheduler.call_later(FLUSH_POLL_MS, self._end_poll)
+            self._loop.call_later(FLUSH_POLL_MS, self._end_poll)
 
     def _end_poll(self) -> None:
         self._is_poll_due = False
@@ -273,13 +200,12 @@ class Applier:
         """Entries are waiting to be applied, or the tree needs flushing."""
         if self._committed or self._applying is not None or self._flush_waiters:
             return True
-        machine = self._store.machine
-        return machine.has_fold_work() or machine.counts.has_work
+        return self._store.machine.has_fold_work()
 
     def _apply_step(self) -> bool:
-        """A step of the batch on its way; between two batches, one of the fold. True: there was
-        only a fold to go on with, which nobody waits for or which waits for a thread."""
-        machine, self._is_count_waiting = self._store.machine, False
+        """Take a step of the current batch, or between batches one of the flush. Returns True if
+        only a flush is left that nothing waits for, or if the flush waits for a thread."""
+        machine = self._store.machine
         if self._flush_waiters and self._applying is None:
             self._serve_flush_waiters()
             if not self.has_work():
@@ -288,10 +214,6 @@ class Applier:
             machine.fold_step()
             if not self._committed or machine.must_fold:
                 return not machine.must_fold or self._store.tree.is_waiting
-        if self._applying is None and machine.counts.has_work:
-            self._count_step()
-            if not self._committed:
-                return True
         if self._applying is None:
             self._current = self._take_committed()
             self._applying = machine.apply_steps(self._current, APPLY_CHANGES_MAX)
@@ -302,24 +224,15 @@ class Applier:
             self._applied(end.value)
         return False
 
-    def _count_step(self) -> None:
-        """A count gives way to small writes. Pausing apply for that would delay them instead."""
-        self._is_count_waiting = self._priority.must_wait()
-        if not self._is_count_waiting:
-            began_ms = self._clock.monotonic_ms()
-            self._store.machine.counts.step()
-            self._priority.has_run(self._clock.monotonic_ms() - began_ms)
-
     def _apply_failed(self, error: Exception) -> None:
         """A local failure is never a result: nothing was applied, stall and try again."""
         self._put_back()
         self._apply_failures += 1
         if self._apply_failures >= APPLY_FAILURES_TO_END and not self._store.space.disk_is_short:
+            self._suspended = True
             self._fail(self._given_up(error))
-            return
-        if self._apply_failures % APPLY_FAILURES_TO_LEAVE == 0:
+        elif self._apply_failures % APPLY_FAILURES_TO_LEAVE == 0:
             self._events.on_apply_stalled()
-        self._pause_apply(APPLY_RETRY_MS)
 
     def _put_back(self) -> None:
         """The batch on its way into the tree is committed and not applied, as before."""
@@ -354,27 +267,16 @@ class Applier:
         self._committed[:0] = rest
         return taken
 
-    def _pause_apply(self, delay_ms: int) -> None:
-        self._apply_pause_due = True
-
-        def unpause() -> None:
-            self._apply_pause_due = False
-            self._wake()
-
-        if delay_ms:
-            self._scheduler.call_later(delay_ms, unpause)
-        else:
-            self._scheduler.call_soon(unpause)
-
     def _applied(self, batch: AppliedBatch) -> None:
         if batch.last < self._current[-1].last:
             left = [_after(it, batch.last) for it in self._current if it.last > batch.last]
             self._committed[:0] = left
-        self._apply_failures, self._is_long = 0, False
+        self._apply_failures = 0
         self.applied_entries += batch.last - batch.first + 1
         self.raft.applied(Index(batch.last))
         self._events.on_applied(batch)
         self._confirm_reads()
+        self._on_progress()
 
     def _confirm_reads(self) -> None:
         applied = self._store.machine.applied_index

@@ -14,7 +14,6 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from coord.model.commands import STAMP
-from coord.node.commit_priority import CommitPriority
 from coord.node.core.applier import Applier
 from coord.node.core.proposals import Proposals
 from coord.node.core.snapshot_transfer import SnapshotTransfer
@@ -24,11 +23,12 @@ from coord.raft.messages import InstallSnapshot
 from coord.store.log.raft_log import LogWrite
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Container
     from typing import Any
 
     from coord.node.core.events import DriverEvents
-    from coord.node.ports import Clock, Scheduler, Transport
+    from coord.node.ports import Clock, Loop, Transport
+    from coord.node.scheduler import Scheduler
     from coord.raft import NodeId, RaftNode, Ready, Term
     from coord.raft.messages import Message
     from coord.store.log.log_writer import LogWriter
@@ -60,6 +60,7 @@ class Driver:
         store: MemberStore,
         log_writer: LogWriter,
         transport: Transport,
+        loop: Loop,
         scheduler: Scheduler,
         clock: Clock,
         events: DriverEvents,
@@ -69,25 +70,22 @@ class Driver:
         self.stopped = False
         self._log_writer = log_writer
         self._transport = transport
-        self._scheduler = scheduler
+        self._loop = loop
         self._clock = clock
         self._events = events
         self._flush_due = False
-        self.proposals = Proposals(clock)
-        self.outbox = PeerOutbox(raft.awaiting, self._send, clock, scheduler, self.wake)
+        self.proposals = Proposals()
+        self.outbox = PeerOutbox(raft.awaiting, self._send, clock, loop, self.wake)
         self._waiting: deque[_Turn] = deque()
         """Readys that wait for their turn of durability. Invariant: seqs grow, and the first is
         not durable yet."""
-        self.priority = CommitPriority(clock, self._in_flight)
         self.applier = Applier(
-            raft, store, scheduler, clock, events, self.wake, self.fail, self.priority
+            raft, store, loop, scheduler, events, self.wake, self._wake_for_work, self.fail
         )
         self.snapshots = SnapshotTransfer(raft, store, self.applier, events, self.wake, self.fail)
         self._leadership = raft.leadership
         self._stamp_term: Term | None = None
         self._stamp_base_ms = 0
-        self.on_transfer: Callable[[Term], None] = lambda _term: None
-        """Told when this leader has asked another to take over."""
         self.proposed = 0
         """Commands that entered this leader's log."""
         self.flushes = 0
@@ -159,10 +157,6 @@ class Driver:
             "apply": self.applier.queued,
         }
 
-    def _in_flight(self, count_max: int) -> list[bytes]:
-        room = count_max - len(self.proposals.commands)
-        return self.proposals.commands + self.raft.in_flight(room) if room > 0 else []
-
     def read_index(self, read_id: int) -> bool:
         """Start a linearizable read round; False if no leader is known (the next tick's flush
         asks again). Called while a flush begins, which then sends it."""
@@ -171,17 +165,16 @@ class Driver:
     def transfer(self, successor: NodeId) -> None:
         """Give leadership away. Raises RaftRefusal."""
         self.raft.transfer(successor)
-        self.on_transfer(self.raft.term)
+        self._events.on_transfer(self.raft.term)
         self.wake()
 
     def wake(self) -> None:
         """Flush once after the input of this turn of the loop."""
         if not self._flush_due and not self.stopped:
             self._flush_due = True
-            self._scheduler.call_soon(self.flush_if_due)
+            self._loop.call_soon(self._flush_if_due)
 
-    def flush_if_due(self) -> None:
-        """Do the flush that ``wake`` has asked for, unless it has been done."""
+    def _flush_if_due(self) -> None:
         if self._flush_due:
             self.flush()
 
@@ -223,8 +216,6 @@ class Driver:
             may_have_more = True
         if self.applier.has_work():
             self.applier.run()
-            if self.proposals.large_index:
-                self.proposals.on_applied(self.store.machine.applied_index)
             may_have_more = True
         if outbox.news and not self.stopped:
             outbox.send_news()
@@ -237,10 +228,10 @@ class Driver:
         elif self.accepts_proposals and len(self._waiting) < WRITES_UNDER_WAY_MAX:
             # What is left waits for the end of the log write, or for a tick.
             stamp, run = self._stamp(), self.proposals.next_run()
-            first = self.raft.propose([stamp + command for command in run]) if run else None
-            if first is not None:  # None also if too much is uncommitted, or leadership moves.
+            # Raft refuses if too much is uncommitted, or while leadership moves.
+            if self.raft.propose([stamp + command for command in run]) is not None:
                 self.proposed += len(run)
-                self.proposals.proposed(run, first + len(run) - 1)
+                self.proposals.proposed(run)
 
     def _stamp(self) -> bytes:
         """wall_ms and log_ms of a batch: log time starts at the last applied value and advances

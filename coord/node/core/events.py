@@ -25,8 +25,15 @@ class DriverEvents(Protocol):
     def on_applied(self, batch: AppliedBatch) -> None:
         """The tree has taken these entries; called once per batch, in order."""
 
+    def holds_apply(self) -> bool:
+        """Whether apply must wait for watch events. Wake the driver when that ends."""
+        ...
+
     def on_apply_stalled(self) -> None:
         """The tree could not be written for a while."""
+
+    def on_quorum(self, read_id: int) -> None:
+        """A majority has answered the rounds up to ``read_id``, whose index may be unapplied."""
 
     def on_reads_confirmed(self, read_id: int) -> None:
         """Rounds up to ``read_id`` may be served from the applied state."""
@@ -36,6 +43,9 @@ class DriverEvents(Protocol):
 
     def on_leadership(self, term: Term, leader: NodeId) -> None:
         """Term or leader changed as this node sees it (leader 0: unknown)."""
+
+    def on_transfer(self, term: Term) -> None:
+        """This leader has asked another server to take over."""
 
     def on_installed(self) -> None:
         """A snapshot replaced the tree."""

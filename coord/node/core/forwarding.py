@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from coord.node.core.driver import Driver
-    from coord.node.ports import Scheduler
+    from coord.node.ports import Loop
 
 RESEND_MS: Final = 50
 PROGRESS_CHECK_MS: Final = 500
@@ -33,23 +33,23 @@ FORWARD_BYTES_MAX: Final = 256 * 1024
 class Forwarder:
     """Outgoing commands of one node's gateway."""
 
-    def __init__(self, driver: Driver, scheduler: Scheduler) -> None:
+    def __init__(
+        self, driver: Driver, loop: Loop, unapplied: Callable[[], Iterable[bytes]]
+    ) -> None:
+        """``unapplied`` lists every command that was accepted here and is not applied, in order."""
         self._driver = driver
-        self._scheduler = scheduler
+        self._loop = loop
         self.commands: list[bytes] = []
         """To be sent with the next flush. The gateway appends to it and then calls ``wake``."""
-        self._unapplied: Callable[[], Iterable[bytes]] = tuple
+        self._unapplied = unapplied
         self._resend_due = False
         self._awaits_backlog = False
         self._progress_mark = 0
         self._stalls = 0
+        self._commit_at_stall = 0
         self.progress = 0
         """Grows with every command of this gateway that is applied here."""
         self.resends = 0
-
-    def bind(self, unapplied: Callable[[], Iterable[bytes]]) -> None:
-        """``unapplied`` lists every command taken here and not applied, in order."""
-        self._unapplied = unapplied
 
     def forward(self, command: bytes) -> None:
         """Send one command with the next flush."""
@@ -57,7 +57,7 @@ class Forwarder:
         self._driver.wake()
 
     def wake(self) -> None:
-        """Ask for a flush: commands were appended, or a read round waits for one."""
+        """Ask for a flush, because commands were appended."""
         self._driver.wake()
 
     def flush(self) -> None:
@@ -85,7 +85,7 @@ class Forwarder:
         """Resend after a pause; one at a time."""
         if not self._resend_due:
             self._resend_due = True
-            self._scheduler.call_later(RESEND_MS, self._resend_now)
+            self._loop.call_later(RESEND_MS, self._resend_now)
 
     def on_dropped(self) -> None:
         """A batch for the leader was dropped. If our own commands fill the link's queue, wait
@@ -97,7 +97,7 @@ class Forwarder:
             self.resend_later()
         else:
             self._awaits_backlog = True
-            self._scheduler.call_later(size // LOST_BYTES * PROGRESS_CHECK_MS, self._end_backlog)
+            self._loop.call_later(size // LOST_BYTES * PROGRESS_CHECK_MS, self._end_backlog)
 
     def _end_backlog(self) -> None:
         self._awaits_backlog = False
@@ -112,6 +112,10 @@ class Forwarder:
         has_moved = self.progress != self._progress_mark
         self._progress_mark = self.progress
         self._stalls = 0 if has_moved else self._stalls + 1
+        if self._stalls == 1:
+            self._commit_at_stall = self._driver.raft.commit
+        if self._driver.raft.applied_index < self._commit_at_stall:
+            return  # The commands may be among the entries that wait behind a long one.
         if self._stalls and self._stalls > sum(map(len, self._unapplied())) // LOST_BYTES:
             self._stalls = 0
             self.resend()

@@ -120,9 +120,8 @@ class Housekeeping:
         if self._reaped_in != self._driver.raft.term:
             self._reaped_in = self._driver.raft.term
             self._reaped.clear()
-        most = 2 * self._driver.applier.cost.batch(REAP_BATCH // 2)
-        due = reader.reapable(self._driver.log_now_ms, most)
-        self.has_more_to_reap = len(due) == most
+        due = reader.reapable(self._driver.log_now_ms, REAP_BATCH)
+        self.has_more_to_reap = len(due) == REAP_BATCH
         fresh = [entry for entry in due if entry not in self._reaped]
         self._reaped &= set(due)
         if fresh and self._driver.propose([commands.reap_node(*entry) for entry in fresh]):

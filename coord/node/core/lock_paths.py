@@ -13,11 +13,11 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import CREATE, STEP_BYTES, SUPER, UNPACED_BYTES_MAX, Acl, Identity, unpack
 from coord.model.authorization import allows
-from coord.model.copying import to_end
 from coord.model.errors import BadArgumentsError
 from coord.model.inheritance import recipe_path_acl
 from coord.model.paths import check_path, parent_of
 from coord.model.recipes import CONTENDER, LOCK_PATH_TTL_MS, MARKS, is_lock_mark
+from coord.model.steps import to_end
 from coord.model.znode import CreateMode, Stat
 from coord.store.query.history import node_before
 
@@ -98,16 +98,20 @@ class LockPathSweeper:
         return _transaction((SUPER,), *operations)
 
 
-def keep_lock_path(reader: TreeReader, create: rq.Create, who: tuple[Identity, ...]) -> list[bytes]:
-    """The commands to propose ahead of ``create``, if it is the contender of a 0.1.0 client.
+def is_old_contender(create: rq.Create) -> bool:
+    """Whether a 0.1.0 client contends for a lock. Later ones do that in a transaction."""
+    is_named = create.path.endswith(_CONTENDER_SUFFIX)
+    return is_named and create.mode == CreateMode.EPHEMERAL_SEQUENTIAL
 
-    Later clients create contenders in transactions. ``reader`` may not show a deletion that is
-    already in the log, so the commands cover both cases: rewriting the mark exempts an existing
-    path from deletion, and a create restores a missing one. Repeating them changes nothing.
+
+def keep_lock_path(reader: TreeReader, create: rq.Create, who: tuple[Identity, ...]) -> list[bytes]:
+    """The commands to propose ahead of the contender of a 0.1.0 client.
+
+    ``reader`` may not show a deletion that is already in the log, so the commands cover both cases:
+    rewriting the mark exempts an existing path from deletion, and a create restores a missing one.
+    Repeating them changes nothing.
     """
     path, mark = create.path.removesuffix(_CONTENDER_SUFFIX), MARKS["lock"]
-    if path == create.path or create.mode != CreateMode.EPHEMERAL_SEQUENTIAL:
-        return []
     try:
         check_path(path)
     except BadArgumentsError:

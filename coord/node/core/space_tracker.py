@@ -36,6 +36,8 @@ class SpaceBook:
         self._store = store
         self._is_linked = is_linked
         self._told: dict[NodeId, bool] = {}
+        self.cluster_has_space = True
+        """The leader's last result of ``is_enough``."""
 
     @property
     def has_space(self) -> bool:

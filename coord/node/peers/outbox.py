@@ -13,7 +13,7 @@ from coord.raft.messages import AppendAccepted, AppendEntries, Heartbeat
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.ports import Clock, Scheduler
+    from coord.node.ports import Clock, Loop
     from coord.raft import Index, NodeId
     from coord.raft.messages import Message
 
@@ -30,7 +30,7 @@ class PeerOutbox:
         awaiting: set[NodeId],
         send: Callable[[NodeId, list[Any]], None],
         clock: Clock,
-        scheduler: Scheduler,
+        loop: Loop,
         wake: Callable[[], None],
     ) -> None:
         """``awaiting``: kept here for the core (``RaftNode.awaiting``). ``wake`` asks for a flush,
@@ -45,7 +45,7 @@ class PeerOutbox:
         self._recent: set[NodeId] = set()
         self._send = send
         self._clock = clock
-        self._scheduler = scheduler
+        self._loop = loop
         self._wake = wake
         self._wrote_ms = 0
         self._next_is_near = False
@@ -125,7 +125,7 @@ class PeerOutbox:
     def _hold(self) -> None:
         if not self._timer_runs:
             self._timer_runs = True
-            self._scheduler.call_later(NEWS_HELD_MS, self._end_hold)
+            self._loop.call_later(NEWS_HELD_MS, self._end_hold)
 
     def _end_hold(self) -> None:
         self._timer_runs = False

@@ -141,6 +141,11 @@ class NativeCodec:
         """Bytes received and not decoded yet."""
         return len(self._rest)
 
+    @property
+    def missing(self) -> int:
+        """Bytes that must still arrive before the next frame can be decoded."""
+        return self._needed - len(self._rest)
+
     def feed(self, data: bytes) -> list[Decoded]:
         """Requests completed by ``data``, in order; a malformed one is the error to answer.
 

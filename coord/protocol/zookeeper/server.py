@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar, Final
 
 from coord.model.acl import OPEN
-from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import (
     BY_CODE,
     AuthFailedError,
@@ -46,7 +45,7 @@ from coord.model.requests import (
 from coord.model.types import ReadLevel
 from coord.protocol.zookeeper.jute import HEADER_BYTES as REQUEST_HEADER_BYTES
 from coord.protocol.zookeeper.jute import INT, NULL, OPEN_ON_WIRE, Body, SlicedBody, packed_string
-from coord.protocol.zookeeper.operations import CREATE2, CREATE_CONTAINER, CREATE_TTL, GET_CHILDREN
+from coord.protocol.zookeeper.operations import CREATE2, GET_CHILDREN
 from coord.protocol.zookeeper.replies import (
     DATA_TOKENS_END,
     HANDSHAKE,
@@ -117,10 +116,6 @@ _CLOSING: Final = frozenset({ConnectionLostError.zookeeper_code, SessionMovedErr
 _NO_SESSION: Final = frozenset({
     SessionExpiredError.zookeeper_code, AuthFailedError.zookeeper_code,
 })  # fmt: skip
-_WITH_VALUE: Final = frozenset({SET, CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL})
-"""Their records begin with a path and a value."""
-_STAND_IN: Final = memoryview(INT.pack(1) + b"x")
-"""Takes the place of a large value while the rest of its request is decoded."""
 _new: Final = tuple.__new__
 
 
@@ -132,7 +127,7 @@ class ZooKeeperCodec:
     and for clients that know nothing of it. ``is_read_only``: set by the node before it answers
     the handshake.
 
-    With ``in_slices``, a long multi, a long vector or a large value is decoded over several calls
+    With ``in_slices``, a long multi or a long vector is decoded over several calls
     of ``feed``, which the caller must repeat while ``is_busy``.
 
     Invariant: unless busy, ``len(_rest) < _needed`` between calls, so that bytes trickling in are
@@ -145,7 +140,6 @@ class ZooKeeperCodec:
         "_long",
         "_max",
         "_needed",
-        "_pieces",
         "_rest",
         "is_busy",
         "is_read_only",
@@ -162,15 +156,18 @@ class ZooKeeperCodec:
         self.is_read_only = False
         self._max = request_bytes_max
         self._rest = bytearray()
-        self._pieces: list[bytes] = []
-        """The part of a large frame that precedes ``_rest``."""
         self._needed = _LENGTH_BYTES
         self._is_greeted = False
 
     @property
     def buffered(self) -> int:
         """Bytes received and not decoded yet."""
-        return sum(map(len, self._pieces)) + len(self._rest)
+        return len(self._rest)
+
+    @property
+    def missing(self) -> int:
+        """Bytes that must still arrive before the next frame can be decoded."""
+        return self._needed - len(self._rest)
 
     def feed(self, data: bytes) -> list[Decoded]:
         """Requests completed by ``data``, in order; a malformed one is the error to answer.
@@ -189,9 +186,6 @@ class ZooKeeperCodec:
             self._long, self._needed, self.is_busy = None, _LENGTH_BYTES, False
         if self._rest:
             self._rest += data
-            if self._needed > COPIED_AT_ONCE and self._in_slices:
-                self._gather_large()
-                return decoded
             if len(self._rest) < self._needed:
                 return decoded
             data = bytes(self._rest)
@@ -203,17 +197,6 @@ class ZooKeeperCodec:
                 return []
         self._frames(data, at, decoded)
         return decoded
-
-    def _gather_large(self) -> None:
-        """Keep a large frame in pieces, because growing one buffer can copy all of it at once."""
-        missing = self._needed - sum(map(len, self._pieces))
-        if len(self._rest) >= missing:
-            pieces = [*self._pieces, bytes(self._rest[:missing])]
-            self._pieces, self._rest = [], self._rest[missing:]
-            self._long, self.is_busy = _decode_large(pieces), True
-        elif len(self._rest) > COPIED_AT_ONCE // 2:
-            self._pieces.append(bytes(self._rest[:-1]))
-            del self._rest[:-1]  # An empty buffer would mean that no frame has begun.
 
     def _greet(self, data: bytes, decoded: list[Decoded]) -> int:
         """Read the handshake as soon as it is there; returns where it ends."""
@@ -407,36 +390,6 @@ def _in_slices(xid: int, operation: int, data: bytes, at: int, end: int) -> Iter
     if operation in MULTIS:
         return decode_in_slices(xid, operation, Body(data, at, end))
     return decode_vectors_in_slices(xid, operation, SlicedBody(data, at, end))
-
-
-def _decode_large(received: list[bytes]) -> Iterator[Item | None]:
-    """As ``decode_in_slices``, for any frame that is too large to copy in one step."""
-    data = yield from joined_in_steps(received)
-    received.clear()
-    yield None
-    frame = memoryview(data)
-    _, xid, operation, path_size = _head_at(frame)
-    value_at = _HEAD_BYTES + path_size + _INT_BYTES
-    size = 0
-    if operation in _WITH_VALUE and value_at <= len(frame):
-        size = _int_at(frame, value_at - _INT_BYTES)[0]
-    value = b""
-    if 0 < size <= len(frame) - value_at:
-        value = yield from joined_in_steps([frame[value_at : value_at + size]])
-        pieces = [frame[: value_at - _INT_BYTES], _STAND_IN, frame[value_at + size :]]
-        data = yield from joined_in_steps(pieces)
-    start = _HEAD_BYTES - _INT_BYTES
-    if operation in _SLICED:
-        slices = _in_slices(xid, operation, data, start, len(data))
-        while (item := next(slices)) is None:
-            yield None
-    else:
-        item = decode(xid, operation, data, start, len(data))
-    token, request = item
-    if isinstance(request, (Set, Create)) and value and request.data:
-        yield token, request._replace(data=value)
-    else:
-        yield token, request
 
 
 def _kind_of(error: CoordError | int) -> type[CoordError]:

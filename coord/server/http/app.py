@@ -72,7 +72,7 @@ def make_application(
         middlewares.append(_require_login)
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         app = web.Application(  # aiohttp 3 has no other way to replace the router.
-            router=Router(node.gateway.slices),
+            router=Router(node.scheduler),
             middlewares=middlewares,
             client_max_size=BODY_BYTES_MAX,
         )
@@ -97,7 +97,7 @@ def make_application(
         return _json({"ready": is_ready, "checks": listed}, status=200 if is_ready else 503)
 
     async def scrape(request: web.Request) -> web.Response:
-        body = await waiting.reported(node.gateway.slices, request, exposition)
+        body = await waiting.reported(node, request, exposition)
         return web.Response(body=body, headers={"Content-Type": metrics.CONTENT_TYPE})
 
     app.router.add_get("/livez", livez)
@@ -262,7 +262,7 @@ class HttpDoor:
         self.services = Services(NodeAccess(node), trusted)
         app = make_application(self.services, names, first)
         if collector is not None:
-            add_commands(app, collector, node.slices)
+            add_commands(app, collector, self.services.node)
         self._runner = web.AppRunner(app, handle_signals=False, shutdown_timeout=STOP_WITHIN_S)
         self._logger = _parser_log()
         self._server: asyncio.Server | None = None
@@ -284,7 +284,7 @@ class HttpDoor:
             if count >= CONNECTIONS_MAX + SPARE_CONNECTIONS and not _make_room(connections):
                 return _Refused()
             connection = _Connection(
-                self.services.node.gateway.slices,
+                self.services.node.scheduler,
                 serve,
                 loop=loop,
                 access_log=None,

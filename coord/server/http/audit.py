@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from coord.node.gateway.audit import Audit, Record, clip, who
+from coord.node.gateway.auth.audit import Audit, Record, clip, who
 from coord.server.http.common.params import address_of
 
 if TYPE_CHECKING:

@@ -7,11 +7,13 @@ from collections.abc import Callable, Generator, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from coord.model.steps import Steps
 from coord.server.words import render
 from coord.server.words.desk import NOT_SERVING
 
 if TYPE_CHECKING:
-    from coord.server.words.collect import Collector
+    from coord.model.steps import Steps
+from coord.server.words.collect import Collector
 
 TOKENS_AT_ONCE: Final = 500
 _ENCODER: Final = json.JSONEncoder(indent=2, separators=(",", " : "))
@@ -46,15 +48,15 @@ def formatted(fields: Mapping[str, Any]) -> str:
     return _ENCODER.encode(fields) + "\n"
 
 
-def formatted_in_steps(fields: Mapping[str, Any]) -> Generator[int, None, str]:
-    """Yields the work of each step. Indented JSON is encoded by Python code, a token at a time."""
+def formatted_in_steps(fields: Mapping[str, Any]) -> Steps[str]:
+    """``formatted`` in steps. Indented JSON is encoded by Python code, a token at a time."""
     values = {}
     for name, value in fields.items():
         values[name] = (yield from value) if isinstance(value, Generator) else value
     tokens, pieces = _ENCODER.iterencode(values), []
     while piece := "".join(islice(tokens, TOKENS_AT_ONCE)):
         pieces.append(piece)
-        yield TOKENS_AT_ONCE
+        yield
     return "".join(pieces) + "\n"
 
 
@@ -84,11 +86,11 @@ def _server_stats(collector: Collector) -> dict[str, Any]:
     }
 
 
-def _connections(collector: Collector, count: int) -> Generator[int, None, list[dict[str, Any]]]:
-    """Yields the work of each step, first that of the totals' pass over ``count`` connections."""
-    yield count
+def _connections(collector: Collector) -> Steps[list[dict[str, Any]]]:
+    """It pauses first, because the totals have just passed over all connections."""
+    yield
     clients = collector.clients(brief=True)
-    yield 2 * len(clients.connections)
+    yield
     rows = [
         {
             "remote_socket_address": facts.address,
@@ -99,13 +101,13 @@ def _connections(collector: Collector, count: int) -> Generator[int, None, list[
         }
         for facts in clients.connections
     ]
-    yield len(rows)
+    yield
     return rows
 
 
 def _stats(collector: Collector) -> dict[str, Any]:
     fields = _server_stats(collector)
-    connections = _connections(collector, fields["server_stats"]["num_alive_client_connections"])
+    connections = _connections(collector)
     # ZooKeeper lists the clients of its second port separately. coord has one port.
     return {**fields, "connections": connections, "secure_connections": []}
 

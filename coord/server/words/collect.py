@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from coord.node.gateway.connection import Connection
-    from coord.node.gateway.traffic import Latencies
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.base.traffic import Latencies
     from coord.node.node import Node
     from coord.server.listener import ClientListener
     from coord.server.words.facts import SettingsFacts

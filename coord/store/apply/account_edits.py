@@ -7,10 +7,11 @@ import msgpack
 from coord.model import commands
 from coord.model.accounts import EDITS_PER_STEP, VERSION_KEY, Edit
 from coord.model.errors import OK, BadVersionError
-from coord.store.apply.batch import Run, Steps
+from coord.model.steps import Steps
+from coord.store.apply.batch import Run
 
 
-def edit_accounts(run: Run, nonce: bytes, version: int, edits: list[Edit]) -> Steps:
+def edit_accounts(run: Run, nonce: bytes, version: int, edits: list[Edit]) -> Steps[None]:
     """Store the edits if the accounts are still at ``version``. Body: (nonce,).
 
     The condition also makes a resent command harmless. No journal row is kept, so that history

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from typing import Any, Final
 
 from coord.model.accounts import Accounts
@@ -16,8 +15,8 @@ from coord.model.errors import (
     SessionMovedError,
 )
 from coord.model.features import LEVEL_1
+from coord.model.steps import Steps
 from coord.store.apply.applied import Applied, AppliedBatch, ApplyLimits
-from coord.store.apply.subtree_counts import SubtreeCounts
 from coord.store.apply.tree import Tree
 from coord.store.tables.digest import MASK, Totals
 from coord.store.tables.journal import SPILL_BYTES, JournalTail, JournalWriter
@@ -30,13 +29,9 @@ from coord.store.tables.write_behind import BehindWriter
 
 STEP_OPERATIONS: Final = 250
 """Operations between two yields: a few milliseconds."""
-LONG_STEP_OPERATIONS: Final = 64
-"""The same within one command. Other clients' writes are answered meanwhile, and each waits for a
-step at every hop between the servers."""
 STEP_ACL_BYTES: Final = 256 * 1_024
 """``Tree.acl_bytes`` that take about as long."""
 
-Steps = Generator[None, None, None]
 Outcome = tuple[int, Any, tuple[Any, ...]]
 """(code, detail for the journal row, reply body)."""
 
@@ -53,7 +48,6 @@ class Run:
         "_others",
         "_spilled",
         "batch",
-        "counts",
         "ended_due",
         "first_block",
         "format",
@@ -64,7 +58,6 @@ class Run:
         "oldest_ms",
         "sessions",
         "tables",
-        "to_count",
         "totals",
         "tree",
         "txn",
@@ -83,11 +76,7 @@ class Run:
         keys: PathKeys,
         limited: frozenset[bytes],
         accounts: Accounts,
-        counts: SubtreeCounts,
     ) -> None:
-        self.counts = counts
-        self.to_count: list[str] = []
-        """The zookeeper_stats znodes that this batch has announced."""
         self.txn = txn
         self.tables = tables
         self.limits = limits
@@ -159,7 +148,7 @@ class Run:
         message = str(error)
         self.answer(kind, session, generation, seq, error.code, (message,) if message else ())
 
-    def spill_ahead(self) -> Steps:
+    def spill_ahead(self) -> Steps[None]:
         """Store the current entry's changes in steps if they are large. ``keep`` must follow."""
         changes = self.tree.row
         if self.tree.bounds is not LEVEL_1 and sum(map(len, changes)) > SPILL_BYTES:

@@ -10,13 +10,14 @@ import msgpack
 from coord.model import commands, requests
 from coord.model.errors import OK, NewerFormatError
 from coord.model.features import ACCOUNTS_LEVEL, bounds_at
+from coord.model.steps import Steps
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
-from coord.store.apply.batch import Run, Steps, obstacle
+from coord.store.apply.batch import Run, obstacle
 from coord.store.apply.long_acls import may_have_long_acl, split_off_acl, with_acl_loaded
 from coord.store.apply.long_commands import decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
-from coord.store.apply.quotas import STATS_SUFFIX
+from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
 from coord.store.apply.reaping import apply_reap
 from coord.store.apply.session_commands import (
     attach_session,
@@ -30,7 +31,7 @@ from coord.store.apply.writes import apply_write, apply_writes, operations_of
 from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
 
 
-def apply_command(run: Run, index: int, payload: bytes) -> Steps:
+def apply_command(run: Run, index: int, payload: bytes) -> Steps[None]:
     """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
     a newer member may have known it, so that skipping it would make the members differ."""
     payload, packed_acl = (
@@ -65,7 +66,7 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
         case commands.WRITE_PART:
             keep_part(run, session, generation, seq, *arguments)
         case commands.COUNT_SUBTREE:
-            run.to_count.append(arguments[0])
+            pass
         case commands.JOIN_PARTS:
             yield from _joined_write(run, session, generation, seq, *arguments)
         case _:
@@ -75,9 +76,9 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
             )
 
 
-def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes) -> Steps:
+def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes) -> Steps[None]:
     if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
-        yield from run.counts.measure(run.tree, fields[6])
+        yield from measure_ahead(run.tree, fields[6])
     run.tree.packed_acl = packed_acl
     piece = LogSlice(Index(run.index), Term(0), EntryKind.NORMAL, [payload])
     count = yield from with_acl_loaded(partial(apply_writes, run, piece, 0, 1))
@@ -85,7 +86,7 @@ def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes
     run.tree.measured, run.tree.packed_acl = None, b""
 
 
-def _joined_write(run: Run, session: int, generation: int, seq: int, count: int) -> Steps:
+def _joined_write(run: Run, session: int, generation: int, seq: int, count: int) -> Steps[None]:
     fields = yield from join_parts(run, session, generation, seq, count)
     if fields is None:
         return
@@ -97,7 +98,7 @@ def _joined_write(run: Run, session: int, generation: int, seq: int, count: int)
         yield
 
 
-def _transaction(run: Run, fields: list[Any], *, is_short: bool) -> Steps:
+def _transaction(run: Run, fields: list[Any], *, is_short: bool) -> Steps[None]:
     kind, session, generation, seq, acked, _, operations, *more = fields
     if session:
         row = run.sessions.get(session)

@@ -11,7 +11,7 @@ import msgpack
 from coord.model import requests
 from coord.model.acl import UnloadedAclError, load_in_steps
 from coord.model.commands import STAMP
-from coord.model.copying import unpacker_of
+from coord.model.decoding import unpacker_of
 from coord.model.errors import InvalidAclError
 from coord.model.features import Bounds
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES

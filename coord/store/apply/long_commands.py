@@ -10,7 +10,6 @@ import msgpack
 
 from coord.model import commands, requests
 from coord.model.commands import STAMP, decode
-from coord.model.copying import joined_in_steps, unpacker_of
 from coord.model.errors import CorruptionError
 from coord.model.limits import KIB, MIB
 from coord.store.apply.batch import STEP_OPERATIONS, Run
@@ -29,9 +28,6 @@ _LONG_ARRAYS: Final = (b"\xdc", b"\xdd")
 """The headers of arrays with 16 or more items."""
 _OPERATIONS_AT: Final = 6
 _EDITS_AT: Final = 8
-_VALUE_AT: Final = 7
-_BIN32: Final = b"\xc6"
-_NIL: Final = b"\xc0"
 _MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
 """The array header and the kind, without and with a history limit."""
 _ACCOUNTS_HEAD: Final = commands.edit_accounts(b"", 0, [])[:4]
@@ -52,7 +48,7 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
     try:
         is_accounts = command.startswith(_ACCOUNTS_HEAD)
         if not is_accounts and not command.startswith(_MULTI_HEADS):
-            fields = yield from _single_fields(command)
+            fields: list[Any] = msgpack.unpackb(command)
             yield
             return fields
         unpacker = msgpack.Unpacker(read_size=len(command), max_buffer_size=len(command))
@@ -101,24 +97,6 @@ def _acl_in_steps(unpacker: msgpack.Unpacker) -> Generator[None, None, list[Any]
         if not number % DECODED_AT_ONCE:
             yield
     return entries
-
-
-def _single_fields(command: bytes) -> Generator[None, None, list[Any]]:
-    """Of a command that is no transaction. A large value is copied in steps."""
-    unpacker = unpacker_of(command)
-    for _ in range(min(unpacker.read_array_header(), _VALUE_AT)):
-        unpacker.skip()
-    at, view = unpacker.tell(), memoryview(command)
-    if not command.startswith(_BIN32, at):
-        whole: list[Any] = msgpack.unpackb(command)
-        return whole
-    start = at + len(_BIN32) + 4
-    end = start + int.from_bytes(command[start - 4 : start], "big")
-    if end > len(command):
-        raise ValueError("its value is truncated")
-    fields: list[Any] = msgpack.unpackb(b"".join((view[:at], _NIL, view[end:])))
-    fields[_VALUE_AT] = yield from joined_in_steps([view[start:end]])
-    return fields
 
 
 def takes_long(run: Run, payload: bytes) -> bool:

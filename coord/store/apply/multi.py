@@ -17,7 +17,6 @@ from coord.model.errors import (
 )
 from coord.model.features import LEVEL_1, Bounds
 from coord.store.apply.batch import (
-    LONG_STEP_OPERATIONS,
     STEP_ACL_BYTES,
     STEP_OPERATIONS,
     Outcome,
@@ -25,7 +24,7 @@ from coord.store.apply.batch import (
 )
 from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.long_acls import ENTRIES_AT_ONCE, pack_in_steps
-from coord.store.apply.quotas import STATS_SUFFIX
+from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
 from coord.store.apply.tree import Tree
 from coord.store.engine.layers import Layer
 from coord.store.tables.journal import SPILL_BYTES
@@ -52,7 +51,7 @@ _COPIED_FROM: Final = 16
 SHORT_BYTES: Final = LEVEL_1.txn_bytes
 """A command of this size cannot exceed any feature level's limit on paths and data."""
 _SIZED: Final = (bytes, str)
-_LIGHT_STEP: Final = 10 * STEP_OPERATIONS
+_LIGHT_STEP: Final = 3 * STEP_OPERATIONS
 """Operations measured in one step."""
 
 
@@ -110,7 +109,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
         is_heavy = tree.acl_bytes > STEP_ACL_BYTES or (kind == _COMPARE and _orders(operation))
-        if is_heavy or not len(results) % LONG_STEP_OPERATIONS:
+        if is_heavy or not len(results) % STEP_OPERATIONS:
             tree.acl_bytes = 0
             yield
     _watch(tree, None)
@@ -136,7 +135,7 @@ def _prepare(run: Run, operation: list[Any], unloaded: bytes) -> Generator[None,
     """The long parts of an operation. ``unloaded``: the ACL that has stopped its first attempt."""
     kind, tree = operation[0], run.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
-        yield from run.counts.measure(tree, operation[1])
+        yield from measure_ahead(tree, operation[1])
         yield
     acl = operation[_ACL_AT[kind]] if kind in _ACL_AT else None
     if type(acl) is list and len(acl) > ENTRIES_AT_ONCE:

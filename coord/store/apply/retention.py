@@ -15,7 +15,8 @@ from coord.model.limits import (
     JOURNAL_BLOCK_ENTRIES,
     SESSION_FOLD_ENTRIES,
 )
-from coord.store.apply.batch import STEP_OPERATIONS, Run, Steps
+from coord.model.steps import Steps
+from coord.store.apply.batch import STEP_OPERATIONS, Run
 from coord.store.engine.kv import Table
 from coord.store.tables.journal_rows import block_end, block_key, rows_of
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, GRAVE_BLOB, U64, unseal
@@ -41,7 +42,7 @@ def floor_of(first_block: int) -> int:
     return first_block * JOURNAL_BLOCK_ENTRIES
 
 
-def end_block(run: Run) -> Steps:
+def end_block(run: Run) -> Steps[None]:
     """The entry just applied was the last of its journal block."""
     index = run.index
     run.journal.end_block(index)
@@ -62,14 +63,14 @@ def _is_oversized(run: Run) -> bool:
     return record is not None and int(msgpack.unpackb(record[CRC_BYTES:])) >= EARLY_TRIM_LEVEL
 
 
-def _fold(run: Run) -> Steps:
+def _fold(run: Run) -> Steps[None]:
     """Write the sessions that changed since the last fold."""
     for row in run.sessions.fold(run.index):
         run.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
         yield from _worked(run, 1)
 
 
-def _trim(run: Run) -> Steps:
+def _trim(run: Run) -> Steps[None]:
     """Drop the oldest blocks, one by one: by count, age and size. Right after a fold, as unfolded
     ones are needed."""
     limits = run.limits
@@ -81,7 +82,7 @@ def _trim(run: Run) -> Steps:
         yield from _drop_block(run)
 
 
-def _drop_block(run: Run) -> Steps:
+def _drop_block(run: Run) -> Steps[None]:
     """Delete the oldest block. Its checksums were verified on becoming the oldest, and a wrong one
     would show in the digest."""
     block = run.first_block
@@ -107,7 +108,7 @@ def _journal_page(run: Run, start: bytes, stop: bytes) -> list[tuple[bytes, byte
     return page
 
 
-def _worked(run: Run, operations: int) -> Steps:
+def _worked(run: Run, operations: int) -> Steps[None]:
     run.work += operations
     if run.work >= STEP_OPERATIONS:
         run.work = 0
@@ -121,7 +122,7 @@ def _oldest_ms(run: Run) -> int | None:
     return None
 
 
-def _empty_graves(run: Run, before: int, floor: int) -> Steps:
+def _empty_graves(run: Run, before: int, floor: int) -> Steps[None]:
     """Delete tombstones and superseded blobs that no kept row can name, now that the history floor
     moves from ``before``. One transaction may have left a thousand."""
     tree, table = run.tree, run.tables.graves

@@ -13,7 +13,8 @@ from coord.model import commands
 from coord.model.errors import OK, LimitError, SessionExpiredError, SessionMovedError
 from coord.model.features import LEVEL_1
 from coord.model.sorting import sorted_in_steps
-from coord.store.apply.batch import LONG_STEP_OPERATIONS, STEP_OPERATIONS, Run, Steps, obstacle
+from coord.model.steps import Steps
+from coord.store.apply.batch import STEP_OPERATIONS, Run, obstacle
 from coord.store.apply.retention import in_pages
 from coord.store.apply.write_parts import drop_parts
 from coord.store.tables.journal_rows import ADDRESS_CHARS_MAX
@@ -71,7 +72,7 @@ def attach_session(
     run.answer(kind, session, row.generation, 0, OK, (nonce, row.last_seq))
 
 
-def close_session(run: Run, session: int, generation: int, seq: int, acked: int) -> Steps:
+def close_session(run: Run, session: int, generation: int, seq: int, acked: int) -> Steps[None]:
     """End a session at its client's wish; sequenced like a write."""
     row = run.sessions.get(session)
     refused = obstacle(row, generation, seq, acked, run.limits.writes_in_flight)
@@ -88,7 +89,7 @@ def close_session(run: Run, session: int, generation: int, seq: int, acked: int)
     run.answer(commands.CLOSE_SESSION, session, generation, seq, OK, ())
 
 
-def expire_session(run: Run, session: int, generation: int, reason: dict[str, Any]) -> Steps:
+def expire_session(run: Run, session: int, generation: int, reason: dict[str, Any]) -> Steps[None]:
     """End a session that went silent; void if it was attached again since."""
     kind = commands.EXPIRE_SESSION
     row = run.sessions.get(session)
@@ -106,7 +107,7 @@ def expire_session(run: Run, session: int, generation: int, reason: dict[str, An
     run.answer(kind, session, generation, 0, OK, ())
 
 
-def end_all_sessions(run: Run) -> Steps:
+def end_all_sessions(run: Run) -> Steps[None]:
     """End every session (the first entry after a restore). Body: (how many,)."""
     kind = commands.END_ALL_SESSIONS
     reason = {"kind": "all ended"}
@@ -126,7 +127,7 @@ def _write_row(run: Run, row: SessionRow) -> None:
     run.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
 
 
-def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
+def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps[None]:
     """Delete the session's ephemerals and write its post-mortem."""
     tree = run.tree
     prefix = U64.pack(row.id)
@@ -134,7 +135,7 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
     start, stop = prefix, successor(prefix)
     for key, record in in_pages(run, run.tables.ephemerals, start, stop):
         owned.append((unseal("ephemerals", key, record).decode(), key[len(prefix) :]))
-        if not len(owned) % (10 * LONG_STEP_OPERATIONS):
+        if not len(owned) % (10 * STEP_OPERATIONS):
             yield
     assert len(owned) == row.ephemerals, "every ephemeral is listed once"
     owned = yield from sorted_in_steps(owned)
@@ -143,7 +144,7 @@ def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps:
         if record_of is None:
             raise missing("nodes", key, f"the ephemeral node {path}")
         tree.remove(path, key, record_of)
-        if not done % LONG_STEP_OPERATIONS:
+        if not done % STEP_OPERATIONS:
             yield
     paths = [path for path, _ in owned]
     if len(paths) > 10 * STEP_OPERATIONS:

@@ -16,7 +16,6 @@ import msgpack
 
 from coord.model.accounts import KEY_PREFIX, Accounts
 from coord.model.acl import UnloadedAclError
-from coord.model.copying import to_end
 from coord.model.errors import MisuseError
 from coord.model.features import bounds_at
 from coord.model.limits import (
@@ -26,10 +25,11 @@ from coord.model.limits import (
     DIGEST_SAMPLES_KEPT,
     JOURNAL_BLOCK_ENTRIES,
 )
+from coord.model.steps import Steps, to_end
 from coord.raft.types import EntryKind, Index, LogSlice
 from coord.raft.unstable import sub_run
 from coord.store.apply.applied import AppliedBatch, ApplyLimits
-from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Run, Steps
+from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Run
 from coord.store.apply.dispatch import apply_command
 from coord.store.apply.empty_tree import initialise
 from coord.store.apply.long_acls import may_have_long_acl
@@ -37,7 +37,6 @@ from coord.store.apply.long_commands import is_transaction, takes_long
 from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
 from coord.store.apply.retention import end_block, last_fold
-from coord.store.apply.subtree_counts import SubtreeCounts
 from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import ReadTxn, WriteTxn
 from coord.store.engine.layers import Layer
@@ -73,8 +72,6 @@ from coord.store.tables.write_behind import BehindTable, BehindWriter, Finish, W
 
 _SAMPLE_MASK: Final = DIGEST_SAMPLE_ENTRIES - 1
 _SAMPLE_MAX_MASK: Final = DIGEST_SAMPLE_ENTRIES_MAX - 1
-_LONG_ACL_ENTRIES: Final = 32
-"""A batch of writes on long ACLs reaches STEP_ACL_BYTES within this many entries."""
 
 
 class StateMachine:
@@ -92,11 +89,9 @@ class StateMachine:
         self._env = env
         env.freeze = self._freeze
         self._tables = open_tables(env)
-        self.counts = SubtreeCounts(env, self._tables)
         self._limits = limits or ApplyLimits()
         self._keys = PathKeys()
         self._running: Run | None = None
-        self._long_acls_until = 0
         self._frozen = 0
         """Index after which the fold under way began."""
         self._sampled, self._sampled_ms = 0, -DIGEST_SAMPLE_MS
@@ -104,8 +99,6 @@ class StateMachine:
         where others do not, until the next index that everyone samples."""
         self.flushed_index = 0
         """The applied index of the last flush since this object was made."""
-        self.on_flushed: Callable[[], None] = lambda: None
-        """Called when ``fold_step`` has completed a flush."""
         self.sessions = SessionTable()
         self.digests: deque[tuple[int, int]] = deque(maxlen=DIGEST_SAMPLES_KEPT)
         self.cluster_id = b""
@@ -134,16 +127,6 @@ class StateMachine:
     def applied_index(self) -> int:
         """Index of the last applied entry."""
         return self._state.applied
-
-    @property
-    def current_index(self) -> int:
-        """The entry that the batch in progress has reached; ``applied_index`` between batches."""
-        return self._state.applied if self._running is None else self._running.index
-
-    @property
-    def meets_long_acls(self) -> bool:
-        """Whether the latest entries were slow because of the ACLs that they had to read."""
-        return self._state.applied < self._long_acls_until
 
     @property
     def applied_term(self) -> int:
@@ -224,7 +207,7 @@ class StateMachine:
         if self.applied_index or self.cluster_id:
             raise MisuseError("a tree that belongs to a cluster cannot be given to another")
         with self._env.write() as txn:
-            run = self.new_run(txn, self._tables)
+            run = self._new_run(txn, self._tables)
             packed: bytes = msgpack.packb((cluster_id, history_id))
             run.put("facts", CLUSTER, packed)
             txn.commit()
@@ -265,7 +248,7 @@ class StateMachine:
         assert not self._is_sample_due, "the fold that samples the digest here has begun"
         try:
             with self._env.write() as txn:
-                run, term = self.new_run(txn, self._tables), slices[0].term
+                run, term = self._new_run(txn, self._tables), slices[0].term
                 self._running = run
                 for piece in slices:
                     assert piece.first == run.index + 1, "entries are applied in order"
@@ -330,8 +313,6 @@ class StateMachine:
         if not self._env.is_folding:
             self._env.begin_fold()
         self._env.fold_step()
-        if not self._env.is_folding:
-            self.on_flushed()
 
     def begin_fold(self) -> None:
         """Begin one, if anything is to be folded and none is under way."""
@@ -342,7 +323,7 @@ class StateMachine:
         """End the fold under way, if there is one, as if it had not begun."""
         self._env.drop_fold()
 
-    def fold_steps(self) -> Steps:
+    def fold_steps(self) -> Steps[None]:
         """``fold`` in steps; entries may be applied between them."""
         self.fold_step()
         while self._env.is_folding:
@@ -374,7 +355,7 @@ class StateMachine:
 
         return finish
 
-    def new_run(self, txn: BehindWriter, tables: Tables) -> Run:
+    def _new_run(self, txn: BehindWriter, tables: Tables) -> Run:
         """Working state for entries that follow the applied ones. Only ``txn`` is changed."""
         run = Run(
             txn,
@@ -386,7 +367,6 @@ class StateMachine:
             self._keys,
             self.limited,
             self.accounts,
-            self.counts,
         )
         run.tree.bounds = bounds_at(self.feature_level)
         return run
@@ -425,8 +405,6 @@ class StateMachine:
                     yield  # Writing its journal row has taken a step.
             if run.tree.acl_bytes > STEP_ACL_BYTES:
                 run.tree.acl_bytes, run.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
-                if run.tree.has_long_acl and len(run.batch.results) <= _LONG_ACL_ENTRIES:
-                    self._long_acls_until = run.index + _LONG_ACL_ENTRIES
             if not run.index % JOURNAL_BLOCK_ENTRIES:
                 yield from end_block(run)
         return is_full
@@ -451,8 +429,6 @@ class StateMachine:
         self.ephemeral_count += run.tree.added_ephemerals
         self.limited = run.tree.limited
         self.accounts = run.tree.accounts
-        if run.to_count or self.counts.by_path:
-            self.counts.on_applied(run.tree.changes, state.log_ms, run.to_count)
         batch = run.batch
         batch.unread = run.tree.unread
         batch.over_quota = run.tree.over_quota
@@ -556,7 +532,7 @@ def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
     return now, rest
 
 
-def _apply_other(run: Run, piece: LogSlice) -> Steps:
+def _apply_other(run: Run, piece: LogSlice) -> Steps[None]:
     """Entries that are no commands: a new leader's empty one, a membership."""
     for index, payload in enumerate(piece.payloads, piece.first):
         run.index = index

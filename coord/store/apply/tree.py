@@ -148,7 +148,6 @@ class Tree:
         "ephemerals_max",
         "gone",
         "graves",
-        "has_long_acl",
         "index",
         "index_packed",
         "keys",
@@ -184,7 +183,6 @@ class Tree:
         self.acl_bytes = 0
         """Of the ACLs read since the last pause. A short command can meet a large one.
         Copies of ``limited`` also count."""
-        self.has_long_acl = False
         """The batch has read a record with an ACL that is loaded in steps."""
         self.bounds: Bounds = LEVEL_1
         self.txn = txn
@@ -358,7 +356,7 @@ class Tree:
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
         if len(record) > acls.STEP_BYTES:  # Not every caller goes on to check the ACL.
-            self._count_acl(record)
+            self.acl_bytes += len(record)
         return key, record
 
     def data_of(self, record: bytes, node: Node) -> bytes:
@@ -441,7 +439,7 @@ class Tree:
             return  # The open ACL is stored with length 0.
         who = self._caller()
         if authorization.is_superuser(who):  # Includes the server's own writes, which cannot pause.
-            self._count_acl(record)
+            self.acl_bytes += len(record)
             return
         packed = packed_acl_of(record)
         if acls.needs_steps(packed):
@@ -449,7 +447,7 @@ class Tree:
         row = self.sessions.get(self.session)
         if row is not None:
             who += identities_of_address(row.address)
-        self._count_acl(record)
+        self.acl_bytes += len(record)
         if len(packed) > KIB:
             self.acl_bytes += _LOADING_WEIGHT * acls.loading_bytes(packed)
         authorization.require_acl(path, acls.unpack(packed), wanted, who)
@@ -487,11 +485,6 @@ class Tree:
 
     # -- private ----------------------------------------------------------------------------------
 
-    def _count_acl(self, record: bytes) -> None:
-        self.acl_bytes += len(record)
-        if len(record) > acls.STEP_BYTES and Node.of(record).acl_length > acls.STEP_BYTES:
-            self.has_long_acl = True
-
     def _old_value(self, path: str, record: bytes, node: Node) -> bytes | None:
         """The value for a change's ``prev_data``, or None if it is left in ``unread``."""
         if node.flags & BLOB:
@@ -523,7 +516,7 @@ class Tree:
         key = prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
         record = self._load(key)
         if record is not None:
-            self._count_acl(record)
+            self.acl_bytes += len(record)
             if is_at(record, raw):
                 raise NodeExistsError(path)
             raise BadArgumentsError(f"{path} cannot be stored: its key collides with another's")

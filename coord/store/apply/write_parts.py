@@ -12,7 +12,6 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from coord.model import requests
-from coord.model.copying import joined_in_steps
 from coord.model.errors import SequenceGapError
 from coord.store.apply.batch import Run, obstacle
 from coord.store.apply.long_commands import fields_in_steps
@@ -29,11 +28,11 @@ def keep_part(run: Run, session: int, generation: int, seq: int, number: int, pa
     row = run.sessions.get(session)
     if row is None or (row.generation, row.last_seq + 1) != (generation, seq):
         return
-    if stored_part(run, session, generation, seq, number) is not None:
+    if _stored_part(run, session, generation, seq, number) is not None:
         return
     if number == 0:
         drop_parts(run, session)
-    elif stored_part(run, session, generation, seq, number - 1) is None:
+    elif _stored_part(run, session, generation, seq, number - 1) is None:
         return
     run.put("facts", _key(session, number), _WRITE.pack(generation, seq) + part)
 
@@ -45,25 +44,25 @@ def join_parts(
     row = run.sessions.get(session)
     # The write's own acknowledgement is in its parts, and is checked when it is applied.
     refused = obstacle(row, generation, seq, seq - 1, run.limits.writes_in_flight)
-    if refused is None and stored_part(run, session, generation, seq, count - 1) is None:
+    if refused is None and _stored_part(run, session, generation, seq, count - 1) is None:
         refused = SequenceGapError.code, (f"parts of write {seq} are missing",)
     if refused is not None:
         run.answer(requests.MULTI, session, generation, seq, *refused)
         return None
     parts: list[memoryview] = []
     for number in range(count):
-        part = stored_part(run, session, generation, seq, number)
+        part = _stored_part(run, session, generation, seq, number)
         assert part is not None, "parts are stored in order"
         parts.append(part)
         run.drop("facts", _key(session, number))
         yield
-    whole = yield from joined_in_steps(parts)
+    whole = b"".join(parts)
     parts.clear()
     yield
     return (yield from fields_in_steps(whole))
 
 
-def stored_part(
+def _stored_part(
     run: Run, session: int, generation: int, seq: int, number: int
 ) -> memoryview | None:
     """A part of a write, if it is stored."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from coord.model.acl import STEP_BYTES, UNPACED_BYTES_MAX, load_and_hold, loading_bytes, needs_steps
 from coord.model.limits import KIB
+from coord.model.steps import Steps
 
 
 class AclLoader:
@@ -22,7 +23,7 @@ class AclLoader:
         """The last ACL of up to a KiB. Neighbouring znodes usually share one."""
         self._loads: dict[bytes, Iterator[bool]] = {}
 
-    def load(self, packed: bytes) -> Iterator[None]:
+    def load(self, packed: bytes) -> Steps[None]:
         """The pauses that must precede a check of a stored ACL. The check is then quick."""
         if len(packed) <= UNPACED_BYTES_MAX:
             return

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple, cast
 from zlib import crc32
 
 from coord.model import acl as acls
 from coord.model.acl import UNPACED_BYTES_MAX, Acl
-from coord.model.copying import COPIED_AT_ONCE, joined_in_steps
 from coord.model.errors import CorruptionError
 from coord.model.events import Change
 from coord.model.limits import EPHEMERALS_LISTED_MAX, KIB, MIB, REVISION_MAX, SHORT_NAME_BYTES_MAX
 from coord.model.null_data import NULL_DATA
 from coord.model.paths import ROOT, join
+from coord.model.steps import Steps
 from coord.store.apply.reaping import childless_with_ttl, reapable
 from coord.store.apply.retention import floor_of
 from coord.store.engine.kv import Environment, ReadTxn, Table
@@ -42,7 +42,6 @@ from coord.store.tables.schema import (
     successor,
     unseal,
     verify,
-    verify_in_steps,
 )
 from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import BehindTable, LiveView, PinnedView, WriteBehind
@@ -64,6 +63,7 @@ from coord.store.tables.znode_record import (
     raw_path_of,
 )
 
+LARGE_VALUE_BYTES: Final = 2 * MIB
 _QUICK_ACL_BYTES_MAX: Final = 2 * acls.STEP_BYTES
 _NO_ACCESS: Final = (acls.Acl(0, "world", "anyone"),)
 _USUAL_RECORD_BYTES: Final = 4_096
@@ -112,7 +112,6 @@ class TreeReader:
         "decoded_rows",
         "floor",
         "is_restricted",
-        "loaded",
         "revision",
     )
 
@@ -130,8 +129,6 @@ class TreeReader:
         self.floor = self._search_work = 0
         self.decoded_rows: dict[int, Any] = {}
         """The large journal rows that ``BudgetedHistory`` keeps between requests."""
-        self.loaded = (b"", b"")
-        """The key and value of a blob that the caller has already read in steps."""
         self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:
@@ -156,7 +153,7 @@ class TreeReader:
     def get(self, path: str, skips_large: bool = False) -> tuple[bytes, bytes] | None:
         """(data, packed Stat); None if there is no such node. Raises CorruptionError.
 
-        With ``skips_large``, both are empty if the data is longer than COPIED_AT_ONCE.
+        With ``skips_large``, both are empty if the data is longer than LARGE_VALUE_BYTES.
         Hot path: the body of ``_find`` is repeated here.
         """
         raw = path.encode()
@@ -180,7 +177,7 @@ class TreeReader:
             return None
         self.is_restricted = acl_length > 0
         if flags:
-            if skips_large and _length_of(record)[0] > COPIED_AT_ONCE:
+            if skips_large and _length_of(record)[0] > LARGE_VALUE_BYTES:
                 return b"", b""
             return self._data(record), record[STAT_AT:STAT_END]
         return record[PATH_AT + length + acl_length :], record[STAT_AT:STAT_END]
@@ -360,7 +357,7 @@ class TreeReader:
         deleted = self._deletes.kept.get(revision)
         return None if deleted is None else deleted.found.get(path)
 
-    def find_last_acl(self, path: str) -> Iterator[None]:
+    def find_last_acl(self, path: str) -> Steps[None]:
         """The pauses after which ``last_packed_acl`` is quick. They end if the reader is closed.
         Work adds up across calls, so a series of short searches pauses too."""
         revision = 0 if self._find(path) else self.last_revision(path)
@@ -405,31 +402,10 @@ class TreeReader:
 
     def blob(self, key: bytes) -> bytes:
         """A value that ``changes_after`` left out, of a revision above ``floor``."""
-        if key == self.loaded[0]:
-            return self.loaded[1]
         record = self._unflushed_blob(key)
         if record is not None:
             return record[CRC_BYTES:]
         return self._blob(key, self._get(key, None, self._tables.blobs))
-
-    def blob_in_steps(self, key: bytes) -> Generator[None, None, bytes]:
-        """``blob``, with pauses if it is large. Only the first step reads the tree."""
-        record = self._unflushed_blob(key)
-        if record is None:
-            record = self._get(key, None, self._tables.blobs)
-            if record is None or len(record) <= COPIED_AT_ONCE:
-                return self._blob(key, record)
-            yield from verify_in_steps("blobs", key, record)
-            yield
-        return (yield from joined_in_steps([memoryview(record)[CRC_BYTES:]]))
-
-    def large_blob_key(self, path: str) -> bytes:
-        """The key of a znode's value if that is longer than COPIED_AT_ONCE, otherwise b""."""
-        record = self._find(path)
-        if record is None:
-            return b""
-        node = Node.of(record)
-        return record[node.data_at :] if node.data_length > COPIED_AT_ONCE else b""
 
     def _unflushed_blob(self, key: bytes) -> bytes | None:
         """Such a record has no checksum yet, and computing one would verify nothing."""

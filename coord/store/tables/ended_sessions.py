@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from coord.model.copying import unpacker_of
+from coord.model.decoding import unpacker_of
 from coord.store.tables.sessions import Result
 
 

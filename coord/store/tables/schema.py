@@ -12,13 +12,11 @@ Integers in keys are big-endian, so that keys sort numerically.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from coord.model.copying import COPIED_AT_ONCE
 from coord.model.errors import CorruptionError
 from coord.model.limits import SHORT_NAME_BYTES_MAX
 from coord.model.paths import REMEMBERED_MAX
@@ -104,16 +102,6 @@ def unseal(table: str, key: bytes, record: bytes) -> bytes:
     if not record.startswith(_CRC.pack(crc32(body, crc32(key)))):
         verify(table, key, record)
     return body
-
-
-def verify_in_steps(table: str, key: bytes, record: bytes) -> Iterator[None]:
-    """``verify``, with a pause before every COPIED_AT_ONCE bytes."""
-    computed = crc32(key)
-    for at in range(CRC_BYTES, len(record), COPIED_AT_ONCE):
-        yield
-        computed = crc32(memoryview(record)[at : at + COPIED_AT_ONCE], computed)
-    if computed.to_bytes(CRC_BYTES, "big") != record[:CRC_BYTES]:
-        verify(table, key, record)
 
 
 def verify(table: str, key: bytes, record: bytes) -> int:
@@ -214,9 +202,3 @@ def successor(prefix: bytes) -> bytes | None:
 def blob_key(revision: int, ordinal: int) -> bytes:
     """Key of node data that lies apart: who wrote it, and the how-manyth of that entry."""
     return _BLOB.pack(revision, ordinal)
-
-
-def blob_id(key: bytes) -> tuple[int, int]:
-    """Inverse of :func:`blob_key`, as journal rows name a blob."""
-    revision, ordinal = _BLOB.unpack(key)
-    return revision, ordinal

@@ -28,10 +28,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 from zlib import crc32
 
-from coord.model.copying import joined_in_steps, to_end
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, MIB
 from coord.model.sorting import sorted_in_steps
+from coord.model.steps import Steps, to_end
 from coord.store.engine.gaps import find_gaps, scan_ranges, split_gaps
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
@@ -88,7 +88,6 @@ LARGE_RECORD_BYTES: Final = 128 * KIB
 Changed = list[tuple[bytes, bytes | None]]
 Large = dict[bytes, tuple[int, int]]
 """Checksum and length of records, by key."""
-Steps = Generator[None, None, None]
 Finish = Callable[[WriteTxn, int, int], Callable[[], None]]
 """Called at the end of a fold with what it adds to digest and size of the replicated records;
 returns what to do once the fold is committed."""
@@ -157,7 +156,7 @@ class BehindTable:
         self.fresh.update(records)
         self.written.forget()
 
-    def merge_ahead(self, engine: Callable[[], ReadTxn]) -> Steps:
+    def merge_ahead(self, engine: Callable[[], ReadTxn]) -> Steps[None]:
         """Prepare ``dirty`` as it will be after the commit. ``fresh`` must not change any more.
         A record that is settled meanwhile only becomes dirty again."""
         merged: Layer = {}
@@ -226,7 +225,7 @@ class WriteBehind:
         self._txn = engine.read()
         self.engine_get: Any = self._txn.get
         self._is_closed = False
-        self._steps: Steps | None = None
+        self._steps: Steps[None] | None = None
         """The fold under way."""
         self._adopt: Callable[[], None] | None = None
         """Set once its transaction is committed."""
@@ -373,7 +372,7 @@ class WriteBehind:
         finally:
             self._is_urgent = False
 
-    def _fold(self, frozen: Frozen, finish: Finish) -> Steps:
+    def _fold(self, frozen: Frozen, finish: Finish) -> Steps[None]:
         if self._frozen_changes > 2 * FOLD_CHANGES:
             yield  # Listing so many records has taken a step by itself.
         steps = self._write(frozen, finish)
@@ -407,7 +406,7 @@ class WriteBehind:
                 table.committed.gaps = []
         self.folds += 1
 
-    def _on_thread(self, steps: Steps, *, after_writeback: bool) -> Steps:
+    def _on_thread(self, steps: Steps[None], *, after_writeback: bool) -> Steps[None]:
         engine: Any = self._engine
         self.is_waiting = True
         try:
@@ -429,7 +428,7 @@ class WriteBehind:
                 size += 3 * rewritten_bytes(self._txn, table.base, keys)
         return size
 
-    def _write(self, frozen: Frozen, finish: Finish) -> Steps:
+    def _write(self, frozen: Frozen, finish: Finish) -> Steps[None]:
         digest = size = 0
         large: dict[BehindTable, Large] = {table: {} for table, _, _ in frozen}
         with self._engine.write() as txn:
@@ -483,7 +482,7 @@ class WriteBehind:
         """The engine as of the last fold."""
         return self._txn
 
-    def prepare_commit(self) -> Steps:
+    def prepare_commit(self) -> Steps[None]:
         """Do most of a large commit's work in steps. Only ``commit`` or ``abort`` may follow."""
         for table in self._tables.values():
             if len(table.fresh) > SETTLED_RECORDS and table.late is None:
@@ -579,7 +578,7 @@ def _fold_sealing(
             body = record[CRC_BYTES:] if is_small else memoryview(record)[CRC_BYTES:]
             crc = crc32(body, crc32(key))
             head, is_large = _pack_crc(crc), len(record) >= LARGE_RECORD_BYTES
-            put(key, _joined(head, body) if is_large else head + body, db=base)
+            put(key, head + body, db=base)
             digest += (crc + FACTOR) * crc
             added += len(record) + len(key)
             if is_large:
@@ -588,11 +587,6 @@ def _fold_sealing(
         if added + removed >= STEP_BYTES:
             break
     return done, digest, added - removed
-
-
-def _joined(head: bytes, body: bytes | memoryview) -> bytes:
-    """On a thread, one long copy would keep the interpreter's lock from the event loop."""
-    return to_end(joined_in_steps((head, body), LARGE_RECORD_BYTES))
 
 
 class LiveView:

@@ -17,7 +17,7 @@ from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, WRITE, Acl
 from coord.model.errors import ConnectionLostError
 from coord.model.limits import DATA_BYTES_MAX, HISTORY_ENTRIES_MAX
 from coord.model.znode import CreateMode
-from coord.node import subtree_history
+from coord.node.admin import subtree_history
 from coord.store.query import reader
 from coord.testing import Cluster
 from coord_client import Client, sync

@@ -17,7 +17,7 @@ from coord.cli.server import backup, backup_files, backup_source
 from coord.cli.server.backup_files import Series
 from coord.cli.server.backup_source import Backup
 from coord.model.errors import CorruptionError
-from coord.node import admin
+from coord.node.admin import requests as admin
 from coord.store.recovery.snapshot_file import open_sealed
 from coord.testing import Cluster
 from coord_client import sync

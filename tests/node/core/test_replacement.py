@@ -10,7 +10,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import MembershipError, NotLeaderError
-from coord.node.admin import RECONFIGURE
+from coord.node.admin.requests import RECONFIGURE
 from coord.node.core.replacement import MembershipKeeper, tolerance
 from coord.raft import MembershipChange
 from coord.raft.types import Incarnation, Index, Member, MemberRole, Membership, NodeId

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.model import passwords
-from coord.node.gateway.identity import digest_of
+from coord.node.gateway.auth.identity import digest_of
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Single, create
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coord.model import requests as rq
 from coord.model.errors import OverloadedError
-from coord.node.gateway.admission import WINDOW_WRITES
+from coord.node.gateway.writes.window import WINDOW_WRITES
 from tests.node.single import Peer, Single, create, put
 
 

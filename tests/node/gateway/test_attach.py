@@ -10,8 +10,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import LimitError, NotReadyError, SessionExpiredError
 from coord.model.limits import TICK_MS
-from coord.node.gateway import attach
-from coord.node.gateway.attach import HANDSHAKE_BURST, HANDSHAKES_IN_FLIGHT_MAX, HANDSHAKES_PER_TICK
+from coord.node.gateway.sessions import attach
+from coord.node.gateway.sessions.attach import HANDSHAKE_BURST, HANDSHAKES_IN_FLIGHT_MAX, HANDSHAKES_PER_TICK
 from tests.node.single import Peer, Single, create
 from tests.node.zookeeper import ZooPeer
 

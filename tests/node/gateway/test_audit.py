@@ -8,8 +8,8 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import Acl
-from coord.node.gateway.audit import Audit
-from coord.node.gateway.identity import digest_of
+from coord.node.gateway.auth.audit import Audit
+from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.server import NativeCodec
 from tests.node import zookeeper as zk
 from tests.node.single import Single, create, get, put

@@ -9,7 +9,7 @@ from coord.model.acl import ALL, OPEN, READ_ONLY, Acl
 from coord.model.authorization import QUOTA_SLICE, visible_paths
 from coord.model.errors import NoAuthError, QuotaExceededError, TransactionError
 from coord.model.paths import QUOTA
-from coord.node.gateway.identity import digest_of
+from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.client import StreamPush
 from tests.node import zookeeper as zk
 from tests.node.single import Peer, Single, create, get, put

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import permutations
 from unittest.mock import Mock
 
-from coord.node.gateway.connection import Connection, Pause
+from coord.node.gateway.base.connection import Connection, Pause
 
 
 def test_a_connection_stays_paused_until_every_reason_is_cleared():

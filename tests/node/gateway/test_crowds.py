@@ -6,12 +6,12 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.limits import TICK_MS
-from coord.node.gateway.attach import CROWDED, HANDSHAKE_BURST, HANDSHAKES_PER_TICK
+from coord.node.gateway.sessions.attach import CROWDED, HANDSHAKE_BURST, HANDSHAKES_PER_TICK
 from coord.node.gateway.gateway import READERS_AT_ONCE
-from coord.node.gateway.liveness import PINGS_AT_ONCE
+from coord.node.gateway.sessions.liveness import PINGS_AT_ONCE
 from coord.node.gateway.mass_close import CLOSED_AT_ONCE, FORGET_WORK
-from coord.node.gateway.streams import DROP_WORK
-from coord.node.time_slices import FIRST_SLICE_WORK, JOB_WORK, TURN_WORK
+from coord.node.gateway.watches.streams import DROP_WORK
+from coord.node.scheduler import FIRST_SLICE_WORK, JOB_WORK, TURN_WORK
 from coord.session.expiry import EXPIRIES_AT_ONCE
 from tests.node import zookeeper as zk
 from tests.node.gateway.test_time_slices import growth

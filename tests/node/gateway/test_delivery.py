@@ -12,10 +12,11 @@ from coord.model.acl import ALL, READ
 from coord.model.errors import LimitError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import MIB
-from coord.node.gateway import delivery, publication
-from coord.node.gateway.connection import Pause
+from coord.node.gateway.watches import delivery
+from coord.node.gateway.output import publication
+from coord.node.gateway.base.connection import Pause
 from coord.node.gateway.gateway import ADMIN_WORK
-from coord.node.time_slices import INLINE_WORK, TURN_WORK
+from coord.node.scheduler import INLINE_WORK, TURN_WORK
 from coord.protocol.native.client import StreamPush
 from coord.store.query.reader import TreeReader
 from coord.watch import matching, tables

@@ -514,7 +514,7 @@ def test_what_may_not_be_read_is_neither_listed_nor_told(single: Single) -> None
 @pytest.mark.uncompiled
 def test_bytes_in_flight_are_bounded(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
     """Past the bound writes are refused, and taken again once the others are applied."""
-    monkeypatch.setattr("coord.node.gateway.admission.NODE_BYTES_IN_FLIGHT_MAX", 1_000)
+    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_BYTES_IN_FLIGHT_MAX", 1_000)
     client = single.client()
     client.call(create("/a"))
     single.hands.disk_works = False
@@ -526,7 +526,7 @@ def test_bytes_in_flight_are_bounded(single: Single, monkeypatch: pytest.MonkeyP
     assert client.reply(second).code == OverloadedError.code
     client.seq -= 1
     assert client.call(put("/a", b"small")).code == 0
-    assert single.node.gateway.admission.bytes_in_flight == 0
+    assert single.node.gateway.window.bytes_in_flight == 0
 
 
 def test_a_thousand_resumed_streams_at_once(single: Single) -> None:
@@ -547,7 +547,7 @@ def test_nothing_that_shows_the_tree_overtakes_a_stream_that_catches_up(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node's history is told behind what the stream has to tell of it."""
-    monkeypatch.setattr("coord.node.gateway.watch_replay.REPLAY_CHANGES", 2)
+    monkeypatch.setattr("coord.node.gateway.watches.history_cache.REPLAY_CHANGES", 2)
     client, watcher = single.client(), single.client()
     seen = newest = client.call(create("/a")).revision
     for _ in range(5):
@@ -570,7 +570,7 @@ def test_a_stream_that_missed_large_values_is_told_in_small_slices(
 ) -> None:
     """All at once they would fill the connection's outbox, and it would be dropped: again and
     again."""
-    monkeypatch.setattr("coord.node.gateway.watch_replay.REPLAY_BYTES", 1_000)
+    monkeypatch.setattr("coord.node.gateway.watches.history_cache.REPLAY_BYTES", 1_000)
     client, watcher = single.client(), single.client()
     seen = client.call(create("/a")).revision
     for value in range(5):

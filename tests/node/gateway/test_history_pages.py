@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from coord.model import requests as rq
-from coord.model.copying import to_end
-from coord.node import admin
+from coord.model.steps import to_end
+from coord.node.admin import requests as admin
 from coord.protocol.native.long_replies import packed_in_steps
 from coord.protocol.native.server import NativeCodec
 from coord.store.query import history

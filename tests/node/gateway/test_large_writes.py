@@ -10,8 +10,8 @@ from coord.model.errors import CorruptionError
 from coord.model.limits import MIB, VALUE_BYTES_MAX, WRITE_PART_BYTES
 from coord.model.znode import Stat
 from coord.node.gateway import quota_counts
-from coord.node.gateway.admission import LIGHT_IN_FLIGHT_MAX
-from coord.node.gateway.part_sender import PARTS_AHEAD, PAUSE_MS_MAX
+from coord.node.gateway.writes.window import LIGHT_IN_FLIGHT_MAX
+from coord.node.gateway.writes.part_sender import PARTS_AHEAD, PAUSE_MS_MAX
 from coord.store.apply import long_commands, quotas
 from coord.store.tables import write_behind
 from tests.node import zookeeper as zk
@@ -191,7 +191,7 @@ def test_a_large_write_waits_for_a_flush_and_a_small_one_does_not():
     write(large, *(create(f"/{n}") for n in range(1_000)))
     single.store.machine.begin_fold()
     (waiting,), (passing,) = large.send(put("/0", MEGABYTE)), small.send(put("/1", b"x"))
-    assert single.node.gateway.admission.writes_in_flight == 1
+    assert single.node.gateway.window.writes_in_flight == 1
 
     single.run()
 
@@ -302,4 +302,4 @@ def test_paths_and_acls_make_a_write_large(heavy):
     single = Single(feature_level=2)
     zk.zoo(single).send(*[heavy] * 4)
 
-    assert single.node.gateway.admission.writes_in_flight == 1
+    assert single.node.gateway.window.writes_in_flight == 1

@@ -11,11 +11,11 @@ from coord.model.acl import READ
 from coord.model.authorization import role_allows
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import TICK_MS
-from coord.node.account_admin import STEP_WORK
+from coord.node.admin.accounts import STEP_WORK
 from coord.node.gateway.gateway import REVIEWED_AT_ONCE
 from coord.node.gateway.mass_close import CLOSED_AT_ONCE
-from coord.node.gateway.verifier import LOGIN_WORK
-from coord.node.time_slices import INLINE_WORK, TURN_WORK
+from coord.node.gateway.auth.verifier import LOGIN_WORK
+from coord.node.scheduler import INLINE_WORK, TURN_WORK
 from tests.node.accounts import auth, change, logged_in, request
 from tests.node.gateway.test_logins import ANN, DENIED, FAILED
 from tests.node.gateway.test_time_slices import growth, iterate
@@ -38,7 +38,7 @@ def _crowd(single, credential):
 @pytest.fixture
 def reviewed(world, monkeypatch):
     """The connections that have been checked for a revocation."""
-    logins, seen = world.single.node.logins, []
+    logins, seen = world.single.node.gateway.logins, []
     revoked = logins.revoked
     monkeypatch.setattr(logins, "revoked", lambda it: seen.extend(dict(it)) or revoked(it))
     return seen
@@ -52,7 +52,7 @@ def test_logins_that_wait_for_one_hash_end_in_slices(world, password, code):
     for peer in peers:
         peer.send(auth(password))
 
-    largest = max(growth(single, single.node.logins.outcomes.total))
+    largest = max(growth(single, single.node.gateway.logins.outcomes.total))
 
     assert largest <= (INLINE_WORK + 2 * TURN_WORK) // LOGIN_WORK
     assert [peer.reply(1).code for peer in peers] == [code] * 1_000
@@ -146,7 +146,7 @@ def test_a_crowd_with_an_expired_token_is_closed_in_steps(world):
     single = world.single
     peers = _crowd(single, change(world.root, "create_token", name="ann", ttl_ms=5_000))
     single.hands.now_ms += 5_000
-    single.node.logins.expire()
+    single.node.gateway.logins.expire()
     (xid,) = peers[-1].send(get("/t/app/k"))
 
     assert sum(peer.link.is_closed for peer in peers) == CLOSED_AT_ONCE

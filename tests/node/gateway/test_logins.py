@@ -18,10 +18,11 @@ from coord.model.errors import (
     OverloadedError,
     UnimplementedError,
 )
-from coord.node.gateway import hashing, throttle
-from coord.node.gateway.identity import digest_of
-from coord.node.gateway.logins import LOGIN_MS_MAX
-from coord.node.time_slices import FIRST_SLICE_WORK, INLINE_WORK
+from coord.node.gateway.auth import hashing
+from coord.node.gateway.auth import throttle
+from coord.node.gateway.auth.identity import digest_of
+from coord.node.gateway.auth.logins import LOGIN_MS_MAX
+from coord.node.scheduler import FIRST_SLICE_WORK, INLINE_WORK
 from coord.protocol.zookeeper.sasl import password_hashes
 from tests.node import zookeeper as zk
 from tests.node.accounts import auth, change, logged_in, request
@@ -122,8 +123,8 @@ def test_acls_apply_within_a_grant_unless_it_is_admin(world):
 def test_a_certificate_has_an_identity_and_may_be_a_user(world):
     """An unknown subject is not a login."""
     ann, stranger = Peer(world.single), Peer(world.single)
-    world.single.node.logins.certificate(ann.conn, "CN=ann")
-    world.single.node.logins.certificate(stranger.conn, "CN=ann,O=elsewhere")
+    world.single.node.gateway.logins.certificate(ann.conn, "CN=ann")
+    world.single.node.gateway.logins.certificate(stranger.conn, "CN=ann,O=elsewhere")
     world.root.call(rq.SetAcl("/config", (Acl(READ, "x509", "CN=ann"),), -1))
 
     assert (ann.connect().code, stranger.connect().code) == (0, DENIED)
@@ -145,7 +146,7 @@ def test_a_certificate_has_an_identity_and_may_be_a_user(world):
 )
 def test_revocation_reaches_watches_and_pending_writes(world, action, arguments, closed):
     """No event of a later entry is sent, even from the same batch, and no later write applies."""
-    single, logins = world.single, world.single.node.logins
+    single, logins = world.single, world.single.node.gateway.logins
     peers = {"password": logged_in(single, ANN), "token": logged_in(single, world.token)}
     peers |= {"certificate": Peer(single), "sasl": Peer(single)}
     logins.certificate(peers["certificate"].conn, "CN=ann")

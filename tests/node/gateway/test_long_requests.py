@@ -11,14 +11,16 @@ from coord.model import authorization, commands, copying
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.authorization import redacted
-from coord.model.copying import COPIED_AT_ONCE
+from coord.model.steps import COPIED_AT_ONCE
 from coord.model.errors import InvalidAclError, NoAuthError, NoNodeError, TooLargeError
 from coord.model.limits import MIB
 from coord.model.null_data import NULL_DATA
-from coord.node.gateway import auth, identity, queries
-from coord.node.gateway.audit import Audit
+from coord.node.gateway.auth import acls as auth
+from coord.node.gateway.auth import identity
+from coord.node.gateway.reads import long_reads as queries
+from coord.node.gateway.auth.audit import Audit
 from coord.node.ports import Codec
-from coord.node.time_slices import TURN_WORK, TimeSlices
+from coord.node.scheduler import TURN_WORK, TimeSlices
 from coord.protocol.native import requests as native
 from coord.protocol.native import server as native_server
 from coord.protocol.native.client import StreamPush, encode_request
@@ -383,7 +385,7 @@ def test_a_long_write_that_waited_in_line_sees_the_current_acls(is_inherited):
     single = Single(feature_level=2)
     writer, owner = single.client() if is_inherited else zk.zoo(single), single.client()
     owner.call(create("/q"))
-    admission, later = single.node.gateway.admission, (Acl(5, "world", "anyone"),)
+    admission, later = single.node.gateway.window, (Acl(5, "world", "anyone"),)
     admission.bytes_in_flight += MIB
     if is_inherited:
         writer.send(rq.Multi((rq.SetAcl("/", ACL, -1), create("/q/a")._replace(acl=INHERIT))))

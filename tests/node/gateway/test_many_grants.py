@@ -7,8 +7,8 @@ import pytest
 from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.acl import READ
-from coord.node.gateway.confined_reads import LOOKUP_WORK
-from coord.node.time_slices import INLINE_WORK, TURN_WORK
+from coord.node.gateway.reads.confined_reads import LOOKUP_WORK
+from coord.node.scheduler import INLINE_WORK, TURN_WORK
 from coord.store.query.reader import TreeReader
 from tests.node.accounts import change, logged_in
 from tests.node.gateway.test_time_slices import growth, iterate, write
@@ -66,7 +66,7 @@ def test_the_parents_of_many_paths_are_checked_in_steps(monkeypatch):
 
 def test_a_listing_of_many_grants_takes_steps_and_is_current_at_its_end(world, monkeypatch):
     """It includes changes to names that it has already passed, but no name without a grant."""
-    monkeypatch.setattr("coord.node.gateway.confined_reads.NAMES_AT_ONCE", 2)
+    monkeypatch.setattr("coord.node.gateway.reads.confined_reads.NAMES_AT_ONCE", 2)
     for number in range(10, 90):
         change(world.root, "grant", role="app", access="read", path=f"/t/{number}")
     write(world.root, create("/t/10"), create("/t/50"))

@@ -6,8 +6,8 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
-from coord.node.gateway.multi_reads import SLICE_WORK
-from coord.node.gateway.reads import READ_WORK
+from coord.node.gateway.reads.multi_reads import SLICE_WORK
+from coord.node.gateway.reads.short_reads import READ_WORK
 from coord.store.query.reader import TreeReader
 from tests.node import zookeeper as zk
 from tests.node.gateway.test_time_slices import growth, iterate

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from puresasl.client import SASLClient
 
-from coord.node.gateway.audit import Audit
+from coord.node.gateway.auth.audit import Audit
 from tests.node import zookeeper as zk
 from tests.node.gateway.test_audit import Records
 from tests.node.single import Single

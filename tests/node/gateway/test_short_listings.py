@@ -8,7 +8,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import NoAuthError
 from coord.model.features import FEATURE_LEVEL
-from coord.node.gateway import short_listings
+from coord.node.gateway.reads import short_listings
 from coord.store.query.reader import TreeReader
 from tests.node import zookeeper as zk
 from tests.node.single import Single, create

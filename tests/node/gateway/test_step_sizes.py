@@ -10,11 +10,11 @@ import pytest
 
 from coord.model import acl as acls
 from coord.model import requests as rq
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 from coord.model.limits import SESSION_FOLD_ENTRIES
 from coord.model.znode import CreateMode
-from coord.node.admin import SESSIONS_AT_ONCE, Admin
-from coord.node.gateway import catch_up
+from coord.node.admin.requests import SESSIONS_AT_ONCE, Admin
+from coord.node.gateway.watches import catch_up
 from coord.protocol.native.long_replies import ITEMS_AT_ONCE, packed_in_steps
 from coord.protocol.native.server import NativeCodec
 from coord.server.http.ui.feed import LOOK_MAX, gather_steps

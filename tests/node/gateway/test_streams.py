@@ -9,8 +9,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import NoAuthError, TooLargeError
-from coord.node.gateway import streams
-from coord.node.gateway.watch_replay import REPLAY_CHANGES
+from coord.node.gateway.watches import streams
+from coord.node.gateway.watches.history_cache import REPLAY_CHANGES
 from coord.protocol.native.client import OneShotPush, StreamPush
 from coord.store.query.history import JournalReader
 from coord.store.query.reader import TreeReader
@@ -190,7 +190,7 @@ def test_bookmarks_examine_streams_in_steps(monkeypatch: pytest.MonkeyPatch) -> 
         lambda some, at: examined.append(len(some)) or idle_streams(some, at),
     )
 
-    single.node.streams.bookmark(lambda conn, _frame: sent.append(conn))
+    single.node.gateway.streams.bookmark(lambda conn, _frame: sent.append(conn))
     assert examined == [count]
     for conn in (busy, idle, gone):
         registry.remove_stream(conn, 1)

@@ -10,15 +10,15 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.events import Change
 from coord.model.limits import MIB
-from coord.node.gateway import queries
-from coord.node.gateway.admission import MEDIUM_PASSING_MAX, WINDOW_BYTES
+from coord.node.gateway.reads import long_reads as queries
+from coord.node.gateway.writes.window import MEDIUM_PASSING_MAX, WINDOW_BYTES
 from coord.node.gateway.disposal import FREED_AT_ONCE
-from coord.node.gateway.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
-from coord.node.gateway.reads import READ_WORK
-from coord.node.gateway.streams import DROPPED_AT_ONCE
-from coord.node.gateway.subtrees import ENTRIES_AT_ONCE
-from coord.node.gateway.watch_replay import LONG_REVISION_CHANGES
-from coord.node.time_slices import INLINE_WORK, REST_MS, SLOW_SLICE_MS, TURN_WORK, TimeSlices
+from coord.node.gateway.reads.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
+from coord.node.gateway.reads.short_reads import READ_WORK
+from coord.node.gateway.watches.streams import DROPPED_AT_ONCE
+from coord.node.gateway.watches.subtrees import ENTRIES_AT_ONCE
+from coord.node.gateway.watches.history_cache import LONG_REVISION_CHANGES
+from coord.node.scheduler import INLINE_WORK, REST_MS, SLOW_SLICE_MS, TURN_WORK, TimeSlices
 from coord.protocol.native.client import StreamPush
 from coord.store.apply import quotas
 from coord.store.query import history
@@ -220,8 +220,8 @@ def test_a_shared_listing_shows_each_client_what_it_may_read():
 @pytest.mark.parametrize("seed", range(3))
 def test_a_changing_directory_is_read_once_in_slices(seed, scanned, monkeypatch):
     """Reading used to start over after each change, and then read everything in one step."""
-    monkeypatch.setattr("coord.node.gateway.listings.LISTED_AT_ONCE", 40)
-    monkeypatch.setattr("coord.node.gateway.listings.CHUNK_NAMES", 2)
+    monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 40)
+    monkeypatch.setattr("coord.node.gateway.reads.listings.CHUNK_NAMES", 2)
     single, dice = Single(), random.Random(seed)
     writer, peer, native = single.client(), zk.zoo(single), single.client()
     names = set(fill(writer, 400))
@@ -374,7 +374,7 @@ def test_a_small_write_does_not_queue_behind_a_flood(heavy):
     small, floods = single.client(), [single.client() for _ in range(3)]
     start = small.call(create("/a")).revision
     sent = [peer.send(*[heavy] * 4) for peer in floods]
-    assert single.node.gateway.admission.bytes_in_flight < WINDOW_BYTES + MIB
+    assert single.node.gateway.window.bytes_in_flight < WINDOW_BYTES + MIB
 
     assert small.call(put("/a", b"x")).revision <= start + 4
 
@@ -383,7 +383,7 @@ def test_a_small_write_does_not_queue_behind_a_flood(heavy):
     assert {reply.code for peer in floods for reply in peer.link.received} == {0}
     assert all(own == sorted(own) for own in revisions)
     assert revisions[2][0] < revisions[1][-1]
-    assert single.node.gateway.admission.bytes_in_flight == 0
+    assert single.node.gateway.window.bytes_in_flight == 0
 
 
 @pytest.mark.parametrize(("size", "passed"), [(100, 8), (5_000, 1), (15_000, 1)])
@@ -407,7 +407,7 @@ def test_a_crowd_of_medium_writes_takes_turns(pipelined):
     single = Single()
     small, peers = single.client(), [single.client() for _ in range(100)]
     start = small.call(create("/a")).revision
-    single.node.gateway.admission.writes_in_flight += 1_000
+    single.node.gateway.window.writes_in_flight += 1_000
 
     sent = [peer.send(*[put("/a", bytes(15_000))] * pipelined) for peer in peers]
 

@@ -180,7 +180,7 @@ def test_a_path_or_an_acl_above_64_kib(name, acl):
     peer.ok(multi(delete(f"{path}/child"), delete(path)))
 
     assert peer.call(get(path)).err == -101
-    changes = [each for each in single.node.reads.reader.changes_after(0) if each.path == path]
+    changes = [each for each in single.node.reader.changes_after(0) if each.path == path]
     assert [each.data for each in changes[:3]] == [b"one", bytes(5_000), b"three"]
     assert len(changes) == 7
 
@@ -190,7 +190,7 @@ def test_a_ttl_znode_with_a_long_path_expires():
     single = Single(feature_level=2)
     native, path = single.client(), "/" + "n" * 70_000
     assert native.call(rq.Create(path, b"", OPEN, 5, 1_000)).code == 0
-    assert single.node.reads.reader.ttl_ms(path) == 1_000
+    assert single.node.reader.ttl_ms(path) == 1_000
     single.pass_ms(3_000)
 
     assert native.call(rq.Get(path, False, 1)).code == -101

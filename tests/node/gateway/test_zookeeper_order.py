@@ -12,7 +12,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import TooLargeError
 from coord.model.limits import CONNECTION_REQUESTS_MAX
-from coord.node.gateway.listings import LISTING_BYTES_KEPT, LISTINGS_KEPT, Listings
+from coord.node.gateway.reads.listings import LISTING_BYTES_KEPT, LISTINGS_KEPT, Listings
 from coord.store.query.reader import TreeReader
 from tests.node.single import Single
 from tests.node.single import put as native_put
@@ -171,7 +171,7 @@ def test_nothing_of_a_read_is_served_behind_the_end(single: Single) -> None:
 
     assert [it.err for it in peer.replies()] == [-6]
     assert single.node.registry.counts().watches == 0
-    assert single.node.gateway.admission.writes_in_flight == 0
+    assert single.node.gateway.window.writes_in_flight == 0
 
 
 def test_a_broken_stream_is_closed(single: Single) -> None:
@@ -200,7 +200,7 @@ def test_a_handshake_that_is_none_is_closed(single: Single, head: bytes) -> None
 def test_a_full_node_lets_writes_wait(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
     """There is no answer that says *later* in this protocol. They wait, unread, and go on in
     order once there is room; native clients are refused meanwhile."""
-    monkeypatch.setattr("coord.node.gateway.admission.NODE_WRITES_IN_FLIGHT_MAX", 3)
+    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 3)
     peers = [zoo(single) for _ in range(3)]
     native = single.client()
     peers[0].ok(create("/a"))
@@ -209,7 +209,7 @@ def test_a_full_node_lets_writes_wait(single: Single, monkeypatch: pytest.Monkey
     (refused,) = native.send(native_put("/a", b""))
     single.run()
 
-    assert single.node.gateway.admission.writes_in_flight == 3
+    assert single.node.gateway.window.writes_in_flight == 3
     assert all(peer.is_paused() for peer in peers)
     assert native.reply(refused).code == -205
 
@@ -230,14 +230,14 @@ def test_who_waits_for_room_is_not_taken_for_dead(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nobody reads its pings meanwhile."""
-    monkeypatch.setattr("coord.node.gateway.admission.NODE_WRITES_IN_FLIGHT_MAX", 0)
+    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 0)
     peer = zoo(single)
     (xid,) = peer.send(create("/a"))
     single.pass_ms(30_000)
     assert not peer.is_closed()
     assert peer.reply(xid) is None
 
-    monkeypatch.setattr("coord.node.gateway.admission.NODE_WRITES_IN_FLIGHT_MAX", 10)
+    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 10)
     single.pass_ms(100)
     reply = peer.reply(xid)
     assert reply is not None
@@ -275,14 +275,14 @@ def test_who_leaves_while_it_waits_is_forgotten(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing of it is written later."""
-    monkeypatch.setattr("coord.node.gateway.admission.NODE_WRITES_IN_FLIGHT_MAX", 0)
+    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 0)
     peer = zoo(single)
     peer.send(create("/a"))
     single.node.gateway.lost(peer.conn)
-    monkeypatch.setattr("coord.node.gateway.admission.NODE_WRITES_IN_FLIGHT_MAX", 10)
+    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 10)
     single.run()
 
-    assert not list(single.node.gateway.admission.in_line())
+    assert not list(single.node.gateway.window.in_line())
     assert zoo(single).call(exists("/a")).err == -101
 
 
@@ -290,7 +290,7 @@ def test_without_space_a_write_is_refused_with_the_quota_error(single: Single) -
     """Deletes pass; the order of replies stays."""
     peer = zoo(single)
     peer.ok(create("/a"))
-    single.node.gateway.admission.has_space = False
+    single.node.gateway.window.has_space = False
     xids = peer.send(get("/a"), put("/a", b"1"), delete("/a"), exists("/a"))
     single.run()
 
@@ -303,7 +303,7 @@ def test_without_space_a_transaction_that_frees_some_passes(single: Single) -> N
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.ok(create("/b"))
-    single.node.gateway.admission.has_space = False
+    single.node.gateway.window.has_space = False
 
     assert peer.call(multi(delete("/a"))).err == 0
     assert peer.call(multi(delete("/b"), create("/c"))).err == -125
@@ -360,7 +360,7 @@ def test_events_are_not_held_back_by_room(single: Single, monkeypatch: pytest.Mo
     peer, other = zoo(single), zoo(single)
     peer.ok(create("/a"))
     peer.ok(get("/a", watch=True))
-    monkeypatch.setattr("coord.node.gateway.admission.NODE_WRITES_IN_FLIGHT_MAX", 1)
+    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 1)
     single.hands.disk_works = False
     other.send(put("/a", b"1"))
     peer.send(put("/a", b"2"), put("/a", b"3"))
@@ -470,7 +470,7 @@ def test_a_large_directory_that_changes_while_it_is_read(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Is listed as it was at one moment, and soon, however often it changes."""
-    monkeypatch.setattr("coord.node.gateway.listings.LISTED_AT_ONCE", 20)
+    monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 20)
     peer, other = zoo(single), zoo(single)
     fill(peer, 1_000)
     (xid,) = peer.send(children("/d"))
@@ -488,8 +488,8 @@ def test_who_knows_pages_is_asked_to_take_them(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A list that cannot fit in a frame is refused before all of it is read."""
-    monkeypatch.setattr("coord.node.gateway.queries.LISTING_FRAME_BYTES_MAX", 100)
-    monkeypatch.setattr("coord.node.gateway.listings.LISTED_AT_ONCE", 10)
+    monkeypatch.setattr("coord.node.gateway.reads.long_reads.LISTING_FRAME_BYTES_MAX", 100)
+    monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 10)
     peer = single.client()
     fill(zoo(single), 300)
     assert peer.call(rq.Children("/d", False, 1, "", 0, 0)).code == TooLargeError.code

@@ -111,7 +111,7 @@ def test_one_reply_each_in_order_and_events_first(
 ) -> None:
     """With room for a few writes only. Pings are answered, in whatever order."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("coord.node.gateway.admission.NODE_WRITES_IN_FLIGHT_MAX", room)
+        patch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", room)
         play = Play()
         for step in script:
             play.step(*step)
@@ -120,7 +120,7 @@ def test_one_reply_each_in_order_and_events_first(
         for peer, asked in zip(play.peers, play.asked, strict=True):
             _check_replies(peer, asked)
             _check_events(peer)
-        assert play.single.node.gateway.admission.writes_in_flight == 0
+        assert play.single.node.gateway.window.writes_in_flight == 0
         for peer in play.peers:
             play.single.node.gateway.lost(peer.conn)
         assert play.single.node.registry.counts() == (0, 0, 0)

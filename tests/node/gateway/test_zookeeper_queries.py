@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from coord.node.gateway.queries import COUNTED_AT_ONCE
+from coord.node.gateway.reads.long_reads import COUNTED_AT_ONCE
 from tests.node.single import Single
 from tests.node.zookeeper import (
     EPHEMERAL,

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from coord.model.limits import PATH_BYTES_MAX
-from coord.node.gateway.delivery import CROWD
+from coord.node.gateway.watches.delivery import CROWD
 from tests.node.single import Single
 from tests.node.single import get as native_get
 from tests.node.zookeeper import (
@@ -81,7 +81,7 @@ def test_other_nodes_are_told_before_a_crowd_is(single: Single) -> None:
     crowd = [zoo(single) for _ in range(CROWD + 1)]
     crowd[0].ok(create("/a"))
     written: list[int] = []
-    single.node.streams.on_crowd = lambda: written.append(sum(it.link.writes for it in crowd))
+    single.node.gateway.streams.on_crowd = lambda: written.append(sum(it.link.writes for it in crowd))
     for peer in crowd[1:]:
         peer.ok(get("/a", watch=True))
     crowd[0].ok(put("/a", b"1"))

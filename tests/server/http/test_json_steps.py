@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 from coord.server.http.common import json_steps
 from coord.server.http.common.json_steps import DEPTH_MAX, TooComplexError, loads_in_steps
 

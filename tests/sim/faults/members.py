@@ -12,7 +12,7 @@ from typing import Final
 
 from coord.model import requests as rq
 from coord.model.limits import SECRET_BYTES
-from coord.node.admin import RECONFIGURE
+from coord.node.admin.requests import RECONFIGURE
 from coord.protocol.native.client import Reply
 from coord.raft import RaftRefusal
 from coord.raft.types import Member as Listed

@@ -14,7 +14,7 @@ from coord.model import commands, requests
 from coord.model.accounts import EDITS_PER_STEP, edit
 from coord.model.acl import OPEN
 from coord.model.commands import STAMP
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 from coord.model.errors import (
     CorruptionError,
     MisuseError,

@@ -6,7 +6,7 @@ import pytest
 
 from coord.model import commands, requests
 from coord.model.acl import OPEN, READ_ONLY, Acl
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 from coord.model.errors import BadArgumentsError, CompactedError, CorruptionError
 from coord.model.limits import HISTORY_ENTRIES_MAX
 from coord.model.znode import CreateMode

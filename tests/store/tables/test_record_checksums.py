@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.model.copying import COPIED_AT_ONCE
+from coord.model.steps import COPIED_AT_ONCE
 from coord.model.errors import CorruptionError
 from coord.store.tables.schema import seal, verify_in_steps
 

@@ -11,7 +11,6 @@ from coord.model.errors import LimitError, NoAuthError, NoNodeError, NotEmptyErr
 from coord.model.limits import TXN_BYTES_MAX
 from coord.model.paths import parent_of
 from coord.model.types import ReadLevel
-from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -88,7 +87,7 @@ async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
     """The node and all below it, children before parents. Raises CoordError."""
     found: list[str] = []
     await call.take_turn()
-    after, more, pace = "", True, Pace(call.node)
+    after, more = "", True
     while more:
         page, more = call.node.reader.look(path, after, LISTED_AT_ONCE)
         parents = dict.fromkeys(parent_of(below) for below, _ in page if below != path)
@@ -103,6 +102,6 @@ async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
                 f"cannot delete {path}: the subtree has more than {DELETED_MAX} znodes"
             )
         after = found[-1]
-        await pace.pause()
+        await call.take_turn()
     found.reverse()
     return found

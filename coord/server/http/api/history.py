@@ -13,7 +13,7 @@ from coord.model.authorization import with_current_grants
 from coord.model.errors import NoNodeError
 from coord.model.limits import MIB
 from coord.model.types import ReadLevel
-from coord.node.gateway.identity import user_names
+from coord.node.gateway.auth.identity import user_names
 from coord.server.http.common.forms import stat_or_none, value_fields
 from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.schemas import (
@@ -31,7 +31,6 @@ from coord.server.http.common.schemas import (
     obj,
     or_null,
 )
-from coord.server.http.common.waiting import Pace
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
 
@@ -72,14 +71,14 @@ async def _rows(
     """(newest first, where to go on; 0: there are no more)."""
     rows: list[dict[str, Any]] = []
     await call.take_turn()
-    size, pace = 0, Pace(call.node)
+    size = 0
     if before:
-        before = await pace.run(call.node.history_start(path, before, caller.conn.identities_here))
+        before = await call.run(call.node.history_start(path, before, caller.conn.identities_here))
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
         page = partial(call.node.history, path, before or None, wanted)
         steps = with_current_grants(lambda: caller.conn.identities_here, page)
-        found, before = await call.check(steps)
+        found, before = await call.run(steps)
         if not with_values:
             for row in found:
                 row["data"] = None
@@ -87,7 +86,7 @@ async def _rows(
         size += sum(len(row["data"] or b"") for row in found)
         if not before or len(rows) >= limit or size > VALUES_BYTES_MAX:
             return rows, before
-        await pace.pause()
+        await call.take_turn()
 
 
 def _change(row: dict[str, Any]) -> dict[str, Any]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import islice
-from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
@@ -17,7 +16,7 @@ from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.limits import PATH_BYTES_MAX
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.types import ReadLevel
-from coord.node.gateway.confined import ancestor_page, ancestor_stat
+from coord.node.gateway.auth.confined import ancestor_page, ancestor_stat
 from coord.server.http.api.walk import FOUND_MAX, Walk
 from coord.server.http.common.forms import stat_fields, stat_or_none
 from coord.server.http.common.schemas import (
@@ -39,12 +38,9 @@ from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
 
 if TYPE_CHECKING:
-    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.base.connection import Connection
 
 CHILDREN_MAX: Final = 1_000
-NAME_WORK: Final = 8
-STEP_S: Final = 0.003
-"""Steps are timed, because a former ACL is read from history with a value of any size."""
 WORD_MAX: Final = 256
 
 
@@ -59,10 +55,9 @@ async def children(call: Call) -> web.StreamResponse:
         if revision:
             return await _children_then(call, caller.conn, path, revision, (after, limit))
         await caller.ask(rq.Exists(path, False, int(level)))
-        await call.take_turn(NAME_WORK * limit)
+        await call.take_turn()
         await call.load_acl(path)
-        reads = call.node.reads
-        reflects = reads.reader.revision
+        reflects = call.node.reader.revision
         names, stat, more = _listed(call, caller.conn, path, after, limit)
 
         async def look(name: str) -> bytes | None:
@@ -77,13 +72,13 @@ def _listed(
     call: Call, conn: Connection, path: str, after: str, limit: int
 ) -> tuple[list[str], bytes, bool]:
     reads, who = call.node.reads, conn.identities_here
-    if stat := ancestor_stat(reads.reader, path, who):
+    if stat := ancestor_stat(call.node.reader, path, who):
         granted = authorization.names_toward_grants(path, who)
-        names, more = ancestor_page(reads.reader.stat, path, granted, after, limit)
+        names, more = ancestor_page(call.node.reader.stat, path, granted, after, limit)
         return names, stat, more
     authorization.require_role(path, READ, who)
     reads.check_readable(conn, path)
-    listed = reads.reader.children(path, after, limit)
+    listed = call.node.reader.children(path, after, limit)
     assert listed is not None, "found a moment ago"
     return listed
 
@@ -93,9 +88,9 @@ def _readable_stat(call: Call, conn: Connection, path: str) -> bytes | None:
     reads = call.node.reads
     if conn.is_confined:
         with suppress(NoAuthError, NoNodeError):
-            if stat := ancestor_stat(reads.reader, path, conn.identities_here):
+            if stat := ancestor_stat(call.node.reader, path, conn.identities_here):
                 return stat
-    return reads.reader.stat(path) if reads.may_read(conn, path) else None
+    return call.node.reader.stat(path) if reads.may_read(conn, path) else None
 
 
 async def _children_then(
@@ -124,11 +119,8 @@ async def _entries(
     if look is None:
         return [{"name": name} for name in names]
     entries: list[dict[str, Any]] = []
-    began_s = perf_counter()
     for name in names:
-        if perf_counter() - began_s >= STEP_S:
-            await pause()
-            began_s = perf_counter()
+        await pause()
         entries.append({"name": name, "stat": stat_or_none(await look(name))})
     return entries
 

@@ -63,7 +63,7 @@ async def get(call: Call) -> web.StreamResponse:
         else:
             reply = await caller.ask(rq.Get(path, False, int(level)))
             (data, stat), revision = reply.body, reply.revision
-    await call.take_turn(len(data) >> 8)
+    await call.take_turn()
     if BYTES in call.request.headers.get("Accept", ""):
         return _bare(data, stat, revision)
     value = value_fields(data, as_base64=as_base64)

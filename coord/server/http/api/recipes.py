@@ -24,9 +24,9 @@ from coord.model.recipes import (
     is_drain_marker,
     queue_of,
 )
+from coord.model.steps import Steps
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
-from coord.node.time_slices import TURN_WORK
 from coord.server.http.api.walk import FOUND_MAX, Walk
 from coord.server.http.backend.lock_queue import CallerChannel, Grant, Line
 from coord.server.http.backend.parents import PARENTS_MAX
@@ -48,7 +48,6 @@ from coord.server.http.common.schemas import (
     one_of,
     or_null,
 )
-from coord.server.http.common.waiting import Steps
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
 
@@ -56,7 +55,6 @@ WAITERS_TOLD_MAX: Final = 100
 NAMES_MAX: Final = 10_000
 """Of one line that are looked at; who stands further back is not counted."""
 NAMES_AT_ONCE: Final = 2_000
-NAME_WORK: Final = 2
 FEW_CHILDREN: Final = 50
 STEP_BYTES: Final = 4 * MIB
 """Of znodes read in one step. A page also ends with the recipe that reaches this."""
@@ -119,7 +117,7 @@ class _Look:
         """That at which the last recipe's holder or first members were read."""
         self.size = 0
         """About the bytes that the znodes read so far take in a response."""
-        self._services: list[tuple[dict[str, Any], Iterator[_Child | int]]] = []
+        self._services: list[tuple[dict[str, Any], Iterator[_Child | None]]] = []
         """Those told so far, each with the members that it lacks."""
 
     async def add_members(self, call: Call) -> None:
@@ -128,8 +126,8 @@ class _Look:
         for service, children in self._services:
             path, drained = service["path"], set(service["drained"])
             for child in children:
-                if isinstance(child, int):
-                    await call.take_turn(child)
+                if child is None:
+                    await call.take_turn()
                     continue
                 name, data, stat = child
                 if room <= 0:
@@ -150,8 +148,7 @@ class _Look:
         if UNPACED_BYTES_MAX < len(packed) <= KIB and len(self._usual) < USUAL_ACLS:
             self._usual.add(packed)
         if len(packed) > UNPACED_BYTES_MAX and packed not in self._usual:
-            for _ in self._node.reader.acl_loader.load(packed):
-                yield TURN_WORK
+            yield from self._node.reader.acl_loader.load(packed)
 
     def _read(self, path: str) -> tuple[bytes, Stat] | None:
         reader = self._node.reader
@@ -171,7 +168,7 @@ class _Look:
         stat, more = b"", True
         while more and len(names) < NAMES_MAX:
             if names:
-                yield NAME_WORK * NAMES_AT_ONCE
+                yield
                 yield from self._load(path)
             after, limit = names[-1] if names else "", min(NAMES_AT_ONCE, NAMES_MAX - len(names))
             listed = self._node.reader.children(path, after, limit)
@@ -231,7 +228,7 @@ class _Look:
         found = self._read(below)
         return found and (name, *found)
 
-    def _later(self, path: str, names: Iterable[str]) -> Iterator[_Child | int]:
+    def _later(self, path: str, names: Iterable[str]) -> Iterator[_Child | None]:
         """The members of a service while it stays readable, and the work of each pause."""
         for name in names:
             yield from self._load(path)

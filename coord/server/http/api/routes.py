@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from coord.server.http.common.guards import Handler
     from coord.server.http.context.services import Services
 
-REQUEST_WORK: Final = 250
-"""Of any request, besides the steps for which its handler takes a turn."""
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *login.ENDPOINTS,
     *nodes.ENDPOINTS,
@@ -70,8 +68,8 @@ def _handler(services: Services, endpoint: Endpoint) -> Handler:
             return problem(
                 415, "Content-Encoding is not supported", code="bad-arguments", definite=True
             )
-        slices = services.node.gateway.slices
-        await take_turn(slices, REQUEST_WORK)
+        scheduler = services.node.scheduler
+        await take_turn(scheduler)
         try:
             identities = (
                 () if endpoint.changes_login else await services.authentication.proven(request)
@@ -87,7 +85,7 @@ def _handler(services: Services, endpoint: Endpoint) -> Handler:
                 BadArgumentsError("invalid Unicode: the request contains a lone surrogate")
             )
         if isinstance(response, LongAnswer):
-            await response.deliver(request, slices)
+            await response.deliver(request, scheduler)
         return response
 
     return handle

@@ -33,7 +33,6 @@ from coord.server.http.common.schemas import (
     one_of,
     or_null,
 )
-from coord.server.http.common.waiting import Pace
 from coord.server.http.context import rights
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
@@ -41,7 +40,7 @@ from coord.store.query.ephemerals import owned_in_steps
 
 if TYPE_CHECKING:
     from coord.node.access import SessionRow
-    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.base.connection import Connection
 
 LISTED_MAX: Final = 1_000
 CLIENT_BYTES_MAX: Final = 256
@@ -89,14 +88,14 @@ async def ended(call: Call) -> web.StreamResponse:
     after = call.query.number("after", 0, 0, SESSION_ID_MAX)
     await call.take_turn()
     ids = call.node.sessions_ended(RESULTS_AFTER_END_MS, limit + 1, after)
-    sessions, read, pace = [], 0, Pace(call.node)
+    sessions, read = [], 0
     for session in ids[:limit]:
         if (found := call.node.ended_session(session)) is not None:
             sessions.append(_ended_briefly(found))
             read += _EPHEMERAL_BYTES * len(found["ephemerals"]) + found["results"].size
         if read >= STEP_BYTES:
             read = 0
-            await pace.pause()
+            await call.take_turn()
     return answer({
         "sessions": sessions,
         "more": len(ids) > limit,
@@ -141,7 +140,7 @@ def _session_of(call: Call) -> int:
 
 
 async def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
-    paths = await call.check(owned_in_steps(lambda: call.node.reader, row.id))
+    paths = await call.run(owned_in_steps(lambda: call.node.reader, row.id))
     conn = call.node.gateway.attached.get(row.id)
     return {
         **_open_fields(call, row),

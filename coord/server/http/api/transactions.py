@@ -36,7 +36,6 @@ from coord.server.http.common.schemas import (
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
 
-RESULT_WORK: Final = 5
 _OPERATION: Final = obj(
     {"op": one_of(*OPERATIONS), "path": PATH},
     {
@@ -58,7 +57,7 @@ async def commit(call: Call) -> web.StreamResponse:
     """Do all of it or nothing."""
     multi = await call.run(transaction_of(member(await call.json(), "operations", list)))
     reply, body = await perform(call, multi)
-    await call.take_turn(RESULT_WORK * len(body))
+    await call.take_turn()
     results: list[dict[str, Any]] = [
         result_fields(operation, result[1:])
         for operation, result in zip(multi.operations, body, strict=True)

@@ -12,7 +12,6 @@ from coord.model.errors import BadArgumentsError
 from coord.model.paths import check_path, join
 from coord.model.types import ReadLevel
 from coord.server.http.backend.read_checks import ReadChecks
-from coord.server.http.common.waiting import Pace
 
 if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
@@ -42,7 +41,7 @@ async def _prepare(
         if packed is None:
             return
         if packed:
-            await call.check(checks.prepare(at, who))
+            await call.run(checks.prepare(at, who))
             if not checks.may_read(at, who):
                 return
         at = join(at, name)
@@ -74,7 +73,7 @@ class Walk:
         """What ``pick`` tells, in the order of paths. Raises CoordError."""
         found: list[dict[str, Any]] = []
         await caller.ask(rq.Exists(self.under, False, int(ReadLevel.STALE)))
-        pace, checks = Pace(call.node), ReadChecks(call.node)
+        checks = ReadChecks(call.node)
         # Above its grants, a user searches the granted subtrees one after the other.
         roots = authorization.grants_below(self.under, caller.conn.identities_here) or [self.under]
         begun = next((at for at, root in enumerate(roots) if _is_within(self._after, root)), 0)
@@ -97,6 +96,6 @@ class Walk:
                     if len(found) >= self._limit:
                         self.more = self.more or path != page[-1][0]
                         break
-                    await pace.pause()
-            await pace.pause()
+                    await call.take_turn()
+            await call.take_turn()
         return found

@@ -26,12 +26,12 @@ from coord.model.events import Change
 from coord.model.limits import REVISION_MAX
 from coord.protocol.native.client import StreamPush
 from coord.server.http.backend.local_client import SHARED_BYTES_MAX, SHARED_MAX
-from coord.server.http.backend.watch_feed import SEND_WORK, Feed, wait_turn
+from coord.server.http.backend.watch_feed import Feed
 from coord.server.http.common.errors import word_of
 from coord.server.http.common.forms import KINDS, stat_or_none, value_fields
 from coord.server.http.common.json_chunks import CHUNK_WEIGHT, chunks_of, dumps, room_after
 from coord.server.http.common.schemas import FLAG, TEXT
-from coord.server.http.common.waiting import in_turns, send, take_turn, wait_applied
+from coord.server.http.common.waiting import in_turns, send, wait_applied
 from coord.server.http.context.calls import Call, Endpoint
 from coord.watch.registry import StreamMode
 
@@ -137,17 +137,17 @@ async def _tell(
                 told = {"code": word_of(type(error)), "detail": str(error)}
                 await send(call.request, response, _message("end", told))
                 return response
-            messages, slices = [] if pushes else [b":\n\n"], call.node.gateway.slices
+            messages, scheduler = [] if pushes else [b":\n\n"], call.node.scheduler
             for push in pushes:
-                await wait_turn(slices, push)
+                await call.take_turn()
                 message = await teller.message(caller, feed, push)
                 if isinstance(message, bytes):
                     messages.append(message)
                     continue
-                async for chunk in in_turns(slices, message):
+                async for chunk in in_turns(scheduler, message):
                     await send(call.request, response, b"".join((*messages, chunk)))
                     messages.clear()
-            await take_turn(slices, SEND_WORK)
+            await call.take_turn()
             await send(call.request, response, b"".join(messages))
             await asyncio.sleep(PACE_S)
     except ConnectionResetError:

@@ -17,12 +17,12 @@ from coord.model.errors import (
     from_code,
 )
 from coord.model.limits import TXN_OPERATIONS_MAX
+from coord.model.steps import Steps
 from coord.model.znode import CreateMode
 from coord.protocol.native.client import Reply
 from coord.protocol.native.requests import decode_request
 from coord.server.http.common.forms import acl_of, mode_of, stat_fields, value_of
 from coord.server.http.common.params import Parameters, member, sequence_of
-from coord.server.http.common.waiting import Steps
 from coord.server.http.context.calls import Call
 
 ANY: Final = -1
@@ -46,7 +46,6 @@ _OPERATIONS: Final = {
 }
 OPERATIONS: Final = tuple(_OPERATIONS)
 FIELDS: Final = tuple(_FIELDS)
-OPERATION_WORK: Final = 5
 _Fields = Mapping[str, Any]
 
 
@@ -72,7 +71,7 @@ def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:
             made.append((yield from _operation(entry)))
         except (BadArgumentsError, InvalidAclError) as error:
             raise type(error)(f"operation {number} of {len(entries)}: {error}") from None
-        yield OPERATION_WORK
+        yield
     multi: rq.Multi = checked(rq.MULTI, made)
     return multi
 

@@ -20,15 +20,16 @@ from coord.model.errors import (
 )
 from coord.model.limits import MIB
 from coord.model.paths import name_of, parent_of
+from coord.model.steps import Steps
 from coord.model.znode import Stat
-from coord.server.http.common.waiting import Pace, run_checks
+from coord.server.http.common.waiting import run_steps, take_turn
 from coord.store.query.history import node_before, touched_page
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
     from coord.node.access import NodeAccess
-    from coord.node.gateway.connection import Connection
+    from coord.node.gateway.base.connection import Connection
     from coord.store.query.history import Former, JournalReader, Touched
 
 KEPT_MAX: Final = 4
@@ -98,10 +99,9 @@ class Past:
     async def caught_up(self) -> None:
         """Know of every change that the node has applied. Raises CompactedError, LimitError."""
         async with self._scanning:
-            pace = Pace(self._node)
             while self._scan():
                 self.used_s = monotonic()
-                await pace.pause()
+                await take_turn(self._node.scheduler)
 
     def _scan(self) -> bool:
         """One slice; whether there is more."""
@@ -196,10 +196,10 @@ class Past:
                 before = await self._run(node_before(self._new_journal, path, then.changed))
                 is_searched = True
 
-    async def _run(self, steps: Iterator[None]) -> Any:
+    async def _run(self, steps: Steps[Any]) -> Any:
         """Take all steps, and catch up with what was applied in between."""
         revision = self._node.reader.revision
-        result = await run_checks(self._node.gateway.slices, steps)
+        result = await run_steps(self._node.scheduler, steps)
         if self._node.reader.revision != revision:
             await self.caught_up()
         return result
@@ -226,7 +226,6 @@ class Past:
         names: list[str] = []
         while True:
             await self.caught_up()
-            pace = Pace(self._node)
             listed = self._node.reader.children(path, after, NAMES_AT_ONCE)
             today, more = (listed[0], listed[2]) if listed else ([], False)
             last = today[-1] if more else None
@@ -234,7 +233,7 @@ class Past:
             if len(names) > limit or last is None:
                 return Names(names[:limit], len(names) > limit)
             after = last
-            await pace.pause()
+            await take_turn(self._node.scheduler)
 
     def _names_then(
         self, path: str, today: list[str], after: str, last: str | None, count: int

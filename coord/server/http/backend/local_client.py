@@ -14,7 +14,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
-from coord.model.copying import unpacker_of
+from coord.model.decoding import unpacker_of
 from coord.model.errors import (
     ConnectionLostError,
     CoordError,
@@ -23,7 +23,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import KIB
 from coord.model.types import NO_SESSION, ReadLevel
-from coord.node.gateway.connection import Phase
+from coord.node.gateway.base.connection import Phase
 from coord.protocol.framing import FrameSplitter
 from coord.protocol.native.client import (
     CancelledPush,
@@ -45,8 +45,6 @@ ANSWER_S: Final = 10.0
 Push = StreamPush | CancelledPush
 SHARED_BYTES_MAX: Final = 2 * KIB
 SHARED_MAX: Final = 256
-DECODING_WORK: Final = 15
-"""For each change of a push."""
 LAZY_ACL_BYTES: Final = 2 * KIB
 """In a longer reply to a getACL, the entries are an iterator instead of a list."""
 _PUSHED: Final = b"\xff"
@@ -154,8 +152,6 @@ class Caller:
             elif isinstance(message, NoticePush):
                 self._ended = ConnectionLostError(f"{message.reason}: {message.message}")
             elif isinstance(message, Push):
-                if isinstance(message, StreamPush):
-                    self._gateway.slices.charge(DECODING_WORK * len(message.changes))
                 listener = self._listeners.get(message.watch_id)
                 if listener is not None:
                     listener(message)

@@ -11,21 +11,16 @@ from coord.model.errors import (
 )
 from coord.model.limits import MIB
 from coord.protocol.native.client import StreamPush
-from coord.server.http.common.waiting import take_turn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.time_slices import TimeSlices
     from coord.server.http.backend.local_client import Push
 
 PENDING_BYTES_MAX: Final = 8 * MIB
 """Told to a client that does not read; past it the stream ends, and the client may resume."""
 CONGESTED_BYTES: Final = 2 * MIB
 """Above this the gateway is asked to wait, as for a full socket."""
-CHANGE_WORK: Final = 30
-SEND_WORK: Final = 200
-"""For waking a stream's task and writing to its socket."""
 QUIET_S: Final = 10.0
 """A stream says something at least this often."""
 _CHANGE_BYTES: Final = 500
@@ -90,13 +85,6 @@ class Feed:
         if self._ended is not None:
             self._news.set()
         return pending
-
-
-async def wait_turn(slices: TimeSlices, push: Push) -> None:
-    """Wait until the event loop's budget has room to render a push."""
-    changes = push.changes if isinstance(push, StreamPush) else ()
-    work = sum(CHANGE_WORK + (len(change.data or b"") >> 5) for change in changes)
-    await take_turn(slices, work)
 
 
 def _bytes_of(push: Push) -> int:

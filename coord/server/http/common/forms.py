@@ -15,11 +15,11 @@ from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, InvalidAclError
 from coord.model.events import ChangeKind
 from coord.model.limits import KIB
+from coord.model.steps import Steps
 from coord.model.znode import CreateMode, Stat
 from coord.protocol.native.requests import decode_acl
 from coord.server.http.common.json_chunks import Base64
 from coord.server.http.common.params import member
-from coord.server.http.common.waiting import Steps
 
 _PERMISSIONS: Final = {
     "read": acls.READ,
@@ -33,7 +33,6 @@ KINDS: Final = {int(kind): kind.name.lower() for kind in ChangeKind}
 BASE64_AT_ONCE: Final = 64 * KIB
 """A multiple of four characters, so that each piece decodes by itself."""
 ENTRIES_AT_ONCE: Final = 200
-ENTRY_WORK: Final = 4
 
 
 def value_fields(data: bytes, *, as_base64: bool = False) -> dict[str, str | Base64]:
@@ -67,9 +66,9 @@ def _from_base64(text: str) -> Steps[bytes]:
     while at + BASE64_AT_ONCE < unpadded:
         pieces.append(base64.b64decode(text[at : at + BASE64_AT_ONCE], validate=True))
         at += BASE64_AT_ONCE
-        yield BASE64_AT_ONCE >> 7
+        yield
     pieces.append(base64.b64decode(text[at:], validate=True))
-    yield (len(text) - at) >> 7
+    yield
     return b"".join(pieces)
 
 
@@ -118,7 +117,7 @@ def acl_of(entries: list[Any] | None) -> Steps[tuple[Acl, ...] | None]:
     if entries is None:
         return None
     if len(entries) <= ENTRIES_AT_ONCE:
-        yield ENTRY_WORK * len(entries)
+        yield
         converted = [_acl_entry(entry) for entry in entries]
         entries.clear()
         return decode_acl(converted)
@@ -128,7 +127,8 @@ def acl_of(entries: list[Any] | None) -> Steps[tuple[Acl, ...] | None]:
             acl += (yield from acl_of(_take(entries))) or ()
     except InvalidAclError:
         while entries:
-            yield len(_take(entries))
+            _take(entries)
+            yield
         raise
     return tuple(acl)
 

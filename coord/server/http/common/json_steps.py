@@ -8,33 +8,27 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Generator
 from typing import Any, Final
 
 from coord.model.limits import KIB
+from coord.model.steps import Steps
 
 WINDOW_CHARS: Final = 16 * KIB
 ITEMS_MAX: Final = 100_000
 """Items of long arrays and objects. No valid request has room for that many."""
 DEPTH_MAX: Final = 8
 """Long arrays and objects within one another. Each level decodes a window in vain."""
-ITEM_WORK: Final = 4
-CHARS_PER_WORK: Final = 16
-STRING_CHARS_PER_WORK: Final = 512
 
 _decode: Final = json.JSONDecoder().raw_decode
 _SPACE: Final = re.compile(r"[ \t\n\r]*")
-
-_Steps = Generator[int, None, tuple[Any, int]]
-"""Returns a value and the position after it."""
 
 
 class TooComplexError(ValueError):
     """The text exceeds ITEMS_MAX or DEPTH_MAX."""
 
 
-def loads_in_steps(raw: bytes) -> Generator[int, None, Any]:
-    """``json.loads`` that yields the work of each step. Raises ValueError, RecursionError."""
+def loads_in_steps(raw: bytes) -> Steps[Any]:
+    """``json.loads`` in steps. Raises ValueError, RecursionError."""
     decoder = _Decoder(raw.decode(json.detect_encoding(raw), "surrogatepass"))
     value, end = yield from decoder.value(decoder.skip(0), 0)
     if end < len(decoder.text):
@@ -43,7 +37,7 @@ def loads_in_steps(raw: bytes) -> Generator[int, None, Any]:
 
 
 class _Decoder:
-    """Positions that its methods take and return are never at white space."""
+    """Its methods return a value and the position after it, which is never at white space."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -54,23 +48,18 @@ class _Decoder:
         assert space is not None
         return space.end()
 
-    def value(self, at: int, depth: int) -> _Steps:
+    def value(self, at: int, depth: int) -> Steps[tuple[Any, int]]:
         text = self.text
-        if not text.startswith(("[", "{"), at):
+        if not text.startswith(("[", "{"), at) or len(text) - at <= WINDOW_CHARS:
             value, end = _decode(text, at)
-            yield ITEM_WORK + (end - at) // STRING_CHARS_PER_WORK
-        elif len(text) - at <= WINDOW_CHARS:
-            value, end = _decode(text, at)
-            yield ITEM_WORK + (end - at) // CHARS_PER_WORK
         elif (short := _decoded_or_none(text[at : at + WINDOW_CHARS])) is not None:
             value, end = short[0], at + short[1]
-            yield ITEM_WORK + short[1] // CHARS_PER_WORK
         else:
-            yield WINDOW_CHARS // CHARS_PER_WORK
             value, end = yield from self._long(at, depth + 1)
+        yield
         return value, self.skip(end)
 
-    def _long(self, at: int, depth: int) -> _Steps:
+    def _long(self, at: int, depth: int) -> Steps[tuple[Any, int]]:
         if depth > DEPTH_MAX:
             raise TooComplexError(f"it is nested more than {DEPTH_MAX} levels deep")
         text, is_array = self.text, self.text[at] == "["

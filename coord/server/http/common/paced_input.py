@@ -1,16 +1,17 @@
-"""Keeps the parsing of HTTP input within the event loop's budget."""
+"""Parses HTTP input only while the scheduler has time for it."""
 
 from __future__ import annotations
 
-from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from aiohttp import web
 
+from coord.node.scheduler import Priority, named, one_step
+
 if TYPE_CHECKING:
     import asyncio
 
-    from coord.node.time_slices import TimeSlices
+    from coord.node.scheduler import Scheduler
 
 SHORT_BYTES: Final = 512
 """A read this short, such as a health probe, never waits."""
@@ -49,17 +50,14 @@ class _Gate:
 
 
 class PacedHandler(web.RequestHandler):
-    """Once the budget is spent, a read waits for its turn.
+    """A read that finds no time waits for its turn."""
 
-    Reads are charged by their time: a body in chunks of one byte costs a hundred times the usual.
-    """
-
-    __slots__ = ("_gate", "_slices")
+    __slots__ = ("_gate", "_scheduler")
     _gate: _Gate
 
-    def __init__(self, slices: TimeSlices, *arguments: Any, **options: Any) -> None:
+    def __init__(self, scheduler: Scheduler, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._slices = slices
+        self._scheduler = scheduler
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Put the gate between aiohttp and the socket."""
@@ -71,18 +69,14 @@ class PacedHandler(web.RequestHandler):
         gate = self._gate
         if data and gate.held:
             gate.hold(data)
-        elif len(data) > SHORT_BYTES and self._slices.left <= 0:
+        elif len(data) > SHORT_BYTES and not self._scheduler.has_time():
             gate.hold(data)
-            self._slices.add(self._parse_held, lambda: {"request": "HTTP input"})
+            self._scheduler.add(
+                one_step(self._parse_held), named("HTTP input"), Priority.FOREGROUND
+            )
         else:
-            self._parse(data)
+            super().data_received(data)
 
-    def _parse_held(self) -> bool:
+    def _parse_held(self) -> None:
         if self.transport is not None and not self.transport.is_closing():
-            self._parse(self._gate.release())
-        return True
-
-    def _parse(self, data: bytes) -> None:
-        began_ns = perf_counter_ns()
-        super().data_received(data)
-        self._slices.charge((perf_counter_ns() - began_ns) // 1_000)
+            super().data_received(self._gate.release())

@@ -14,25 +14,25 @@ from coord.model.limits import KIB
 from coord.server.http.common.waiting import take_turn
 
 if TYPE_CHECKING:
-    from coord.node.time_slices import TimeSlices
+    from coord.node.scheduler import Scheduler
 
 SHORT_PATH_CHARS: Final = KIB
-FREE_WORK: Final = 250
+SHORT_HEADERS_BYTES: Final = KIB
 
 
 class Router(web.UrlDispatcher):
     """Tries the routes in order for a long path, which no two of them match."""
 
-    def __init__(self, slices: TimeSlices) -> None:
+    def __init__(self, scheduler: Scheduler) -> None:
         super().__init__()
-        self._slices = slices
+        self._scheduler = scheduler
 
     async def resolve(self, request: web.Request) -> web.UrlMappingMatchInfo:
         """The route, or one that answers 404 or 405."""
         # Cookies and entity tags are parsed by Python code, at about a microsecond per byte.
-        work = (len(request.raw_path) >> 4) + sum(len(it) for _, it in request.raw_headers)
-        if work > FREE_WORK:
-            await take_turn(self._slices, work)
+        header_bytes = sum(len(it) for _, it in request.raw_headers)
+        if header_bytes > SHORT_HEADERS_BYTES or len(request.raw_path) > SHORT_PATH_CHARS:
+            await take_turn(self._scheduler)
         if len(request.path) <= SHORT_PATH_CHARS:
             return await super().resolve(request)
         methods: set[str] = set()

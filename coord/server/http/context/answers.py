@@ -12,7 +12,7 @@ from coord.server.http.common.json_chunks import chunks_of, dumps, room_after
 from coord.server.http.common.waiting import in_turns, send, take_turn
 
 if TYPE_CHECKING:
-    from coord.node.time_slices import TimeSlices
+    from coord.node.scheduler import Scheduler
 
 JSON: Final = "application/json"
 SHORT_WEIGHT: Final = 16 * KIB
@@ -25,16 +25,16 @@ class LongAnswer(web.StreamResponse):
         super().__init__(status=status, headers={"Content-Type": f"{JSON}; charset=utf-8"})
         self._chunks = chunks_of(value)
 
-    async def deliver(self, request: web.Request, slices: TimeSlices) -> None:
+    async def deliver(self, request: web.Request, scheduler: Scheduler) -> None:
         """Encode and send it, unless the client goes away."""
-        chunks = [chunk async for chunk in in_turns(slices, self._chunks)]
+        chunks = [chunk async for chunk in in_turns(scheduler, self._chunks)]
         chunks[-1] += b"\n"
         self.content_length = sum(map(len, chunks))
         with suppress(ConnectionError):
             await self.prepare(request)
             for number, chunk in enumerate(chunks):
                 if number:  # A client that reads fast never makes ``send`` wait.
-                    await take_turn(slices, len(chunk) >> 8)
+                    await take_turn(scheduler)
                 await send(request, self, chunk)
 
 

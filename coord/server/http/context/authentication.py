@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from coord.model.authorization import Who
     from coord.model.requests import Auth
     from coord.node.access import NodeAccess
-    from coord.node.gateway.verifier import Proven
+    from coord.node.gateway.auth.verifier import Proven
     from coord.server.http.common.logins import Logins
     from coord.server.http.common.trust import Trust
 

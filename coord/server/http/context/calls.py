@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -12,10 +12,10 @@ from aiohttp import web
 
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import KIB, MIB
-from coord.node.time_slices import TURN_WORK
+from coord.model.steps import Steps
 from coord.server.http.common.json_steps import TooComplexError, loads_in_steps
 from coord.server.http.common.params import Asked, Parameters, path_of
-from coord.server.http.common.waiting import Steps, run_checks, run_steps, take_turn
+from coord.server.http.common.waiting import run_steps, take_turn
 from coord.server.http.context.answers import JSON
 
 if TYPE_CHECKING:
@@ -99,18 +99,13 @@ class Call:
         is_small = length is not None and length <= LARGE_BODY_BYTES
         return nullcontext() if is_small else self.services.large_bodies
 
-    async def take_turn(self, work: int = TURN_WORK) -> None:
-        """Wait for the event loop's budget before a step whose cost depends on user data."""
-        await take_turn(self.node.gateway.slices, work)
+    async def take_turn(self) -> None:
+        """Wait for the scheduler before a step whose cost depends on user data."""
+        await take_turn(self.node.scheduler)
 
     async def run(self, steps: Steps[_Result]) -> _Result:
         """Take all steps, in turns with the server's other work."""
-        return await run_steps(self.node.gateway.slices, steps)
-
-    async def check(self, steps: Generator[None, None, _Result]) -> _Result:
-        """Take the steps of an access check or another read that seldom pauses."""
-        result: _Result = await run_checks(self.node.gateway.slices, steps)
-        return result
+        return await run_steps(self.node.scheduler, steps)
 
     async def load_acl(self, path: str) -> None:
         """Make the next check of a znode's ACL quick. Anything may change meanwhile."""
@@ -127,17 +122,13 @@ class Call:
                     size += len(chunk)
                     if size > BODY_BYTES_MAX:
                         raise web.HTTPRequestEntityTooLarge(BODY_BYTES_MAX, size)
-                    if size > LARGE_BODY_BYTES:
-                        await self.take_turn()
-                    elif self.request.content_length is None:  # It may have thousands of chunks.
-                        await self.take_turn(len(chunk))
+                    await self.take_turn()
         except TimeoutError:
             raise BadArgumentsError(f"the body did not arrive within {BODY_S:.0f} s") from None
         except ConnectionError:
             raise BadArgumentsError("the connection closed before the body had arrived") from None
         except web.RequestPayloadError:
             raise BadArgumentsError("the request body does not match its headers") from None
-        await self.take_turn(size >> 3)  # The handler decodes it next.
         return b"".join(chunks)
 
     async def json(self) -> dict[str, Any]:

@@ -26,7 +26,7 @@ async def listed(call: Call, paths: list[str]) -> list[str]:
         ),
         lambda who: authorization.visible_paths_in_steps(lambda: node.reader, paths, who),
     )
-    return await call.check(steps)
+    return await call.run(steps)
 
 
 def _who(call: Call) -> authorization.Who:

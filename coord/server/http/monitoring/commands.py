@@ -12,24 +12,24 @@ from coord.server.http.monitoring.health import PROBES
 from coord.server.words.admin_server import COMMANDS, Command, answer, formatted, formatted_in_steps
 
 if TYPE_CHECKING:
-    from coord.node.time_slices import TimeSlices
+    from coord.node.access import NodeAccess
     from coord.server.words.collect import Collector
 
 
-def add_commands(app: web.Application, collector: Collector, slices: TimeSlices) -> None:
+def add_commands(app: web.Application, collector: Collector, node: NodeAccess) -> None:
     """Each name gets its own route, so that the health probes among them can be public."""
     for name, command in COMMANDS.items():
-        app.router.add_get(f"/commands/{name}", partial(_run, command, collector, slices))
+        app.router.add_get(f"/commands/{name}", partial(_run, command, collector, node))
     app.router.add_get("/commands/{name}", _unknown)
 
 
 async def _run(
-    command: Command, collector: Collector, slices: TimeSlices, request: web.Request
+    command: Command, collector: Collector, node: NodeAccess, request: web.Request
 ) -> web.Response:
     """200 without a quorum too, as in ZooKeeper: a liveness probe must survive an election."""
     report = partial(answer, command, collector)
-    fields = report() if request.path in PROBES else await reported(slices, request, report)
-    text = await run_steps(slices, formatted_in_steps(fields))
+    fields = report() if request.path in PROBES else await reported(node, request, report)
+    text = await run_steps(node.scheduler, formatted_in_steps(fields))
     return web.Response(text=text, content_type="application/json")
 
 

@@ -23,7 +23,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from coord.model import commands
 from coord.model.errors import CoordError
 from coord.model.histogram import Histogram
-from coord.node.status import NodeStatus
+from coord.node.access import NodeStatus
 from coord.server.http.monitoring.health import readiness
 
 if TYPE_CHECKING:
@@ -171,7 +171,7 @@ METRICS: Final = (
     _gauge(
         "in_flight_bytes",
         "Size of the writes in flight",
-        lambda it: it.node.gateway.admission.bytes_in_flight,
+        lambda it: it.node.gateway.window.bytes_in_flight,
     ),
     _counter(
         "proposed_entries",
@@ -192,12 +192,12 @@ METRICS: Final = (
     _counter(
         "slow_slices",
         "Time slices that took 100 ms or more",
-        lambda it: it.node.gateway.slices.slow_slices,
+        lambda it: it.node.scheduler.slow_slices,
     ),
     _counter(
         "early_replies",
-        "Replies sent ahead of apply, while a long command delayed it",
-        lambda it: it.node.gateway.early.sent,
+        "Deprecated and always 0: replies are no longer sent ahead of apply",
+        lambda _facts: 0,
     ),
     _counter(
         "stalls",
@@ -408,7 +408,7 @@ class NodeCollector(Collector):
         yield _histogram_family(
             "event_loop_lag_seconds",
             "Delay of the event loop's 20 ms ticks",
-            [((), gateway.slices.lag_s)],
+            [((), gateway.scheduler.lag_s)],
             1.0,
         )
         yield from _security(facts)

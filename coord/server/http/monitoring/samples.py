@@ -7,8 +7,9 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.histogram import quantile
-from coord.node.gateway.gateway import READS, WRITES
-from coord.node.gateway.traffic import LATENCY_BOUNDS_MS
+from coord.node.gateway.base.traffic import LATENCY_BOUNDS_MS
+from coord.node.gateway.dispatch import READS
+from coord.node.gateway.writes.writer import WRITES
 
 if TYPE_CHECKING:
     from coord.node.access import NodeAccess
@@ -66,7 +67,7 @@ class Samples:
             "latency_p50_ms": quantile(LATENCY_BOUNDS_MS, grown, 0.5),
             "latency_p99_ms": quantile(LATENCY_BOUNDS_MS, grown, 0.99),
             "connections": len(gateway.connections),
-            "in_flight": gateway.admission.writes_in_flight,
+            "in_flight": gateway.window.writes_in_flight,
         })  # fmt: skip
 
     def _counts(self) -> Counts:

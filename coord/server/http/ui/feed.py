@@ -14,11 +14,10 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import UNPACED_BYTES_MAX, Identity
-from coord.model.copying import to_end
 from coord.model.errors import CompactedError, LimitError
 from coord.model.paths import ROOT, join, parent_of
+from coord.model.steps import Steps, to_end
 from coord.model.znode import Stat
-from coord.node.time_slices import TURN_WORK
 from coord.server.http.backend.read_checks import ReadChecks
 from coord.server.http.common.waiting import take_turn
 from coord.server.http.monitoring.health import readiness
@@ -39,8 +38,6 @@ LOOK_MAX: Final = 2_000
 have changed."""
 LOOK_A_STEP: Final = 50
 PAGES_A_STEP: Final = 3
-STEP_S: Final = 0.005
-"""Between two steps of a tick, each of a fraction of a millisecond."""
 ENTRIES_MAX: Final = 100
 """Children told of one directory in one message; of more only the names, at most LOOK_MAX."""
 WAITING_MAX: Final = 8
@@ -50,7 +47,6 @@ log = logging.getLogger(__name__)
 
 Touched = dict[str, dict[str, None]]
 """Directory → names of its children that changed, in order."""
-Steps = Generator[None, None, None]
 
 
 class Token(NamedTuple):
@@ -125,7 +121,7 @@ class Feed:
 
     # --- pages ----------------------------------------------------------------------------------
 
-    def join_in_steps(self, listener: Listener, since: Token | None) -> Steps:
+    def join_in_steps(self, listener: Listener, since: Token | None) -> Steps[None]:
         """Tell a page what it missed after ``since``, and from now on everything."""
         checks, began = ReadChecks(self._node), self._now()
         touched = self._missed(since)
@@ -210,9 +206,8 @@ class Feed:
         while self._listeners:
             await asyncio.sleep(self.tick_s)
             reader = self._node.reader
-            for work in self.steps():
-                slices = self._node.gateway.slices
-                await (take_turn(slices, work) if work else asyncio.sleep(STEP_S))
+            for _ in self.steps():
+                await take_turn(self._node.scheduler)
                 if self._node.reader is not reader:
                     # A snapshot was installed: the tree that this tick looks at is closed.
                     self._start_over()
@@ -234,10 +229,9 @@ class Feed:
         for _ in self.steps():
             pass
 
-    def steps(self) -> Iterator[int | None]:
+    def steps(self) -> Steps[None]:
         """Tell every page what has happened since the last tick. A page that comes meanwhile has
-        heard of it as it came. Loading an ACL yields its work: it has too many steps to sleep
-        after each."""
+        heard of it as it came."""
         told, now = self._told, self._now()
         listeners = tuple(self._listeners)
         news = None
@@ -251,8 +245,8 @@ class Feed:
         for at, listener in enumerate(listeners):
             if at and not at % PAGES_A_STEP:
                 yield None
-            for _ in news.prepare(self._node, listener) if news else ():
-                yield TURN_WORK
+            if news:
+                yield from news.prepare(self._node, listener)
             if not listener.is_current():
                 listener.end()  # The page reconnects and is authorized again.
             elif listener in self._listeners:
@@ -280,7 +274,7 @@ def _prepare(
     touched: Touched | None,
     path: str,
     who: tuple[Identity, ...],
-) -> Steps:
+) -> Steps[None]:
     """Decide on the long ACLs of a directory and of its changed children."""
     yield from checks.prepare(path, who)
     names = (touched or {}).get(path, ())
@@ -373,7 +367,7 @@ class _News:
         self._views: dict[tuple[str, tuple[Identity, ...]], _View | None] = {}
         self._revision = reader.revision
 
-    def prepare(self, node: NodeAccess, listener: Listener) -> Steps:
+    def prepare(self, node: NodeAccess, listener: Listener) -> Steps[None]:
         """The pauses after which ``message`` is quick."""
         who = listener.identities
         for path in listener.directories:

@@ -11,7 +11,7 @@ from aiohttp import web
 from coord.model.errors import BadArgumentsError, CoordError
 from coord.model.paths import check_path
 from coord.server.http.common.errors import problem, refusal
-from coord.server.http.common.waiting import run_checks, send
+from coord.server.http.common.waiting import run_steps, send
 from coord.server.http.ui.feed import Feed, Listener, Token
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ async def _serve(
     answer = web.StreamResponse(headers={"Content-Type": "text/event-stream; charset=utf-8"})
     await answer.prepare(request)
     with closing(feed.join_in_steps(listener, since)) as steps:
-        await run_checks(services.node.gateway.slices, steps)
+        await run_steps(services.node.scheduler, steps)
     try:
         # The browser may go at any write.
         with suppress(TimeoutError, ConnectionError):

@@ -9,7 +9,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.histogram import Histogram
-from coord.node.gateway.traffic import LATENCY_BOUNDS_MS
+from coord.node.gateway.base.traffic import LATENCY_BOUNDS_MS
 from coord.server.http.api.cluster import _digests_agree, _leaders
 from tests.server.http.api.conftest import ANN, ROOT, Api
 

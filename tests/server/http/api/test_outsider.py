@@ -20,7 +20,7 @@ from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, UnimplementedError
 from coord.model.paths import QUOTA
 from coord.model.recipes import CONTENDER, HOLDER, MARKS
-from coord.node.gateway.identity import digest_of
+from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native import requests as native_requests
 from coord.protocol.native.client import OP_OF
 from coord.protocol.sniff import FOUR_LETTER_WORDS
@@ -390,8 +390,8 @@ async def call_streams(scene, login):
     scene.fire_watches()
     last = scene.reader.revision
     for _ in range(2):  # The second round reaches streams that had an event before the first.
-        scene.single.node.streams.bookmark(scene.single.node.gateway.send)
-    scene.single.node.gateway.flush()
+        scene.single.node.gateway.streams.bookmark(scene.single.node.gateway.send)
+    scene.single.node.gateway.replies.flush()
     for label, stream in zip(wanted, streams, strict=True):
         async with stream:
             revision = 0

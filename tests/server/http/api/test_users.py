@@ -6,7 +6,7 @@ import aiohttp
 import pytest
 
 from coord.model.passwords import token_id
-from coord.node.gateway import throttle
+from coord.node.gateway.auth import throttle
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import create
 from tests.server.http.api.conftest import ANN

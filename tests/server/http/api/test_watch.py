@@ -15,8 +15,8 @@ import pytest
 
 from coord.model.errors import OverloadedError
 from coord.model.events import Change
-from coord.node.gateway import delivery
-from coord.node.time_slices import TimeSlices
+from coord.node.gateway.watches import delivery
+from coord.node.scheduler import TimeSlices
 from coord.protocol.native.client import StreamPush
 from coord.server.http.api import watch
 from coord.server.http.api.watch import Feed

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from coord.app.tls import ServerTls
 from coord.model import requests as rq
 from coord.node.access import NodeAccess
-from coord.node.gateway.audit import Audit
+from coord.node.gateway.auth.audit import Audit
 from coord.server.audit_file import AuditFile
 from coord.server.http.monitoring.metrics import METRICS, make_exposition
 from tests.node.single import Single, create

@@ -12,7 +12,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
-from coord.model.copying import to_end
+from coord.model.steps import to_end
 from coord.model.znode import Stat
 from coord.node.access import NodeAccess
 from coord.server.http.ui import feed as feeds

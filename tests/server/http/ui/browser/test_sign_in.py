@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.node.gateway.identity import digest_of
+from coord.node.gateway.auth.identity import digest_of
 from coord_client.sync import connect
 from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 from tests.server.http.ui.browser.conftest import PATIENCE_MS

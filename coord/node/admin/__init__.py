@@ -1,0 +1,1 @@
+"""Serves administrative requests: status, membership, accounts and history."""

@@ -1,0 +1,261 @@
+"""Serves the requests that list and change users, roles and tokens.
+
+A change is authorized and validated against current accounts, then proposed on the condition that
+they are still at that version. After a conflict it is authorized and validated again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import authorization, commands, passwords
+from coord.model.account_changes import ACCESS, Change, edits_of, require_administrator, text_of
+from coord.model.accounts import Accounts, method_of, value_of
+from coord.model.acl import USER
+from coord.model.errors import (
+    OK,
+    BadArgumentsError,
+    ConnectionLostError,
+    CoordError,
+    NotReadyError,
+    OverloadedError,
+    UnimplementedError,
+)
+from coord.model.features import ACCOUNTS_LEVEL
+from coord.node.gateway.auth.throttle import source_of
+from coord.node.gateway.base.connection import Phase
+from coord.node.scheduler import named
+from coord.protocol.zookeeper.sasl import password_hashes
+
+if TYPE_CHECKING:
+    from coord.model.steps import Steps
+    from coord.node.admin.peer_calls import Done
+    from coord.node.gateway.auth.hashing import HashQueue
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.store.apply.applied import Applied
+
+QUEUED_MAX: Final = 1_000
+COMMIT_MS_MAX: Final = 8_000
+LISTED_MAX: Final = 50
+_ACCESS_NAMES: Final = {perms: name for name, perms in ACCESS.items()}
+
+
+class _Request(NamedTuple):
+    conn: Connection
+    change: Change
+    done: Done
+
+
+class _Proposal(NamedTuple):
+    request: _Request
+    nonce: bytes
+    command: bytes
+    deadline_ms: int
+
+
+class AccountAdmin:
+    """Proposes one change at a time, since concurrent ones would only conflict."""
+
+    def __init__(
+        self, context: Context, hashing: HashQueue, random_bytes: Callable[[int], bytes]
+    ) -> None:
+        self._scheduler = context.scheduler
+        self._store = context.store
+        self._forwarder = context.forwarder
+        self._rounds = context.rounds
+        self._clock = context.clock
+        self._super_digest = context.settings.super_digest
+        self._hashing = hashing
+        self._random_bytes = random_bytes
+        self._queue: deque[_Request] = deque()
+        self._is_preparing = False
+        self._proposal: _Proposal | None = None
+
+    def _authorize(self, conn: Connection, owner: str) -> None:
+        """``owner``: the user whose own password or tokens are concerned, if any."""
+        proven = conn.identities or ()
+        is_current = self._store.machine.accounts.is_current(proven, self._clock.wall_ms())
+        user = value_of(USER, proven) if is_current and method_of(proven) == "password" else ""
+        authorization.require_account_access(
+            owner, user, conn.identities_here, conn.address, self._super_digest
+        )
+
+    def _when_current(self, done: Done, proceed: Callable[[], None]) -> None:
+        def confirmed(is_confirmed: bool) -> None:
+            try:
+                if not is_confirmed:
+                    raise NotReadyError("this server cannot reach a leader; try again")
+                proceed()
+            except CoordError as error:
+                done(error)
+
+        self._rounds.wait(confirmed)
+
+    # --- listing --------------------------------------------------------------------------------
+
+    def show(self, conn: Connection, arguments: dict[str, Any], done: Done) -> None:
+        """Reply [records, more], without secrets. Raises CoordError."""
+        kind, after, name = (text_of(arguments, key) for key in ("kind", "after", "name"))
+
+        def reply() -> None:
+            self._authorize(conn, name if kind == "tokens" else "")
+            records = _records(self._store.machine.accounts, kind, after, name)
+            done([records[:LISTED_MAX], len(records) > LISTED_MAX])
+
+        self._when_current(done, reply)
+
+    # --- changing -------------------------------------------------------------------------------
+
+    def change(self, conn: Connection, arguments: dict[str, Any], done: Done) -> None:
+        """Reply [token] once the change is applied here. Raises CoordError."""
+        password, name = text_of(arguments, "password"), text_of(arguments, "name")
+        token = ""
+        if arguments.get("action") == "create_token":
+            token = passwords.new_token(self._random_bytes(passwords.TOKEN_RANDOM_BYTES))
+        request = _Request(conn, Change(arguments, self._clock.wall_ms(), token=token), done)
+
+        def hashed(stored: passwords.PasswordHash) -> None:
+            change = request.change._replace(password=stored, sasl=password_hashes(name, password))
+            self._enqueue(request._replace(change=change))
+
+        def begin() -> None:
+            self._check(request)
+            if password:
+                salt = self._random_bytes(passwords.SALT_BYTES)
+                work = partial(passwords.hash_password, password.encode(), salt)
+                self._hashing.submit(source_of(conn.address), work, hashed)
+            else:
+                self._enqueue(request)
+
+        self._when_current(done, begin)
+
+    def _check(self, request: _Request) -> None:
+        machine = self._store.machine
+        self._authorize(request.conn, _owner(machine.accounts, request.change))
+        if machine.feature_level < ACCOUNTS_LEVEL:
+            raise UnimplementedError(
+                f"users, roles and tokens need feature level {ACCOUNTS_LEVEL}, but the cluster is"
+                f" at level {machine.feature_level}: upgrade and start every member, then try again"
+            )
+
+    def _enqueue(self, request: _Request) -> None:
+        if len(self._queue) >= QUEUED_MAX:
+            request.done(OverloadedError("too many account changes are waiting; retry later"))
+        else:
+            self._queue.append(request)
+            self._propose()
+
+    def _propose(self) -> None:
+        if self._queue and not self._is_preparing:
+            self._is_preparing = True
+            self._scheduler.run(self._propose_first_valid(), named("change accounts"))
+
+    def _propose_first_valid(self) -> Steps[None]:
+        """If the accounts change between the steps, apply refuses the command, which names the
+        version that it was authorized by."""
+        while self._proposal is None and self._queue:
+            request, accounts = self._queue.popleft(), self._store.machine.accounts
+            if request.conn.phase is Phase.CLOSED:
+                continue
+            try:
+                self._check(request)
+                edits = yield from edits_of(accounts, request.change)
+                if not self._super_digest:
+                    yield from require_administrator(accounts, edits, request.change)
+            except CoordError as error:
+                request.done(error)
+                yield
+                continue
+            nonce = self._random_bytes(16)
+            command = commands.edit_accounts(nonce, accounts.version, edits)
+            deadline_ms = self._clock.monotonic_ms() + COMMIT_MS_MAX
+            self._proposal = _Proposal(request, nonce, command, deadline_ms)
+            self._forwarder.forward(command)
+        self._is_preparing = False
+
+    def on_applied(self, applied: Applied) -> None:
+        """An account change from any server was applied."""
+        proposal = self._proposal
+        if proposal is None or applied.body != (proposal.nonce,):
+            return
+        self._proposal = None
+        self._forwarder.progress += 1
+        if applied.code == OK:
+            proposal.request.done([proposal.request.change.token])
+        else:
+            self._queue.appendleft(proposal.request)
+        self._propose()
+
+    def unapplied(self) -> list[bytes]:
+        """The command that a new leader must get."""
+        return [] if self._proposal is None else [self._proposal.command]
+
+    def expire(self) -> None:
+        """Called periodically."""
+        if self._proposal is not None and self._proposal.deadline_ms <= self._clock.monotonic_ms():
+            self.abandon()
+
+    def abandon(self) -> None:
+        """Stop waiting: the entry is overdue, or an installed snapshot may contain it."""
+        proposal, self._proposal = self._proposal, None
+        if proposal is not None:
+            error = ConnectionLostError("no response from the leader; the outcome is unknown")
+            proposal.request.done(error)
+        self._propose()
+
+
+def _owner(accounts: Accounts, change: Change) -> str:
+    """The user who may make this change without being an operator; empty if there is none."""
+    given = {key: value for key, value in change.arguments.items() if value not in (None, [])}
+    action = given.get("action")
+    if action == "revoke_token":
+        token = accounts.tokens.get(text_of(given, "id"))
+        return "" if token is None else token.user
+    is_password = action == "update_user" and given.keys() == {"action", "name", "password"}
+    return text_of(given, "name") if is_password or action == "create_token" else ""
+
+
+def _records(accounts: Accounts, kind: str, after: str, user: str) -> list[dict[str, Any]]:
+    """One more than a page, sorted by name or id. ``user`` selects tokens."""
+
+    def page(table: dict[str, Any]) -> list[tuple[str, Any]]:
+        found = []
+        for key in accounts.keys_after(kind, after):
+            if kind != "tokens" or user in ("", table[key].user):
+                found.append((key, table[key]))
+            if len(found) > LISTED_MAX:
+                break
+        return found
+
+    if kind == "users":
+        return [
+            {
+                "name": name,
+                "roles": it.roles,
+                "password": it.password is not None,
+                "sasl": bool(it.sasl),
+                "certificate": it.certificate or None,
+            }
+            for name, it in page(accounts.users)
+        ]
+    if kind == "roles":
+        return [
+            {"name": name, "grants": {path: _ACCESS_NAMES[it[path]] for path in sorted(it)}}
+            for name, it in page(accounts.roles)
+        ]
+    if kind != "tokens":
+        raise BadArgumentsError("kind must be users, roles or tokens")
+    return [
+        {
+            "id": key,
+            "user": it.user,
+            "created_ms": it.created_ms,
+            "expires_ms": it.expires_ms or None,
+            "description": it.description,
+        }
+        for key, it in page(accounts.tokens)
+    ]

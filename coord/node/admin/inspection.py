@@ -1,0 +1,223 @@
+"""Serves the requests of ``coord doctor`` and ``coord top``.
+
+A server also fetches these reports from its peers, for clients that cannot reach every member. A
+peer sends its full report, and the server that the client is connected to filters it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import authorization
+from coord.model import requests as rq
+from coord.model.errors import ConnectionLostError, CoordError, LimitError
+from coord.model.histogram import Histogram
+from coord.model.steps import advance
+from coord.node.admin.arguments import integer_in
+from coord.node.admin.peer_calls import CALLS_MAX, Done, PeerCalls
+from coord.node.gateway.base.connection import Phase
+from coord.node.gateway.base.sampler import READS, WRITES, Sampler
+from coord.node.gateway.base.traffic import LATENCY_BOUNDS_MS
+from coord.node.gateway.output import jobs
+from coord.raft.types import NodeId
+from coord.store.log.log_writer import MeasuredLogWriter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.store.log.log_writer import LogWriter
+
+BASELINE_MS: Final = 5 * 60_000
+"""Diagnostics cover the last one to two of these periods, so that a solved problem disappears."""
+REUSE_MS: Final = 1_000
+"""Measuring usage visits every session and connection, so it is done at most this often."""
+INTERVAL_MS_MAX: Final = 3_600_000
+REPORTS: Final = frozenset({rq.DIAGNOSTICS, rq.ACTIVITY})
+
+
+class _Totals(NamedTuple):
+    """Counters since the server started."""
+
+    at_ms: int
+    log_writes: list[int]
+    loop_lag: list[int]
+    limit_hits: Counter[str]
+
+
+class Inspector:
+    """The diagnostics and activity reports of one server."""
+
+    def __init__(
+        self,
+        context: Context,
+        calls: PeerCalls,
+        log_writer: LogWriter,
+        status: Callable[[], dict[str, Any]],
+        is_linked: Callable[[NodeId], bool],
+        jitter: Callable[[int], int],
+    ) -> None:
+        self.sampler = Sampler(context.traffic, context.clock, jitter)
+        self.process_facts: Callable[[], dict[str, Any]] = dict
+        """What only the process knows: settings, files and the client listener."""
+        self.refused_connections: Callable[[], int] = int
+        self._context = context
+        self._calls = calls
+        self._status = status
+        self._is_linked = is_linked
+        self._paused = 0
+        """Reports that wait for long ACLs."""
+        self._log_writes = (
+            log_writer.durations if isinstance(log_writer, MeasuredLogWriter) else Histogram(())
+        )
+        self._baselines = deque([self._totals()], maxlen=2)
+        self._measured: tuple[int, dict[str, Any]] | None = None
+
+    def take_baseline(self) -> None:
+        """Called every BASELINE_MS."""
+        self._baselines.append(self._totals())
+
+    def report(self, op: int, arguments: dict[str, Any]) -> list[Any]:
+        """Return this server's unfiltered report for one of REPORTS. Raises CoordError."""
+        return self._diagnostics() if op == rq.DIAGNOSTICS else self._activity(arguments)
+
+    def call(self, conn: Connection, request: rq.Admin, done: Done) -> None:
+        """Answer a client with the report of the server that it names. Raises CoordError."""
+        own_id = self._context.settings.raft.id
+
+        def answer(outcome: list[Any] | CoordError) -> None:
+            if isinstance(outcome, CoordError):
+                done(outcome)
+                return
+            steps = self._send(conn, outcome[0], done)
+            if not advance(steps):
+                return
+            if self._paused >= CALLS_MAX:
+                done(LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}"))
+                return
+            self._paused += 1
+            describe_job = partial(jobs.describe, conn, request)
+            self._context.scheduler.add(self._finish(conn, steps), describe_job)
+
+        server = NodeId(integer_in("server", request.arguments.get("server", own_id), 1, 2**32))
+        interval_ms = _interval_ms(request.arguments)
+        if server == own_id:
+            answer(self.report(request.op, request.arguments))
+        elif self._is_linked(server):
+            passed_on = rq.Admin(request.op, {"interval_ms": interval_ms})
+            self._calls.ask(conn, server, passed_on, answer)
+        else:
+            raise ConnectionLostError(f"server {own_id} is not connected to server {server}")
+
+    def _finish(self, conn: Connection, steps: Iterator[None]) -> Iterator[None]:
+        while conn.phase is not Phase.CLOSED and advance(steps):
+            yield
+        self._paused -= 1
+
+    def _send(self, conn: Connection, report: dict[str, Any], done: Done) -> Iterator[None]:
+        digest = self._context.settings.super_digest
+        visible = yield from authorization.with_current_grants(
+            lambda: authorization.session_viewer(conn.identities_here, conn.address, digest),
+            partial(self._visible, report),
+        )
+        done([visible])
+
+    def _visible(
+        self, report: dict[str, Any], who: authorization.Who
+    ) -> Generator[None, None, dict[str, Any]]:
+        if "paths" not in report:
+            return report if authorization.is_superuser(who) else {**report, "security": None}
+        paths = [row[0] for row in report["paths"]]
+        visible = yield from authorization.visible_requested_paths(
+            self._context.tree.get, paths, who
+        )
+        return {
+            **report,
+            "paths": [row for row in report["paths"] if row[0] in visible],
+            "clients": report["clients"] if authorization.may_see_clients(who) else None,
+            "is_filtered": not authorization.is_superuser(who),
+        }
+
+    # --- coord doctor ---------------------------------------------------------------------------
+
+    def _diagnostics(self) -> list[Any]:
+        context, before, now = self._context, self._baselines[0], self._totals()
+        if self._measured is None or now.at_ms - self._measured[0] >= REUSE_MS:
+            facts = self.process_facts()
+            self._measured = now.at_ms, {**facts, "usage": self._usage() | facts.get("usage", {})}
+        return [
+            {
+                **self._measured[1],
+                "status": self._status(),
+                "wall_ms": context.clock.wall_ms(),
+                "window_ms": now.at_ms - before.at_ms,
+                "log_writes": _in_ms(self._log_writes, _less(now.log_writes, before.log_writes)),
+                "loop_lag": _in_ms(context.scheduler.lag_s, _less(now.loop_lag, before.loop_lag)),
+                "limit_hits": dict(now.limit_hits - before.limit_hits),
+            }
+        ]
+
+    def _totals(self) -> _Totals:
+        hits = Counter(self._context.traffic.limits.counts)
+        hits.update(connections=self.refused_connections())
+        return _Totals(
+            self._context.clock.monotonic_ms(),
+            list(self._log_writes.counts),
+            list(self._context.scheduler.lag_s.counts),
+            hits,
+        )
+
+    def _usage(self) -> dict[str, list[int]]:
+        """[highest use, limit] by the name of the limit."""
+        context = self._context
+        settings, sessions = context.settings, context.store.machine.sessions
+        ephemerals = max((row.ephemerals for row in sessions), default=0)
+        watches = max(map(context.registry.count_of, context.connections), default=0)
+        return {
+            "sessions": [len(sessions), settings.sessions_max],
+            "ephemerals": [ephemerals, settings.ephemerals_per_session_max],
+            "watches": [watches, settings.watches_per_connection_max],
+            "watch_bytes": [context.registry.used_bytes, settings.watch_bytes_max],
+        }
+
+    # --- coord top ------------------------------------------------------------------------------
+
+    def _activity(self, arguments: dict[str, Any]) -> list[Any]:
+        context = self._context
+        busiest = self.sampler.report(_interval_ms(arguments))
+        asked, lag = context.traffic.asked, context.scheduler.lag_s
+        return [
+            {
+                "status": self._status(),
+                "reads": sum(asked.get(kind, 0) for kind in READS),
+                "writes": sum(asked.get(kind, 0) for kind in WRITES),
+                "read_latency": self._latency(READS),
+                "write_latency": self._latency(WRITES),
+                "log_writes": _in_ms(self._log_writes, self._log_writes.counts),
+                "loop_lag": _in_ms(lag, lag.counts),
+                "sampled_ms": busiest.span_ms,
+                "paths": [[path, *counts] for path, counts in busiest.paths.items()],
+                "clients": [[*client, *counts] for client, counts in busiest.clients.items()],
+            }
+        ]
+
+    def _latency(self, kinds: frozenset[type]) -> list[list[Any]]:
+        timed = self._context.traffic.by_kind
+        rows = [timed[kind].counts for kind in kinds if kind in timed]
+        counts = [sum(row[at] for row in rows) for at in range(len(LATENCY_BOUNDS_MS) + 1)]
+        return [list(LATENCY_BOUNDS_MS), counts]
+
+
+def _in_ms(seconds: Histogram, counts: list[int]) -> list[list[Any]]:
+    return [[round(bound * 1_000, 3) for bound in seconds.bounds], list(counts)]
+
+
+def _less(now: list[int], before: list[int]) -> list[int]:
+    return [count - earlier for count, earlier in zip(now, before, strict=True)]
+
+
+def _interval_ms(arguments: dict[str, Any]) -> int:
+    return integer_in("interval_ms", arguments.get("interval_ms", 1_000), 1, INTERVAL_MS_MAX)

@@ -1,0 +1,68 @@
+"""Passes administrative requests to other servers, and tracks them until they are answered."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model.errors import OK, ConnectionLostError, CoordError, LimitError, from_code
+from coord.node.peers.messages import AdminAnswer, AdminCall
+
+if TYPE_CHECKING:
+    from coord.model import requests as rq
+    from coord.node.core.driver import Driver
+    from coord.node.gateway.base.connection import Connection
+    from coord.raft.types import NodeId
+
+CALLS_MAX: Final = 1_000
+CALL_MS_MAX: Final = 5_000
+
+Done = Callable[[list[Any] | CoordError], None]
+"""Takes the answer to a call."""
+
+
+class PeerCalls:
+    """The calls that this server has made on behalf of its clients."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._calls: dict[int, tuple[Connection, Done]] = {}
+        """By number, oldest first."""
+        self._stale_call = 1
+        """Calls below this number have waited since before the last ``expire``."""
+        self._next_call = 1
+
+    def ask(self, conn: Connection, member: NodeId, request: rq.Admin, done: Done) -> None:
+        """Have another server answer, within twice CALL_MS_MAX. Raises LimitError."""
+        if len(self._calls) >= CALLS_MAX:
+            raise LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}")
+        call, self._next_call = self._next_call, self._next_call + 1
+        self._calls[call] = (conn, done)
+        self._driver.post(member, AdminCall(call, request.op, request.arguments))
+
+    def on_answer(self, message: AdminAnswer) -> None:
+        """Complete a call, unless it has been given up."""
+        waiting = self._calls.pop(message.call, None)
+        if waiting is not None:
+            _, done = waiting
+            done(message.body if message.code == OK else from_code(message.code, message.message))
+
+    def lost(self, conn: Connection) -> None:
+        """Forget the calls of a closed connection."""
+        for call in [call for call, (asker, _) in self._calls.items() if asker is conn]:
+            del self._calls[call]
+
+    def expire(self) -> None:
+        """Called every CALL_MS_MAX: give up on calls that have waited that long."""
+        for call in [call for call in self._calls if call < self._stale_call]:
+            _, done = self._calls.pop(call)
+            done(ConnectionLostError("no response from the leader; the outcome is unknown"))
+        self._stale_call = self._next_call
+
+    def on_leadership(self) -> None:
+        """Fail all calls. Those passed to the old leader may still have taken effect."""
+        calls, self._calls = self._calls, {}
+        for _, done in calls.values():
+            done(
+                ConnectionLostError("the leader changed before responding; the outcome is unknown")
+            )

@@ -1,0 +1,720 @@
+"""Serves administrative requests: status, membership, snapshots, history and session details.
+
+These requests need no session. Those that only the leader can serve are forwarded to it.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from functools import partial
+from hashlib import sha256
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from coord.model import authorization, commands
+from coord.model import requests as rq
+from coord.model.accounts import value_of
+from coord.model.acl import (
+    ADMIN,
+    LOADED_AT_ONCE,
+    READ,
+    UNPACED_BYTES_MAX,
+    USER,
+    Acl,
+    Identity,
+    unpack,
+)
+from coord.model.errors import (
+    OK,
+    UNFORESEEN,
+    AuthFailedError,
+    BadArgumentsError,
+    CompactedError,
+    CoordError,
+    LimitError,
+    MembershipError,
+    NoAuthError,
+    NoNodeError,
+    NotLeaderError,
+    SessionExpiredError,
+)
+from coord.model.limits import (
+    EPHEMERALS_LISTED_MAX,
+    FRAME_BYTES_MAX,
+    KIB,
+    REVISION_MAX,
+    SESSION_ID_MAX,
+)
+from coord.model.paths import REMEMBERED_MAX, check_path
+from coord.model.steps import Steps, to_end
+from coord.node.admin.arguments import integer_in
+from coord.node.admin.inspection import REPORTS, Inspector
+from coord.node.admin.peer_calls import Done, PeerCalls
+from coord.node.admin.subtree_history import changed_since_in_steps
+from coord.node.core.replacement import Addresses, tolerance
+from coord.node.gateway.auth.identity import user_names
+from coord.node.gateway.dispatch import SHOW_THE_TREE
+from coord.node.gateway.writes.repeats import visible_result
+from coord.node.peers.messages import AdminAnswer, AdminCall
+from coord.protocol.native.long_replies import packed_in_steps
+from coord.raft import RaftRefusal
+from coord.raft.types import NO_NODE, Index, Membership, NodeId
+from coord.store.query.ephemerals import owned_in_steps
+from coord.store.query.history import JournalReader, history_of, page_start
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from coord.node.admin.accounts import AccountAdmin
+    from coord.node.core.housekeeping import Housekeeping
+    from coord.node.core.replacement import MembershipKeeper
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.store.apply.applied import Applied
+    from coord.store.query.reader import TreeReader
+
+LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
+LOG_TAIL_ENTRIES_MAX: Final = 2_000
+"""Each can be a run of its own, which is read and decoded separately."""
+BACKUP_READ_BYTES: Final = 512 * 1_024
+SESSIONS_AT_ONCE: Final = 200
+SESSIONS_LISTED_MAX: Final = 1_000
+HISTORY_LISTED_MAX: Final = 1_000
+HISTORY_ROWS_AT_ONCE: Final = 500
+"""A page can be far longer: it has all changes that one transaction made to the znode."""
+HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
+"""Of the large transactions that one page searches for the znode's changes."""
+HISTORY_BYTES_MAX: Final = 512 * KIB
+"""Of values; the change that goes beyond is the answer's last."""
+HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
+"""Of the stored ACLs that are read for one page, before the size of their ids is known."""
+RECONFIGURE: Final = "reconfigure"
+"""The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
+(whether members that are not named stay), and optionally ``addresses``
+([[id, peer, client, election port]])."""
+LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER})
+FOR_OPERATORS: Final = frozenset(
+    {rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL, rq.BACKUP, rq.BACKUP_READ}
+)
+"""They change the cluster, or show data whatever its ACLs say."""
+
+
+class Admin:
+    """Answers the admin requests of one server."""
+
+    KINDS: ClassVar[tuple[type, ...]] = (rq.Admin,)
+
+    def __init__(
+        self,
+        context: Context,
+        keeper: MembershipKeeper,
+        housekeeping: Housekeeping,
+        status: Callable[[], dict[str, Any]],
+        accounts: AccountAdmin,
+        inspector: Inspector,
+        calls: PeerCalls,
+    ) -> None:
+        self.accounts = accounts
+        self._context = context
+        self._driver = context.driver
+        self._store = context.store
+        self._replies = context.replies
+        self._keeper = keeper
+        self._housekeeping = housekeeping
+        self._status = status
+        self._super_digest = context.settings.super_digest
+        self._inspector = inspector
+        self._calls = calls
+        self._table: dict[int, Callable[[Connection | None, dict[str, Any]], list[Any]]] = {
+            rq.STATUS: self._do_status,
+            rq.DIGEST: self._do_digest,
+            rq.MEMBERS: self._do_members,
+            rq.TRANSFER: self._do_transfer,
+            rq.LOG_TAIL: self._do_log_tail,
+            rq.BACKUP_READ: self._do_backup_read,
+            rq.RESULT_OF: self._do_result_of,
+            rq.DIAGNOSTICS: lambda _conn, arguments: inspector.report(rq.DIAGNOSTICS, arguments),
+            rq.ACTIVITY: lambda _conn, arguments: inspector.report(rq.ACTIVITY, arguments),
+        }
+        self._stepped: dict[
+            int, Callable[[Connection | None, dict[str, Any]], Steps[list[Any]]]
+        ] = {
+            rq.HISTORY: self._do_history,
+            rq.WHY_SESSION: self._do_why_session,
+            rq.SESSIONS: self._do_sessions,
+        }
+
+    @property
+    def reader(self) -> TreeReader:
+        """The applied tree."""
+        return self._context.tree.reader
+
+    # --- from a client --------------------------------------------------------------------------
+
+    def serve(self, conn: Connection, xid: int, request: rq.Admin) -> None:
+        """Answer a client's request, from a job if it can be long."""
+        if request.op in SHOW_THE_TREE:
+            self._context.jobs.add(conn, xid, request, self.call_in_steps(conn, xid, request))
+        else:
+            self.call(conn, xid, request)
+
+    def on_account_change(self, applied: Applied) -> None:
+        """Answer the request for an applied change of the accounts."""
+        self.accounts.on_applied(applied)
+
+    def call(self, conn: Connection, xid: int, request: rq.Admin) -> None:
+        """Answer now, or once the leader or the snapshot has."""
+        try:
+            if conn.needs_login and request.op != rq.STATUS:
+                raise NoAuthError(authorization.LOGIN_REQUIRED)
+            if request.op in FOR_OPERATORS:
+                self._require_operator(conn)
+            if request.op in (rq.SNAPSHOT, rq.BACKUP):
+                self._snapshot(conn, xid, with_checksum=request.op == rq.BACKUP)
+            elif request.op == rq.ACCOUNTS:
+                self.accounts.show(conn, request.arguments, partial(self._finish, conn, xid))
+            elif request.op == rq.ACCOUNT_CHANGE:
+                self.accounts.change(conn, request.arguments, partial(self._finish, conn, xid))
+            elif request.op == rq.DIGEST:
+                self._driver.applier.when_flushed(partial(self._answer, conn, xid, request))
+            elif request.op in REPORTS:
+                self._inspector.call(conn, request, partial(self._finish, conn, xid))
+            elif request.op in LEADER_ONLY and value_of(USER, conn.identities or ()):
+                self._context.rounds.wait(partial(self._ask_leader_as_user, conn, xid, request))
+            elif request.op in LEADER_ONLY:
+                self.ask_leader(conn, request, partial(self._finish, conn, xid))
+            else:
+                self._reply(conn, xid, self._run(conn, request.op, request.arguments))
+        except CoordError as error:
+            self._fail(conn, xid, error)
+
+    def call_in_steps(
+        self, conn: Connection, xid: int, request: rq.Admin
+    ) -> Generator[None, None, None]:
+        """``call``, with pauses for long ACLs and in the search for a page of history."""
+        if request.op == rq.HISTORY and not conn.needs_login and _has_before(request.arguments):
+            arguments = request.arguments
+            try:
+                path, before = _path(arguments), _integer(arguments, "before")
+                before = yield from self.history_start(path, before, conn.identities_here)
+            except CoordError as error:
+                self._fail(conn, xid, error)
+                return
+            request = request._replace(arguments={**arguments, "before": before})
+            if len(path) > REMEMBERED_MAX:
+                yield  # Each change that was searched holds the path twice.
+        if conn.needs_login or request.op not in self._stepped:
+            self.call(conn, xid, request)
+            return
+        try:
+            body = yield from authorization.with_current_grants(
+                lambda: conn.identities_here,
+                lambda _who: self._steps(conn, request.op, request.arguments),
+            )
+            self._reply(conn, xid, body)
+        except CoordError as error:
+            self._fail(conn, xid, error)
+
+    def _answer(self, conn: Connection, xid: int, request: rq.Admin) -> None:
+        try:
+            self._reply(conn, xid, self._run(conn, request.op, request.arguments))
+        except CoordError as error:
+            self._fail(conn, xid, error)
+
+    def _ask_leader_as_user(
+        self, conn: Connection, xid: int, request: rq.Admin, is_current: bool
+    ) -> None:
+        """The leader does not check rights, so they must come from current accounts."""
+        try:
+            if not is_current:
+                raise NotLeaderError("this server cannot confirm the user's roles; try again")
+            if conn.is_served:  # Otherwise its credential may have been revoked meanwhile.
+                self._require_operator(conn)
+                self.ask_leader(conn, request, partial(self._finish, conn, xid))
+        except CoordError as error:
+            self._fail(conn, xid, error)
+
+    def _require_operator(self, conn: Connection) -> None:
+        authorization.require_operator(conn.identities_here, conn.address, self._super_digest)
+
+    def ask_leader(self, conn: Connection, request: rq.Admin, done: Done) -> None:
+        """Have it done here or by whoever leads; nobody is told once the client has gone."""
+        try:
+            if self._driver.is_leader:
+                self._serve(conn, request.op, request.arguments, done)
+            else:
+                self._pass_on(conn, request, done)
+        except CoordError as error:
+            done(error)
+
+    def _serve(
+        self, conn: Connection | None, op: int, arguments: dict[str, Any], done: Done
+    ) -> None:
+        """Raises CoordError or calls ``done``, which for a membership change may be later."""
+        if op != rq.MEMBER_CHANGE:
+            done(self._run(conn, op, arguments))
+            return
+        with _checking_arguments(op):
+            change, body = self._member_change(arguments)
+        self._keeper.propose(change, lambda error: done(error or body))
+
+    def _finish(self, conn: Connection, xid: int, outcome: list[Any] | CoordError) -> None:
+        if isinstance(outcome, CoordError):
+            self._fail(conn, xid, outcome)
+        else:
+            self._reply(conn, xid, outcome)
+
+    def _run(self, conn: Connection | None, op: int, arguments: dict[str, Any]) -> list[Any]:
+        return to_end(self._steps(conn, op, arguments))
+
+    def _steps(
+        self, conn: Connection | None, op: int, arguments: dict[str, Any]
+    ) -> Steps[list[Any]]:
+        if op not in self._table and op not in self._stepped:
+            raise BadArgumentsError(f"unknown admin operation {op}")
+        with _checking_arguments(op):
+            if op in self._stepped:
+                return (yield from self._stepped[op](conn, arguments))
+            return self._table[op](conn, arguments)
+
+    def _pass_on(self, conn: Connection, request: rq.Admin, done: Done) -> None:
+        leader = self._driver.raft.leader
+        if leader == NO_NODE:
+            raise NotLeaderError("this operation requires a leader, and none is known; try again")
+        self._calls.ask(conn, leader, request, done)
+
+    def lost(self, conn: Connection) -> None:
+        """Forget the requests of a closed connection."""
+        self._calls.lost(conn)
+
+    # --- between nodes --------------------------------------------------------------------------
+
+    def on_call(self, peer: NodeId, message: AdminCall) -> None:
+        """A request that another node passed on."""
+        done = partial(self._answer_peer, peer, message.call)
+        try:
+            if message.op in LEADER_ONLY and not self._driver.is_leader:
+                raise NotLeaderError("the leader has changed; try again")
+            self._serve(None, message.op, message.arguments, done)
+        except CoordError as error:
+            done(error)
+
+    def _answer_peer(self, peer: NodeId, call: int, outcome: list[Any] | CoordError) -> None:
+        if isinstance(outcome, CoordError):
+            self._driver.post(peer, AdminAnswer(call, outcome.code, str(outcome), []))
+        else:
+            self._driver.post(peer, AdminAnswer(call, OK, "", outcome))
+
+    def _reply(self, conn: Connection, xid: int, body: list[Any]) -> None:
+        self._replies.reply(conn, xid, tuple(body))
+        self._replies.flush()
+
+    def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
+        self._replies.send(conn, conn.codec.error(xid, self.reader.revision, error))
+        self._replies.flush()
+
+    # --- operations -----------------------------------------------------------------------------
+
+    def _do_status(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        del arguments
+        status = self._status()
+        if conn is not None and conn.needs_login:
+            # Clients identify the cluster before they send it their credentials.
+            probe = {key: status[key] for key in ("cluster", "node", "leader")}
+            return [{**probe, "members": [], "login_required": True}]
+        return [{**status, "auth_required": self._context.settings.auth_required}]
+
+    def _do_digest(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        del conn, arguments
+        machine = self._store.machine
+        samples = [list(sample) for sample in machine.digests]
+        return [machine.applied_index, f"{machine.digest:016x}", samples]
+
+    def _do_members(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        del conn, arguments
+        raft = self._driver.raft
+        members = [
+            {
+                "id": member.id,
+                "incarnation": f"{member.incarnation:016x}",
+                "role": member.role.name.lower(),
+                "peer": member.peer,
+                "client": member.client,
+                "http": member.http,
+                "leader": member.id == raft.leader,
+            }
+            for member in raft.membership.members
+        ]
+        waiting = [
+            {"id": member.id, "incarnation": f"{member.incarnation:016x}", "peer": member.peer}
+            for member in self._keeper.candidates
+        ]
+        return [members, raft.membership.is_joint, waiting]
+
+    def _member_change(self, arguments: dict[str, Any]) -> tuple[Membership, list[Any]]:
+        """The membership to propose, which for a dry run is the current one, and the answer."""
+        if arguments["action"] == RECONFIGURE:
+            change = self._keeper.reconfigure(*_reconfiguration(arguments), _addresses(arguments))
+            return change, [[int(member.id) for member in change.members]]
+        current = self._driver.raft.membership
+        change = self._keeper.change(_text(arguments, "action"), _integer(arguments, "id"))
+        names = ("voters", "majority", "may_fail")
+        body = [dict(zip(names, tolerance(it), strict=True)) for it in (current, change)]
+        return (current if arguments.get("dry_run") else change), body
+
+    def _do_transfer(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        del conn
+        target = NodeId(_integer(arguments, "to", 0))
+        if target == NO_NODE:
+            target = self._driver.best_successor()
+        try:
+            self._driver.transfer(target)
+        except RaftRefusal as refusal:
+            raise MembershipError(
+                f"cannot transfer leadership to server {target}: {refusal.explanation}"
+            ) from refusal
+        return [int(target)]
+
+    def _snapshot(self, conn: Connection, xid: int, *, with_checksum: bool) -> None:
+        def done(outcome: Any) -> None:
+            if isinstance(outcome, CoordError):
+                self._fail(conn, xid, outcome)
+            elif isinstance(outcome, BaseException):
+                self._fail(conn, xid, CoordError(f"the snapshot failed: {outcome}"))
+            elif with_checksum:
+                self._reply(conn, xid, [outcome.index, outcome.length, outcome.checksum])
+            else:
+                self._reply(conn, xid, [outcome.index, outcome.length])
+
+        if not self._housekeeping.take_snapshot(done):
+            raise LimitError("a snapshot is already in progress")
+
+    def _do_backup_read(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        del conn
+        checksum, offset = arguments["checksum"], _integer(arguments, "offset")
+        if type(checksum) is not bytes:
+            raise BadArgumentsError("checksum must be bytes")
+        data = self._store.snapshots.read_chunk(checksum, offset, BACKUP_READ_BYTES)
+        if data is None:
+            raise CompactedError("the snapshot is no longer available on this server")
+        return [data]
+
+    def _do_log_tail(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        """Applied entries from an index on, a page at a time, for checkers and mirrors."""
+        del conn
+        log, applied = self._store.log, self._store.machine.applied_index
+        first = Index(_integer(arguments, "from"))
+        if first < log.first_index():
+            raise CompactedError(f"the log starts at {log.first_index()}")
+        if first > applied:
+            return [int(log.first_index()), [], applied]
+        last = min(applied, log.last_index(), first + LOG_TAIL_ENTRIES_MAX - 1)
+        found = log.slices(first, Index(last), LOG_TAIL_BYTES_MAX)
+        runs = [
+            [run.first, run.term, int(run.kind), [commands.redacted(it) for it in run.payloads]]
+            for run in found
+        ]
+        return [int(log.first_index()), runs, applied]
+
+    def _do_history(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps[list[Any]]:
+        path = _path(arguments)
+        before = _integer(arguments, "before", 0) or None
+        limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
+        who = conn.identities_here if conn is not None else ()
+        if arguments.get("since") is not None:
+            page = yield from changed_since_in_steps(lambda: self.reader, path, arguments, who)
+            states = [it[when] for it in page.get("znodes", ()) for when in ("then", "now")]
+            return [(yield from _encodable(page, [*states, *page.get("parents", {}).values()]))]
+        rows, following = yield from self.history(path, before, limit, who, with_acls=True)
+        work = 0
+        for at, row in enumerate(rows):
+            if work >= HISTORY_ROWS_AT_ONCE:
+                work = 0
+                yield
+            rows[at] = _shown(row)
+            work += 1 + len(row["who"] or ()) // 8
+        return [(yield from _encodable(rows, rows)), self.reader.floor, following]
+
+    def history_start(
+        self, path: str, before: int, who: tuple[Identity, ...]
+    ) -> Generator[None, None, int]:
+        """An equivalent ``before`` with which ``history`` is quick. Nothing is searched for a
+        caller who may not read the znode. Raises BadArgumentsError, NoAuthError."""
+        authorization.require_role(path, READ, who)
+        yield from self.reader.load_last_acl(path)
+        if not authorization.HistoryAccess(self.reader).may_read(path, who):
+            return before
+        head = self.reader.last_revision(path)
+        return (yield from page_start(self._journal, path, head, before))
+
+    def _journal(self) -> JournalReader:
+        """Installing a snapshot can replace the reader between two steps."""
+        return self.reader.journal()
+
+    def history(
+        self,
+        path: str,
+        before: int | None,
+        limit: int,
+        who: tuple[Identity, ...],
+        *,
+        with_acls: bool = False,
+    ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
+        """(the rows that ``who`` may see of the newest ``limit`` before a revision, or of fewer if
+        their values are large; the oldest revision looked at, 0: there are no more). Raises
+        NoNodeError, NoAuthError."""
+        authorization.require_role(path, READ, who)
+        yield from self.reader.load_last_acl(path)
+        today = self.reader.acl(path)
+        access = authorization.HistoryAccess(self.reader)
+        if not access.may_read(path, who):
+            if today is None:
+                return [], 0
+            raise NoAuthError(f"the ACL of {path} does not allow reading its history")
+        # As in ``visible_acl``. Only history is read after this, as pauses let the tree change.
+        is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
+        head = self.reader.last_revision(path)
+        past = history_of(self._journal, path, head, before, HISTORY_READ_BYTES_MAX)
+        found, following = yield from _page(past, limit, lambda: self.reader.floor)
+        if not found and today is None:
+            raise NoNodeError(f"{path} does not exist and has no retained history")
+        allowed: list[dict[str, Any]] = []
+        size = revision = work = 0
+        for row in found:
+            if size > HISTORY_BYTES_MAX and row["revision"] != revision:
+                return allowed, revision
+            packed, revision = row.pop("acl"), row["revision"]
+            work += 1 + (len(packed) >> 8)
+            if work > HISTORY_ROWS_AT_ONCE:
+                work = 0
+                yield
+            yield from self.reader.acl_loader.load(packed)
+            acl = unpack(packed)
+            size += len(row["data"] or b"") + _id_bytes(acl)
+            if authorization.allows(path, acl, READ, who):
+                allowed.append(row)
+                if with_acls:
+                    is_whole = is_admin and authorization.allows(path, acl, ADMIN, who)
+                    row["acl"] = acl if is_whole else (yield from _redacted(acl))
+        return allowed, following
+
+    def _do_why_session(
+        self, conn: Connection | None, arguments: dict[str, Any]
+    ) -> Steps[list[Any]]:
+        who = self._judged_by(conn)
+        session = _integer(arguments, "session")
+        row = self._store.machine.sessions.get(session)
+        if row is not None:
+            return [{"state": "open", **(yield from self._open_session(session, who))}]
+        ended = self._store.machine.ended_session(session)
+        if ended is None:
+            raise NoNodeError(
+                f"session {session:#x} is not known (ended sessions are kept for 10 minutes)"
+            )
+        public = {key: value for key, value in ended.items() if key not in _PRIVATE}
+        paths = ended["ephemerals"]
+        return [{"state": "ended", **public, **(yield from self._owned(paths, len(paths), who))}]
+
+    def _judged_by(self, conn: Connection | None) -> tuple[Identity, ...]:
+        if conn is None:
+            return ()
+        return authorization.session_viewer(conn.identities_here, conn.address, self._super_digest)
+
+    def _owned(
+        self, paths: list[str], count: int, who: tuple[Identity, ...]
+    ) -> Generator[None, None, dict[str, Any]]:
+        shown = yield from authorization.visible_paths_in_steps(
+            lambda: self.reader, paths[:EPHEMERALS_LISTED_MAX], who
+        )
+        return {"ephemerals": shown, "ephemeral_count": count}
+
+    def _open_session(
+        self, session: int, who: tuple[Identity, ...]
+    ) -> Generator[None, None, dict[str, Any]]:
+        row = self._store.machine.sessions.get(session)
+        assert row is not None
+        here = self._context.attached.get(session)
+        owned = (yield from owned_in_steps(lambda: self.reader, session)) if row.ephemerals else []
+        return {
+            "session": session,
+            "generation": row.generation,
+            "timeout_ms": row.timeout_ms,
+            "address": row.address,
+            "client": row.client,
+            "last_seq": row.last_seq,
+            "here": here is not None,
+            **(yield from self._owned(owned, row.ephemerals, who)),
+        }
+
+    def _do_result_of(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
+        """What became of a write, also after its session's end: [outcome, code, revision, body],
+        outcome "applied", "not applied" or "unknown"."""
+        who = conn.identities_here if conn is not None else ()
+        session, seq = _integer(arguments, "session"), _integer(arguments, "seq")
+        machine = self._store.machine
+        row = machine.sessions.get(session)
+        if row is not None:
+            _check_secret(row.secret_hash, arguments["secret"])
+            if seq > row.last_seq:
+                return ["not yet", 0, 0, []]
+            return _outcome(self.reader, who, machine.sessions.results_of(session, seq))
+        ended = machine.ended_session(session)
+        if ended is None:
+            raise SessionExpiredError(f"session {session:#x} is no longer known")
+        _check_secret(ended["secret_hash"], arguments["secret"])
+        if seq > ended["last_seq"]:
+            return ["not applied", 0, 0, []]
+        return _outcome(self.reader, who, machine.result_of(session, seq))
+
+    def _do_sessions(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps[list[Any]]:
+        who = self._judged_by(conn)
+        after = _integer(arguments, "after", 0)
+        ids = [session for session in sorted(self._store.machine.sessions.ids()) if session > after]
+        page: list[dict[str, Any]] = []
+        room = EPHEMERALS_LISTED_MAX
+        for count, session in enumerate(ids[:SESSIONS_LISTED_MAX], 1):
+            if count % SESSIONS_AT_ONCE == 0:
+                yield
+            row = self._store.machine.sessions.get(session)
+            if row is None:  # It ended during a pause.
+                continue
+            room -= row.ephemerals
+            if page and room < 0:
+                return [page, True]
+            page.append((yield from self._open_session(session, who)))
+        return [page, len(ids) > SESSIONS_LISTED_MAX]
+
+
+@contextmanager
+def _checking_arguments(op: int) -> Iterator[None]:
+    """Report the failures that bad arguments cause as BadArgumentsError."""
+    try:
+        yield
+    except KeyError as error:
+        raise BadArgumentsError(f"admin operation {op}: argument {error} is missing") from error
+    except UNFORESEEN as error:
+        raise BadArgumentsError(f"admin operation {op}: malformed arguments") from error
+
+
+def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
+    """A reply's first field, encoded in steps if its znodes' states have many identities."""
+    counts = (len(it["acl"]) + len(it.get("who") or ()) for it in states if it)
+    if any(it > LOADED_AT_ONCE for it in accumulate(counts)):
+        return (yield from packed_in_steps(field))
+    return field
+
+
+def _has_before(arguments: dict[str, Any]) -> bool:
+    return "path" in arguments and bool(arguments.get("before")) and arguments.get("since") is None
+
+
+def _page(
+    past: Iterator[dict[str, Any] | None], limit: int, floor: Callable[[], int]
+) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
+    """(rows, the revision before which to go on; 0: there are no more). All changes that one
+    revision made to the path are on one page. ACLs stay packed, and the ids of long ones are left
+    for the caller to count."""
+    rows: list[dict[str, Any]] = []
+    size = acl_bytes = 0
+    try:
+        for row in past:
+            if row is None:
+                yield
+                continue
+            is_large = size > HISTORY_BYTES_MAX or acl_bytes > HISTORY_ACL_BYTES_MAX
+            if (len(rows) >= limit or is_large) and row["revision"] != rows[-1]["revision"]:
+                return rows, rows[-1]["revision"]
+            rows.append(row)
+            size += len(row["data"] or b"") + sum(len(it[1]) for it in row["who"] or ())
+            acl_bytes += len(row["acl"])
+            if not is_large and len(row["acl"]) <= UNPACED_BYTES_MAX:
+                size += _id_bytes(unpack(row["acl"]))
+    except LimitError:
+        return rows, rows[-1]["revision"]
+    except CompactedError:
+        trimmed = floor()
+        return [it for it in rows if it["revision"] > trimmed], 0
+    return rows, 0
+
+
+def _id_bytes(acl: tuple[Acl, ...]) -> int:
+    return sum(len(entry.id) for entry in acl)
+
+
+def _redacted(acl: tuple[Acl, ...]) -> Generator[None, None, tuple[Acl, ...]]:
+    entries: list[Acl] = []
+    for at in range(0, len(acl), LOADED_AT_ONCE):
+        if at:
+            yield
+        entries += authorization.redacted(acl[at : at + LOADED_AT_ONCE])
+    return tuple(entries)
+
+
+def _shown(row: dict[str, Any]) -> dict[str, Any]:
+    """A row without the password hashes of its writer."""
+    return {**row, "who": row["who"] and user_names(row["who"])}
+
+
+_PRIVATE: Final = frozenset({"secret_hash", "results"})
+
+
+def _integer(arguments: dict[str, Any], name: str, default: int | None = None) -> int:
+    """A number as ids and revisions are. Raises BadArgumentsError, KeyError if it is missing."""
+    value = arguments[name] if default is None else arguments.get(name) or default
+    highest = SESSION_ID_MAX if name in ("session", "after") else REVISION_MAX
+    return integer_in(name, value, 0, highest)
+
+
+def _text(arguments: dict[str, Any], name: str) -> str:
+    text = arguments[name]
+    if type(text) is not str:
+        raise BadArgumentsError(f"{name} must be a string")
+    return text
+
+
+def _addresses(arguments: dict[str, Any]) -> dict[int, Addresses]:
+    rows = arguments.get("addresses", [])
+    if type(rows) is not list or not all(
+        type(it) is list and list(map(type, it)) == [int, str, str, int] for it in rows
+    ):
+        raise BadArgumentsError("addresses must be a list of [id, peer, client, election port]")
+    return {node: Addresses(*rest) for node, *rest in rows}
+
+
+def _reconfiguration(arguments: dict[str, Any]) -> tuple[dict[int, bool], list[int], bool]:
+    """(who joins and whether it votes, who leaves, whether the others stay)."""
+    joining, leaving, keep = arguments["joining"], arguments["leaving"], arguments["keep"]
+    if (
+        type(joining) is not list
+        or not all(type(it) is list and list(map(type, it)) == [int, bool] for it in joining)
+        or type(leaving) is not list
+        or not all(type(node) is int for node in leaving)
+        or type(keep) is not bool
+    ):
+        raise BadArgumentsError(
+            "joining must be a list of [id, votes], leaving a list of ids, and keep a boolean"
+        )
+    return dict(joining), leaving, keep
+
+
+def _path(arguments: dict[str, Any]) -> str:
+    path = _text(arguments, "path")
+    check_path(path)
+    return path
+
+
+def _check_secret(expected: bytes, secret: object) -> None:
+    if not isinstance(secret, bytes):
+        raise BadArgumentsError("secret must be bytes")
+    if not hmac.compare_digest(sha256(secret).digest(), expected):
+        raise AuthFailedError("the session's secret does not match")
+
+
+def _outcome(reader: TreeReader, who: tuple[Identity, ...], stored: Any) -> list[Any]:
+    if stored is None:
+        return ["unknown", 0, 0, []]
+    code, revision, body = stored
+    code, body = visible_result(reader, who, code, body)
+    return ["applied", code, revision, list(body)]

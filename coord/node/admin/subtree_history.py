@@ -1,0 +1,408 @@
+"""Lists the znodes of a subtree that changed after a revision, each as it was and as it is.
+
+The server does not remember what it has listed, so a znode can appear on several pages. Its first
+appearance has its state at the revision that was asked for. A page is empty while a large entry is
+being decoded.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import authorization
+from coord.model.acl import (
+    ADMIN,
+    CREATE,
+    DELETE,
+    READ,
+    STEP_BYTES,
+    UNPACED_BYTES_MAX,
+    WRITE,
+    UnloadedAclError,
+    loading_bytes,
+    needs_steps,
+)
+from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
+from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
+from coord.model.paths import ROOT, parent_of
+from coord.model.znode import CreateMode
+from coord.node.admin.arguments import integer_in
+from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError, forget_rows
+from coord.store.tables import znode_record
+from coord.store.tables.journal_rows import count_changes
+from coord.store.tables.znode_record import Node, acl_of, children_created, packed_acl_of
+
+if TYPE_CHECKING:
+    from coord.store.query.history import JournalReader
+    from coord.store.query.reader import TreeReader
+    from coord.store.tables.journal_rows import ChangeRow, Row
+
+SCANNED_MAX: Final = 2_000
+"""Entries and changes examined for one page."""
+JOURNAL_WORK_MAX: Final = 6 * MIB
+"""For one page. Only unusually large rows reach this before SCANNED_MAX."""
+DECODED_MAX: Final = 1_000
+"""Changes of large entries decoded for one page."""
+LISTED_MAX: Final = 60
+"""Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
+_COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
+PAGE_BYTES: Final = 1 * MIB
+"""The znode that goes beyond this is the page's last."""
+ACL_BYTES: Final = 8 * STEP_BYTES
+"""Of different ACLs that are decoded for one page."""
+_LOADS_MAX: Final = 4
+"""For the root's ACL, and a znode's former, latest and parent ACL."""
+ANCESTORS_MAX: Final = 100
+"""Nested containers and TTL znodes reported above the root."""
+DELETE_PAUSE_MS_MAX: Final = 30_000
+"""Deletes that are further apart do not belong to one recursive delete."""
+_SAMPLED: Final = 20
+"""Changes of an entry that decide whether it is part of a recursive delete."""
+
+
+def changed_since_in_steps(
+    reader: Callable[[], TreeReader], root: str, arguments: dict[str, Any], who: authorization.Who
+) -> Generator[None, None, dict[str, Any]]:
+    """``changed_since``, after loading the long ACLs that the page starts with. If the root is
+    new, its ancestors are added to ``parents``."""
+    loads = 0
+    while True:
+        try:
+            page = changed_since(reader(), root, arguments, who, can_load=loads < _LOADS_MAX)
+        except UnloadedAclError as stop:
+            packed = stop.args[0]
+        else:
+            listed = page.get("znodes", ())
+            if any(it["path"] == root and it["now"] and not it["then"] for it in listed):
+                page["parents"] |= yield from _expiring_ancestors(reader, root, who)
+            if page["next"] is None and arguments.get("until"):  # The last of several pages.
+                yield from forget_rows(reader().decoded_rows)
+            return page
+        loads += 1
+        yield from reader().acl_loader.load(packed)
+
+
+def _expiring_ancestors(
+    reader: Callable[[], TreeReader], path: str, who: authorization.Who
+) -> Generator[None, None, dict[str, dict[str, Any]]]:
+    """The readable containers and TTL znodes directly above ``path``. A revert does not write them,
+    so their values and long ACLs are left out: the reply is encoded in one step."""
+    found: dict[str, dict[str, Any]] = {}
+    for _ in range(ANCESTORS_MAX):
+        path = parent_of(path)
+        if _expiring_record(reader(), path):
+            yield from reader().load_acl(path)
+        tree = reader()
+        record = _expiring_record(tree, path)  # It may have changed during the load.
+        if not (record and authorization.may_read(tree, path, who)):
+            break
+        is_short = Node.of(record).acl_length <= UNPACED_BYTES_MAX
+        acl = authorization.visible_acl(tree, path, acl_of(record), who) if is_short else ()
+        found[path] = {"data": None, "acl": acl, **_metadata(path, record, who)}
+    return found
+
+
+def _expiring_record(reader: TreeReader, path: str) -> bytes | None:
+    """The record of a container or TTL znode; None for any other path."""
+    record = reader.record(path)
+    can_expire = record and Node.of(record).flags & (znode_record.CONTAINER | znode_record.TTL)
+    return record if can_expire else None
+
+
+def changed_since(
+    reader: TreeReader,
+    root: str,
+    arguments: dict[str, Any],
+    who: authorization.Who,
+    *,
+    can_load: bool = False,
+) -> dict[str, Any]:
+    """One page. Raises BadArgumentsError, CompactedError, NoAuthError, and with ``can_load``
+    UnloadedAclError."""
+    since, skip, until, time_ms = (
+        _number(arguments, name) for name in ("since", "skip", "until", "time_ms")
+    )
+    authorization.require_role(root, READ, who)
+    history = BudgetedHistory(reader, DECODED_MAX)
+    journal = history.journal
+    until = min(until or reader.revision, reader.revision)
+    if time_ms:
+        since = _revision_at(journal, time_ms, until)
+    if since < journal.floor:
+        raise CompactedError(
+            f"revision {since} is older than the retained history, which starts at revision"
+            f" {journal.floor}"
+        )
+    if since > until:
+        raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
+    page = _Page(reader, history, root, bool(arguments.get("recursive")), who, can_load)
+    if first_delete := _number(arguments, "first_delete"):
+        with suppress(BudgetSpentError):
+            page.check_root()
+            return _earlier_deletes(journal, root, first_delete, since)
+        return {"first_delete": first_delete, "next": since}
+    following = _fill(page, history, journal.rows_after(since), [since, skip], until)
+    return {
+        "since": since,
+        "until": until,
+        "znodes": list(page.znodes.values()),
+        "parents": page.parents,
+        "descendants_changed": page.descendants_changed,
+        "first_change": page.first_change,
+        "next": following,
+    }
+
+
+def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) -> dict[str, Any]:
+    """Follow consecutive deletes by one session in a subtree backwards from revision ``since``.
+
+    ``first_delete`` is the earliest one known; ``next`` is the ``since`` of the next page, or 0.
+    """
+    known = journal.row_at(first)
+    if known is None or not _only_deletes(journal, known, root):
+        return {"first_delete": first, "next": 0}
+    scanned = 0
+    for revision in range(since, journal.floor, -1):
+        if scanned >= SCANNED_MAX or (scanned and journal.work > JOURNAL_WORK_MAX):
+            return {"first_delete": known.revision, "next": revision}
+        row = journal.row_at(revision)
+        inline = count_changes(row.tail, _SAMPLED) if row else 0
+        scanned += SCANNED_MAX // 4 if row and row.spilled else max(2, 1 + inline)
+        if row is None or not row.wall_ms:
+            continue
+        if known.wall_ms - row.wall_ms > DELETE_PAUSE_MS_MAX:
+            break
+        deletes = _only_deletes(journal, row, root)
+        if deletes and row.session == known.session:
+            known = row
+        elif deletes is not None:
+            break
+    return {"first_delete": known.revision, "next": 0}
+
+
+def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
+    """Whether the entry's changes in the subtree are deletes; None if it has none."""
+    sample = islice(journal.each_change(row), _SAMPLED)
+    inside = [it for it in sample if _is_inside(it, root)]
+    return all(change.new is None for change in inside) if inside else None
+
+
+def _is_inside(change: ChangeRow, root: str) -> bool:
+    """Ephemeral znodes are left out: they are not restored, and come and go during a delete."""
+    path = change.path
+    is_below = root in (ROOT, path) or (path.startswith(root) and path[len(root)] == "/")
+    return is_below and not Node.of(change.new or change.old or b"").owner
+
+
+def _number(arguments: dict[str, Any], name: str) -> int:
+    return integer_in(name, arguments.get(name, 0), 0, REVISION_MAX)
+
+
+def _revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
+    """The revision that was current at a wall-clock time. Raises CompactedError."""
+
+    def superseded_ms(revision: int) -> int:
+        # The entry of a membership change has no time.
+        times = (row.wall_ms for row in journal.rows_after(revision) if row.wall_ms)
+        return next(times, time_ms + 1)
+
+    revisions = range(journal.floor, until)
+    passed = bisect_right(revisions, time_ms, key=superseded_ms)
+    if not passed:
+        start = datetime.fromtimestamp(superseded_ms(journal.floor) / 1_000, UTC)
+        raise CompactedError(
+            "that time is older than the retained history, which starts at revision"
+            f" {max(journal.floor, 1)} ({start:%Y-%m-%dT%H:%M:%SZ})"
+        )
+    return journal.floor + passed
+
+
+def _fill(
+    page: _Page, history: BudgetedHistory, rows: Iterator[Row], start: list[int], until: int
+) -> list[int] | None:
+    """Add changes until the page is full. ``start`` and the result are [since, skip]: the position
+    after ``skip`` changes of revision ``since`` + 1. None means that no changes are left."""
+    since, skip = start
+    scanned = 0
+
+    def is_full() -> bool:
+        # A page must make progress even if its first block exceeds the budget.
+        return page.is_full or (scanned > 1 and history.journal.work > JOURNAL_WORK_MAX)
+
+    with suppress(BudgetSpentError):
+        page.check_root()
+        for row in rows:
+            if row.revision > until:
+                return None
+            if row.revision != since + 1:
+                since, skip = row.revision - 1, 0
+            if scanned >= SCANNED_MAX or is_full():
+                break
+            scanned += 1
+            changes = history.changes(row)
+            while skip < len(changes):
+                if scanned > SCANNED_MAX or is_full():
+                    return [since, skip]
+                page.add(changes[skip], row.revision)
+                scanned, skip = scanned + 1, skip + 1
+        else:
+            return None
+    return [since, skip]
+
+
+class _Page:
+    """Collects the root, its deleted ancestors and, if ``recursive``, its descendants."""
+
+    def __init__(
+        self,
+        reader: TreeReader,
+        history: BudgetedHistory,
+        root: str,
+        recursive: bool,
+        who: authorization.Who,
+        can_load: bool,
+    ) -> None:
+        self.znodes: dict[str, dict[str, Any]] = {}
+        self.parents: dict[str, dict[str, Any]] = {}
+        """The containers and TTL znodes that deleting a new znode could leave empty."""
+        self.descendants_changed = False
+        self.first_change = 0
+        """The revision of this page's first change in the subtree."""
+        self._reader = reader
+        self._history = history
+        self._journal = reader.journal()
+        self._root = root
+        self._prefix = root if root == ROOT else f"{root}/"
+        self._recursive = recursive
+        self._who = who
+        self._access = authorization.HistoryAccess(history)
+        self._examined = 0
+        self._bytes = 0
+        self._can_load = can_load
+        self._acls: set[bytes] = set()
+        self._acl_bytes = 0
+
+    def _admit(self, packed: bytes | None) -> None:
+        """End the page before an ACL that takes too long, unless it would make no progress."""
+        if packed is None or len(packed) <= UNPACED_BYTES_MAX:
+            return
+        if self._can_load and not self._examined and needs_steps(packed):
+            raise UnloadedAclError(packed)
+        is_known = packed in self._acls
+        self._acls.add(packed)
+        self._acl_bytes += (len(packed) >> 7) + (0 if is_known else loading_bytes(packed))
+        if self._examined and (self._acl_bytes > ACL_BYTES or needs_steps(packed)):
+            raise BudgetSpentError
+
+    def check_root(self) -> None:
+        """Raises NoAuthError if the caller may not read the root's history."""
+        self._admit(self._history.last_packed_acl(self._root))
+        if not self._access.may_read(self._root, self._who):
+            raise NoAuthError(f"the ACL of {self._root} does not allow reading its history")
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the page must end before the next change."""
+        return self._examined >= LISTED_MAX or self._bytes >= PAGE_BYTES
+
+    def add(self, change: ChangeRow, revision: int) -> None:
+        """Raises NoAuthError if the caller may not read a persistent znode that belongs here."""
+        path = change.path
+        if self._recursive and not self.first_change and _is_inside(change, self._root):
+            self.first_change = revision
+        if path not in self.znodes:
+            if path == self._root or (self._recursive and path.startswith(self._prefix)):
+                self._list(change, is_required=not Node.of(change.new or change.old or b"").owner)
+            elif path.startswith(self._prefix):
+                if not self.descendants_changed:
+                    self.descendants_changed = self._is_readable(change)
+            elif self._root.startswith(f"{path}/"):
+                is_missing = self._reader.stat(path) is None
+                if is_missing or change.new is None:
+                    self._list(change, is_required=is_missing)
+        if change.new is None and change.old is not None and path in self.znodes:
+            node, listed = Node.of(change.old), self.znodes[path]
+            listed["counter"] = max(listed["counter"], children_created(node.cversion, 0))
+
+    def _list(self, change: ChangeRow, *, is_required: bool) -> None:
+        path, old = change.path, change.old
+        if not self._is_readable(change):
+            if not is_required:
+                return
+            # The name of a znode is part of its parent's contents.
+            is_named = len(path) <= len(self._root)
+            with suppress(BudgetSpentError):
+                is_named |= bool(authorization.visible_paths(self._history, [path], self._who))
+            named = path if is_named else f"a znode below {self._root}"
+            raise NoAuthError(f"{named} has changed, and an ACL does not allow reading its history")
+        now = self._reader.record(path)
+        self.znodes[path] = {
+            "path": path,
+            "then": old and self._state(path, old),
+            "now": now and self._state(path, now),
+            "acl_changed": bool(old and now and acl_of(old) != acl_of(now)),
+            "counter": 0,
+            "parent_perms": self._parent_perms(path),
+        }
+        self._bytes += len(path)
+        if now and not old and path != self._root:
+            self._list_parent(parent_of(path))
+
+    def _parent_perms(self, path: str) -> int:
+        """Of CREATE and DELETE, those that the parent's ACL does not deny today."""
+        parent = parent_of(path)
+        found = self._reader.acl(parent)
+        self._bytes += len(self._reader.packed_acl(parent) or b"")
+        return sum(
+            it
+            for it in (CREATE, DELETE)
+            if not found or authorization.acl_allows(parent, found[0], it, self._who)
+        )
+
+    def _list_parent(self, path: str) -> None:
+        """The journal has no change for a znode that only gained a child."""
+        record = None if path in self.parents else _expiring_record(self._reader, path)
+        if record and self._access.may_read(path, self._who):
+            self.parents[path] = self._state(path, record)
+
+    def _is_readable(self, change: ChangeRow) -> bool:
+        path, old = change.path, change.old
+        if not self._access.knows(path):
+            self._admit(self._history.last_packed_acl(path))
+        self._admit(old and packed_acl_of(old))
+        self._admit(self._reader.packed_acl(parent_of(path)))
+        # The last ACL of a znode that was deleted later is in another entry, which may be large.
+        is_costly = change.new is not None and self._reader.stat(path) is None
+        self._examined += _COSTLY if is_costly else 1
+        return self._access.may_read(path, self._who) and (
+            old is None or authorization.allows(path, acl_of(old), READ, self._who)
+        )
+
+    def _state(self, path: str, record: bytes) -> dict[str, Any]:
+        node = Node.of(record)
+        data = self._journal.data_of(record) if node.data_length <= DATA_BYTES_MAX else None
+        self._bytes += len(data or b"") + node.acl_length
+        acl = authorization.visible_acl(self._history, path, acl_of(record), self._who)
+        return {"data": data, "acl": acl, **_metadata(path, record, self._who)}
+
+
+def _metadata(path: str, record: bytes, who: authorization.Who) -> dict[str, Any]:
+    node, acl = Node.of(record), acl_of(record)
+    mode, ttl_ms = CreateMode.EPHEMERAL if node.owner else CreateMode.PERSISTENT, 0
+    if node.flags & znode_record.CONTAINER:
+        mode = CreateMode.CONTAINER
+    elif node.flags & znode_record.TTL:
+        mode = CreateMode.PERSISTENT_TTL
+        ttl_ms = znode_record.TTL_FIELDS.unpack_from(record, node.ttl_at)[0]
+    permissions = (READ, WRITE, CREATE, DELETE, ADMIN)
+    return {
+        "stat": record[znode_record.STAT_AT : znode_record.STAT_END],
+        "mode": int(mode),
+        "ttl_ms": ttl_ms,
+        "perms": sum(it for it in permissions if authorization.allows(path, acl, it, who)),
+    }

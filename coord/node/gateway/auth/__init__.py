@@ -1,0 +1,1 @@
+"""Authenticates connections, checks their roles and writes the audit log."""

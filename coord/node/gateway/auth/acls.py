@@ -1,0 +1,56 @@
+"""Resolves the ACLs in a connection's writes."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import requests as rq
+from coord.model.acl import OPEN
+from coord.model.commands import ACL_ENTRIES_AT_ONCE
+from coord.model.errors import TooLargeError
+from coord.model.limits import WRITE_BYTES_MAX
+from coord.node.gateway.auth.identity import resolve_acl_in_steps
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.connection import Connection
+
+ADDED_ENTRY_BYTES: Final = 128
+"""The memory of an entry that the scheme ``auth`` adds, apart from its id."""
+
+
+def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, Any]:
+    """The write with its ACLs as the tree stores them, or with the reason why they name nobody:
+    the tree refuses that in its turn. Pauses after about ACL_ENTRIES_AT_ONCE entries.
+
+    Raises TooLargeError as soon as they exceed the largest write, because ``auth`` can make a
+    short request grow a thousandfold.
+    """
+    is_multi = type(request) is rq.Multi
+    operations = list(request.operations) if is_multi else [request]
+    room, entries = WRITE_BYTES_MAX, 0
+    for at, operation in enumerate(operations):
+        if getattr(operation, "acl", OPEN) == OPEN:
+            continue
+        acl = yield from resolve_acl_in_steps(
+            operation.acl, conn.identities or (), is_zookeeper=conn.is_zookeeper
+        )
+        operations[at] = operation._replace(acl=acl)
+        if not isinstance(acl, str):
+            room -= sum([len(entry.id) for entry in acl])
+            room -= ADDED_ENTRY_BYTES * max(0, len(acl) - len(operation.acl))
+            entries += len(acl) + 4  # The operation itself costs as much as a few entries.
+        if room < 0:
+            text = "write is too large once its ACLs are expanded; split it"
+            raise TooLargeError(text).at_limit("write_size")
+        if entries >= ACL_ENTRIES_AT_ONCE:
+            entries = 0
+            yield
+    return rq.Multi(tuple(operations)) if is_multi else operations[0]
+
+
+def has_only_open_acls(request: Any) -> bool:
+    """Whether ``with_acls_resolved`` has nothing to do, as for most writes."""
+    if type(request) is not rq.Multi:
+        return bool(getattr(request, "acl", OPEN) == OPEN)
+    return all([getattr(it, "acl", OPEN) == OPEN for it in request.operations])  # noqa: C419

@@ -1,0 +1,298 @@
+"""Turns requests and their results into audit records: who, from where, what, allowed or denied.
+
+Every reply passes through its connection's codec, so an audited connection gets a codec that
+records results. No request handler can forget to audit, and without an audit log none pays for it.
+
+Records are built from an allowlist of request fields. Values, credentials and error messages, which
+may quote either, are never read.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from functools import cache
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, cast
+
+from coord.model import requests as rq
+from coord.model.acl import Acl
+from coord.model.errors import (
+    BY_CODE,
+    OK,
+    AuthFailedError,
+    CoordError,
+    NoAuthError,
+    TransactionError,
+)
+from coord.node.gateway.auth.identity import digest_of, user_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from coord.model.acl import Identity
+    from coord.model.events import WatchEvent
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.ports import Codec
+
+Record = dict[str, Any]
+
+TEXT_CHARS_MAX: Final = 4_096
+"""Longer text is cut: a request that is refused for its size must not fill the log."""
+ITEMS_MAX: Final = 256
+_DENIALS: Final = frozenset({NoAuthError.code, AuthFailedError.code})
+_WRITES: Final = frozenset({"create", "delete", "set", "set_acl", "multi", "reconfig"})
+_LOGINS: Final = frozenset({"auth", "sasl"})
+_ADMIN_READS: Final = frozenset({
+    rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SESSIONS,
+    rq.DIAGNOSTICS, rq.ACTIVITY,
+})  # fmt: skip
+"""Every other administrative call is always recorded, including any added later."""
+_ADMIN_ARGUMENTS: Final = frozenset({
+    "access", "action", "add_roles", "certificate", "dry_run", "force", "grants", "id", "joining",
+    "kind", "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "to", "ttl_ms",
+})  # fmt: skip
+_TOKEN: Final = re.compile(r"(coord_[0-9a-f]{16}_)[0-9a-f]+")
+_FIELDS: Final = ("path", "scheme", "joining", "leaving", "members")
+_OPCODES: Final = {number: name.lower() for name, number in vars(rq).items() if type(number) is int}
+
+
+class Sink(Protocol):
+    """Stores records without blocking, and counts them."""
+
+    written: int
+    dropped: int
+    errors: int
+
+    def write(self, record: Record) -> None:
+        """Add the time and the server's id, and queue the record."""
+        ...
+
+
+class Audit:
+    """The audit log of one server. ``reads``: also record the reads that were allowed."""
+
+    def __init__(self, sink: Sink, *, reads: bool) -> None:
+        self.sink = sink
+        self.reads = reads
+
+    def received(self, conn: Connection, items: Sequence[tuple[int, Any, int, int]]) -> None:
+        """Remember requests until they are answered."""
+        codec = conn.codec
+        if not isinstance(codec, _AuditedCodec):
+            codec = conn.codec = _AuditedCodec(self, conn)
+        for xid, request, _, _ in items:
+            if type(request) is not rq.Ping:
+                codec.pending.setdefault(xid, deque()).append(request)
+
+    def lost(self, conn: Connection) -> None:
+        """Record the unanswered requests of a closed connection: its writes may still commit."""
+        codec = conn.codec
+        if isinstance(codec, _AuditedCodec):
+            for requests in codec.pending.values():
+                for request in requests:
+                    if _is_always_recorded(request):
+                        self.sink.write({**_origin(conn), **_what(request), "result": "unknown"})
+            codec.pending.clear()
+
+    def answered(
+        self, conn: Connection, request: Any, revision: int, code: int, detail: Any
+    ) -> None:
+        """Record a result. ``detail``: the body of a success, or a failed transaction's codes."""
+        kind = type(request)
+        if code == TransactionError.code and isinstance(detail, list | tuple):
+            code = next((one for one in detail if one in _DENIALS), code)
+        elif kind is rq.MultiRead and code == OK:
+            code = next((one[0] for one in detail if one[0] in _DENIALS), OK)
+        is_denied = code in _DENIALS or (code != OK and _name(kind) in _LOGINS)
+        if kind is rq.Sasl and code == OK and conn.sasl_nonce:
+            return  # Only the challenge was sent.
+        # HTTP records its own reads and denials, of which the gateway sees only some.
+        is_wanted = (is_denied or self.reads) and _protocol(conn) != "http"
+        if not (is_wanted or _is_always_recorded(request)):
+            return
+        record = {**_origin(conn), **_what(request)}
+        if kind is rq.Sasl and conn.sasl_user:
+            record["user"] = clip(conn.sasl_user)
+        record["result"] = "denied" if is_denied else "allowed"
+        if code != OK:
+            record["error"] = _name(BY_CODE.get(code, CoordError)).removesuffix("_error")
+        elif record["op"] in _WRITES:
+            record["revision"] = revision
+            _name_created(record, request, detail)
+        self.sink.write(record)
+
+
+def clip(text: str) -> str:
+    """Shorten a client's text, and mask any token that was given in place of a name or an id."""
+    return _TOKEN.sub(r"\1***", text[:TEXT_CHARS_MAX])
+
+
+def who(identities: Iterable[Identity]) -> list[str]:
+    """``scheme:name`` of each identity, without password hashes."""
+    # The "name" of a digest credential without a colon is the whole credential.
+    safe = [
+        (scheme, "" if scheme == "digest" and digest_of(name.partition(":")[0]) == name else name)
+        for scheme, name in identities
+    ]
+    return [clip(f"{scheme}:{name}") for scheme, name in user_names(safe)]
+
+
+def _protocol(conn: Connection) -> str:
+    if conn.is_zookeeper:
+        return "zookeeper"
+    return "http" if getattr(conn.link, "is_http", False) else "native"
+
+
+def _origin(conn: Connection) -> Record:
+    return {
+        "protocol": _protocol(conn),
+        "address": conn.address,
+        "session": conn.session,
+        "who": who(conn.identities or ()),
+    }
+
+
+def _name(kind: type) -> str:
+    """SetAcl becomes set_acl."""
+    return _snake_case(kind.__name__)
+
+
+@cache
+def _snake_case(name: str) -> str:
+    return re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower()
+
+
+def _is_always_recorded(request: Any) -> bool:
+    if type(request) is rq.Admin:
+        # A download is recorded once, as BACKUP, which gives the checksum that its reads need.
+        return request.op not in _ADMIN_READS and request.op != rq.BACKUP_READ
+    name = _name(type(request))
+    return name in _WRITES or name in _LOGINS
+
+
+def _what(request: Any) -> Record:
+    kind = type(request)
+    if kind is rq.HangUp or isinstance(request, CoordError):
+        return {"op": "invalid"}
+    if kind is rq.Admin:
+        arguments = {
+            key: _argument(value)
+            for key, value in request.arguments.items()
+            if key in _ADMIN_ARGUMENTS and value is not None
+        }
+        if request.arguments.get("password") is not None:
+            arguments["password"] = "***"  # noqa: S105
+        return {"op": _OPCODES.get(request.op, str(request.op)), "arguments": arguments}
+    what: Record = {"op": _name(kind)}
+    for field in _FIELDS:
+        if value := getattr(request, field, ""):
+            what[field] = clip(value)
+    if kind is rq.Multi or kind is rq.MultiRead:
+        what["operations"] = [_what(operation) for operation in request[0]]
+    elif kind is rq.SetAcl:
+        what["acl"] = [_entry(entry) for entry in request.acl[:ITEMS_MAX] if type(entry) is Acl]
+    elif kind is rq.Auth and request.scheme == "digest" and b":" in request.credential:
+        what["user"] = clip(request.credential.partition(b":")[0].decode(errors="replace"))
+    return what
+
+
+def _argument(value: Any) -> Any:
+    if isinstance(value, list | tuple):
+        return [_argument(item) for item in value[:ITEMS_MAX]]
+    if isinstance(value, str):
+        return clip(value)
+    return value if isinstance(value, int) else None
+
+
+def _entry(entry: Acl) -> str:
+    """ZooKeeper's notation, without a digest's hash or an auth id, which may be a password."""
+    name = "" if entry.scheme == "auth" else entry.id
+    if entry.scheme == "digest":
+        name = name.partition(":")[0]
+    rights = "".join(letter for bit, letter in enumerate("rwcda") if entry.perms >> bit & 1)
+    return f"{clip(entry.scheme)}:{clip(name)}:{rights}"
+
+
+def _name_created(what: Record, request: Any, body: Any) -> None:
+    """Replace the prefix of a sequential znode with the path that it got."""
+    if type(request) is rq.Create:
+        what["path"] = body[0]
+    elif type(request) is rq.Multi:
+        for one, operation, result in zip(what["operations"], request[0], body, strict=False):
+            _name_created(one, operation, result[1:])
+
+
+class _AuditedCodec:
+    """A connection's codec that reports each reply to the audit log."""
+
+    is_zookeeper: ClassVar[bool] = False
+    """Not used: the connection copied this from the original codec."""
+
+    def __init__(self, audit: Audit, conn: Connection) -> None:
+        self.pending: dict[int, deque[Any]] = {}
+        """Unanswered requests by xid. A ZooKeeper client may reuse one; replies come in order."""
+        self.inner: Codec = conn.codec
+        self._audit = audit
+        self._conn = conn
+
+    @property
+    def read_only_allowed(self) -> bool | None:
+        return cast("Any", self.inner).read_only_allowed  # type: ignore[no-any-return]
+
+    @property
+    def is_read_only(self) -> bool:
+        return bool(cast("Any", self.inner).is_read_only)
+
+    @is_read_only.setter
+    def is_read_only(self, value: bool) -> None:
+        cast("Any", self.inner).is_read_only = value
+
+    def _answered(self, xid: int, revision: int, code: int, detail: Any) -> None:
+        requests = self.pending.get(xid)
+        if requests is not None:
+            request = requests.popleft()
+            if not requests:
+                del self.pending[xid]
+            self._audit.answered(self._conn, request, revision, code, detail)
+
+    def reply(self, xid: int, revision: int, body: tuple[Any, ...]) -> bytes:
+        self._answered(xid, revision, OK, body)
+        return self.inner.reply(xid, revision, body)
+
+    def value_reply(self, xid: int, revision: int, body: tuple[Any, ...]) -> tuple[bytes, ...]:
+        self._answered(xid, revision, OK, body)
+        return self.inner.value_reply(xid, revision, body)
+
+    def error(
+        self,
+        xid: int,
+        revision: int,
+        error: CoordError | int,
+        message: str = "",
+        detail: object = None,
+    ) -> bytes:
+        code = error if isinstance(error, int) else error.code
+        self._answered(xid, revision, code, getattr(error, "results", None) or detail)
+        return self.inner.error(xid, revision, error, message, detail)
+
+    def cancelled(self, watch_id: int, revision: int, error: CoordError) -> bytes:
+        if error.code in _DENIALS:
+            self._audit.sink.write({**_origin(self._conn), "op": "watch", "result": "denied"})
+        return self.inner.cancelled(watch_id, revision, error)
+
+    def closes_on(self, error: CoordError | int) -> bool:
+        return self.inner.closes_on(error)
+
+    def changes(self, events: Sequence[WatchEvent], *, with_values: bool) -> bytes:
+        return self.inner.changes(events, with_values=with_values)
+
+    def events(
+        self, watch_id: int, revision: int, part: int, complete: bool, changes: bytes
+    ) -> bytes:
+        return self.inner.events(watch_id, revision, part, complete, changes)
+
+    def one_shot(self, event: WatchEvent) -> bytes:
+        return self.inner.one_shot(event)
+
+    def notice(self, revision: int, reason: str, message: str) -> bytes:
+        return self.inner.notice(revision, reason, message)

@@ -1,0 +1,72 @@
+"""Checks the reads and watches of a connection that its roles confine to parts of the tree.
+
+The check precedes the lookup, so a reply does not reveal whether a path outside the grants exists.
+Writes are checked by apply, and the paths of setWatches as they are restored.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import authorization
+from coord.model import requests as rq
+from coord.model.acl import READ
+from coord.model.errors import NoAuthError, NoNodeError
+from coord.model.paths import join
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.gateway.base.connection import Connection
+    from coord.store.query.reader import TreeReader
+
+_BEFORE_LOGIN: Final = frozenset({rq.Auth, rq.Sasl, rq.Ping, rq.HangUp, rq.Connect, rq.Admin})
+"""The handlers of Connect and Admin check the login themselves."""
+_READS_PATH: Final = frozenset(
+    {rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.CountDescendants, rq.ListWatch}
+)
+_WATCHES_PATH: Final = frozenset({rq.Watch, rq.AddWatch})
+
+
+def screened(conn: Connection, request: Any) -> Any:
+    """The request to serve, or the NoAuthError to reply with."""
+    kind, who = type(request), conn.identities_here
+    if conn.needs_login and kind not in _BEFORE_LOGIN:
+        return NoAuthError(authorization.LOGIN_REQUIRED)
+    try:
+        if kind is rq.MultiRead:
+            for read in request.reads:
+                authorization.require_role(read.path, READ, who)
+        elif kind in _READS_PATH or (
+            kind in _WATCHES_PATH and not authorization.leads_to_grant(request.path, who)
+        ):
+            authorization.require_role(request.path, READ, who)
+    except NoAuthError as error:
+        return error.with_traceback(None)  # It would form a cycle with the caller's frame.
+    return request
+
+
+def ancestor_stat(reader: TreeReader, path: str, who: authorization.Who) -> bytes | None:
+    """The packed Stat; None unless ``path`` is only an ancestor of granted paths. Raises
+    NoNodeError, NoAuthError."""
+    if not authorization.leads_to_grant(path, who):
+        return None
+    found = reader.acl(path)
+    if found is None:
+        raise NoNodeError(f"znode {path} does not exist")
+    authorization.require_acl(path, found[0], READ, who)
+    return found[1]
+
+
+def ancestor_page(
+    exists: Callable[[str], object], path: str, names: list[str], after: str, limit: int
+) -> tuple[list[str], bool]:
+    """(those of ``names_toward_grants`` that exist, whether more follow). 0 is no limit."""
+    page: list[str] = []
+    stem = join(path, "")
+    for name in names:
+        if name > after and exists(stem + name):
+            if limit and len(page) == limit:
+                return page, True
+            page.append(name)
+    return page, False

@@ -1,0 +1,190 @@
+"""Keeps each connection's identities current: at login, and when accounts change.
+
+A connection that loses its credential or part of its grants is closed. Its client reconnects to the
+same session and is authorized again, so no watch or long request outlives a revocation.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from coord.model import authorization, commands
+from coord.model import requests as rq
+from coord.model.accounts import Accounts, dependencies_of, is_anonymous, value_of
+from coord.model.acl import PROOF, USER
+from coord.model.errors import AuthFailedError, CoordError, OverloadedError
+from coord.node.gateway.auth.identity import user_names
+from coord.node.gateway.base.connection import Connection, Pause, Phase
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from coord.node.gateway.auth.verifier import Proven, Verifier
+    from coord.node.gateway.context import Context
+
+IDENTITIES_MAX: Final = 256
+"""Per connection: they travel with each of its writes."""
+LOGIN_MS_MAX: Final = 30_000
+"""How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
+credentials only after their session is open, and a person may have to type them."""
+
+Affected = tuple[Connection, authorization.Who]
+"""A connection, and its identities and grants before a change of the accounts."""
+
+
+class Logins:
+    """Serves Auth and whoAmI requests, and tracks the connections that have identities."""
+
+    KINDS: ClassVar[tuple[type, ...]] = (rq.Auth, rq.WhoAmI)
+
+    def __init__(self, context: Context, verifier: Verifier) -> None:
+        self.verifier = verifier
+        self.outcomes = verifier.outcomes
+        self.is_required = context.settings.auth_required
+        self._clock = context.clock
+        self._replies = context.replies
+        self._propose = context.forwarder.forward
+        self._accounts: Accounts | None = verifier.accounts()
+        """The version that all connections are authorized by. None: they differ."""
+        self._identified: dict[Connection, tuple[str, ...]] = {}
+        """With the account records that each depends on."""
+        self._anonymous: dict[Connection, int] = {}
+        """Login deadlines, earliest first. Empty unless a login is required."""
+        self._expiries: dict[Connection, int] = {}
+        """Unix time at which a connection's token expires."""
+
+    # --- logging in -----------------------------------------------------------------------------
+
+    def opened(self, conn: Connection) -> None:
+        """Called for a new connection if a login is required."""
+        self._anonymous[conn] = self._clock.monotonic_ms() + LOGIN_MS_MAX
+        self._authorize(conn)
+
+    def serve(self, conn: Connection, xid: int, request: rq.Auth | rq.WhoAmI) -> None:
+        """Answer whoAmI, or start a login. Later requests wait for its outcome."""
+        if isinstance(request, rq.WhoAmI):
+            self._replies.reply(conn, xid, (user_names(conn.identities_here),))
+            return
+        conn.pause(Pause.LOGIN)
+        logged_in = not is_anonymous(conn.identities or ())
+        done = partial(self._verified, conn, xid)
+        self.verifier.verify(request, conn.address, done, logged_in=logged_in)
+
+    def _verified(self, conn: Connection, xid: int, outcome: Proven | CoordError) -> None:
+        if conn.phase is Phase.CLOSED:
+            return
+        try:
+            if isinstance(outcome, CoordError):
+                raise outcome
+            self.adopt(conn, outcome)
+        except CoordError as error:
+            if isinstance(error, OverloadedError) and conn.is_zookeeper:
+                self._anonymous.pop(conn, None)  # The client comes back to this session.
+                conn.codec.error(xid, 0, error)  # Not sent, but the audit log records it.
+            else:
+                self._replies.refuse(conn, xid, error)
+            if conn.is_zookeeper:
+                conn.unpause(Pause.LOGIN)
+                self._replies.close(conn)
+        else:
+            self._replies.reply(conn, xid)
+        self._replies.resume(conn, Pause.LOGIN)
+
+    def certificate(self, conn: Connection, subject: str) -> None:
+        """The connection has presented a verified client certificate."""
+        self.adopt(conn, self.verifier.certificate(subject))
+
+    def sasl(self, conn: Connection, name: str, check: Callable[[bytes], bool]) -> bytes:
+        """Log in if ``check`` accepts one of the user's DIGEST-MD5 secrets, and return that secret.
+
+        Raises AuthFailedError, OverloadedError.
+        """
+        try:
+            secret, proven = self.verifier.sasl(conn.address, name, check)
+        except OverloadedError:
+            self._anonymous.pop(conn, None)  # The client comes back to this session.
+            raise
+        self.adopt(conn, proven)
+        return secret
+
+    def adopt(self, conn: Connection, proven: Proven) -> None:
+        """Add identities; a login replaces the previous one. Raises AuthFailedError."""
+        if not proven:
+            return
+        known = conn.identities or ()
+        if value_of(PROOF, proven):
+            known = tuple(each for each in known if each[0] not in (USER, PROOF))
+            self._expiries.pop(conn, None)
+        identities = tuple(dict.fromkeys((*known, *proven)))
+        if len(identities) > IDENTITIES_MAX:
+            why = f"a connection can have at most {IDENTITIES_MAX} identities"
+            raise AuthFailedError(why).at_limit("identities")
+        conn.identities = identities
+        self._identified[conn] = dependencies_of(identities)
+        if self.verifier.accounts() is not self._accounts:  # A snapshot has replaced them.
+            self._accounts = None
+        if expiry_ms := self.verifier.accounts().expiry_ms(proven):
+            self._expiries[conn] = expiry_ms
+        self._authorize(conn)
+        if not conn.needs_login:
+            self._anonymous.pop(conn, None)
+
+    def _authorize(self, conn: Connection) -> None:
+        proven = conn.identities or ()
+        conn.needs_login = self.is_required and is_anonymous(proven)
+        who = (
+            (authorization.NO_GRANTS,) if conn.needs_login else self.verifier.accounts().who(proven)
+        )
+        conn.set_grants(who, is_confined=authorization.is_confined(who))
+
+    # --- revocation -----------------------------------------------------------------------------
+
+    def take_affected(self) -> dict[Connection, authorization.Who]:
+        """The connections whose accounts have changed since the last call. From now on they are
+        judged by the new ones. The caller must pass them to ``revoked`` before it sends events."""
+        accounts = self.verifier.accounts()
+        if accounts is self._accounts:
+            return {}
+        before, self._accounts, authorize = self._accounts, accounts, self._authorize
+        changed = None if before is None else accounts.changes_since(before)
+        if changed is not None and not changed:
+            return {}
+        # Not a list of pairs, whose allocation would start the garbage collector.
+        return {
+            conn: conn.outdate_grants(authorize)
+            for conn, names in self._identified.items()
+            if changed is None or not changed.isdisjoint(names)
+        }
+
+    def revoked(self, affected: Iterable[Affected]) -> list[Connection]:
+        """Those that have lost their credential or some of their grants."""
+        accounts, wall_ms = self.verifier.accounts(), self._clock.wall_ms()
+        return [
+            conn
+            for conn, before in affected
+            if not authorization.covers(conn.identities_here, before)
+            or not accounts.is_current(conn.identities or (), wall_ms)
+        ]
+
+    def expire(self) -> None:
+        """Called periodically: close connections with an expired token or an overdue login."""
+        if self._expiries:
+            wall_ms = self._clock.wall_ms()
+            expired = [conn for conn, at_ms in self._expiries.items() if at_ms <= wall_ms]
+            self._replies.end_many(expired, "revoked", "the token has expired")
+        if self._anonymous:
+            now_ms = self._clock.monotonic_ms()
+            overdue = [conn for conn, at_ms in self._anonymous.items() if at_ms <= now_ms]
+            self._replies.end_many(overdue, "idle", authorization.LOGIN_REQUIRED)
+
+    def lost(self, conn: Connection) -> None:
+        """End the session of a ZooKeeper client that opened it anonymously or missed the login
+        deadline. Otherwise a revoked client could keep its locks by reconnecting."""
+        self._identified.pop(conn, None)
+        self._expiries.pop(conn, None)
+        deadline_ms = self._anonymous.pop(conn, None)
+        if deadline_ms is None or conn.is_logging_in or conn.phase is not Phase.ATTACHED:
+            return
+        if conn.generation == 1 or deadline_ms <= self._clock.monotonic_ms():
+            self._propose(commands.close_session(conn.session, conn.generation, 1, 0))

@@ -1,0 +1,194 @@
+"""Checks passwords, tokens and certificates for all protocols."""
+
+from __future__ import annotations
+
+import hmac
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model import passwords
+from coord.model.accounts import Accounts, login
+from coord.model.acl import X509, Identity
+from coord.model.authorization import is_superuser
+from coord.model.errors import AuthFailedError, CoordError, OverloadedError
+from coord.node.gateway.auth.identity import prove
+from coord.node.gateway.auth.throttle import Throttle, source_of
+from coord.node.scheduler import named, one_step
+
+if TYPE_CHECKING:
+    from coord.model.requests import Auth
+    from coord.node.gateway.auth.hashing import HashQueue
+    from coord.node.gateway.context import Context
+
+VERDICTS_MAX: Final = 20_000
+_WRONG_PASSWORD: Final = "wrong user name or password"  # noqa: S105
+
+Proven = tuple[Identity, ...]
+Done = Callable[[Proven | CoordError], None]
+_Key = tuple[bytes, passwords.PasswordHash]
+
+
+class _Attempt(NamedTuple):
+    request: Auth
+    source: str
+    allows_digest: bool
+    done: Done
+    is_retry: bool = False
+
+
+class Verifier:
+    """Turns credentials into proven identities."""
+
+    def __init__(
+        self, context: Context, hashing: HashQueue, random_bytes: Callable[[int], bytes]
+    ) -> None:
+        self.outcomes: Counter[str] = Counter()
+        """Credential checks by "ok", "failed" and "throttled"."""
+        self._store = context.store
+        self._settings = context.settings
+        self._clock = context.clock
+        self._rounds = context.rounds
+        self._scheduler = context.scheduler
+        self._hashing = hashing
+        self._random_bytes = random_bytes
+        self._throttle = Throttle()
+        self._cache_key = b""
+        self._verdicts: dict[_Key, bool] = {}
+        """HTTP Basic sends its password with every request, and clients reconnect in crowds. Wrong
+        passwords are kept too: a client that repeats an outdated one is not guessing."""
+        self._checking: dict[_Key, list[Callable[[bool], None]]] = {}
+
+    def accounts(self) -> Accounts:
+        """Return the current users, roles and tokens."""
+        return self._store.machine.accounts
+
+    def verify(self, request: Auth, address: str, done: Done, *, logged_in: bool = False) -> None:
+        """Call ``done``, now or later, with the identities or the reason for the refusal.
+
+        A name that is not a user's yields a digest identity, as in ZooKeeper. If a login is
+        required, it does so only for a client that is ``logged_in`` already.
+        """
+        allows_digest = logged_in or not self._settings.auth_required
+        self._try(_Attempt(request, source_of(address), allows_digest, done))
+
+    def certificate(self, subject: str) -> Proven:
+        """The identities of a verified client certificate."""
+        name = self.accounts().subjects.get(subject)
+        return ((X509, subject), *(login(name, "certificate") if name else ()))
+
+    def sasl(self, address: str, name: str, check: Callable[[bytes], bool]) -> tuple[bytes, Proven]:
+        """The user's secret that passes ``check``. Raises AuthFailedError, OverloadedError."""
+        source, user, name = source_of(address), self.accounts().users.get(name), name[:256]
+        try:
+            self._throttle.check(source, name, self._clock.monotonic_ms())
+        except OverloadedError:
+            self.outcomes["throttled"] += 1
+            raise
+        if user is not None and (secret := next(filter(check, user.sasl), None)):
+            self._throttle.succeeded(source, name)
+            self.outcomes["ok"] += 1
+            return secret, login(name, "sasl", user.password_version)
+        self._throttle.charge(source, name, self._clock.monotonic_ms())
+        self.outcomes["failed"] += 1
+        raise AuthFailedError(f"{_WRONG_PASSWORD}, or SASL is not enabled for this user")
+
+    def _try(self, attempt: _Attempt) -> None:
+        try:
+            is_token = attempt.request.scheme == "token"
+            proven = self._token(attempt) if is_token else self._password(attempt)
+        except (AuthFailedError, OverloadedError) as error:
+            self._finish(attempt, error)
+        else:
+            if proven is not None:
+                self._finish(attempt, proven)
+
+    def _finish(self, attempt: _Attempt, outcome: Proven | CoordError) -> None:
+        failure = "throttled" if isinstance(outcome, OverloadedError) else "failed"
+        self.outcomes[failure if isinstance(outcome, CoordError) else "ok"] += 1
+        attempt.done(outcome)
+
+    def _continue(self, then: Callable[[bool], None], result: bool) -> None:
+        """Call ``then`` as a job, because thousands can wait for one hash or one read round."""
+        self._scheduler.run(one_step(partial(then, result)), named("Auth"))
+
+    def _reject(self, attempt: _Attempt, seen: Accounts, reason: str) -> None:
+        """Catch up first: the credential may be newer than this server's state."""
+
+        def decide(_is_confirmed: bool) -> None:
+            if attempt.is_retry or self.accounts() is seen:
+                self._finish(attempt, AuthFailedError(reason))
+            else:
+                self._try(attempt._replace(is_retry=True))
+
+        self._rounds.wait(partial(self._continue, decide))
+
+    def _token(self, attempt: _Attempt) -> Proven | None:
+        """Not throttled, because a token cannot be guessed. None: rejected."""
+        accounts, secret = self.accounts(), attempt.request.credential
+        key = passwords.token_id(secret)
+        token = accounts.tokens.get(key)
+        if token is None or not hmac.compare_digest(passwords.token_hash(secret), token.hash):
+            self._reject(attempt, accounts, "the token is unknown or has been revoked")
+            return None
+        if 0 < token.expires_ms <= self._clock.wall_ms():
+            raise AuthFailedError("the token has expired")
+        return login(token.user, "token", key)
+
+    def _password(self, attempt: _Attempt) -> Proven | None:
+        """None: the check continues in the background."""
+        (scheme, credential), source = attempt.request, attempt.source
+        digest = prove(scheme, credential, self._settings.super_digest)
+        if not digest:
+            return digest
+        accounts, now_ms = self.accounts(), self._clock.monotonic_ms()
+        raw_name, _, password = credential.partition(b":")
+        name = raw_name.decode(errors="replace")
+        user = accounts.users.get(name)
+        is_digest = user is None and attempt.allows_digest
+        if is_digest and not self._settings.super_digest.startswith(f"{name}:"):
+            return digest
+        self._throttle.check(source, name, now_ms)
+        if is_superuser(digest):
+            self._throttle.succeeded(source, name)
+            return digest
+        stored = (user and user.password) or passwords.NO_PASSWORD
+        self._cache_key = self._cache_key or self._random_bytes(32)
+        key = (hmac.digest(self._cache_key, credential, "sha256"), stored)
+        if is_digest:  # A failed guess at the superuser's password.
+            if key not in self._verdicts:
+                self._throttle.charge(source, name, now_ms)
+                self._remember(key, verdict=False)
+            return digest
+
+        def conclude(is_right: bool) -> None:
+            proven = login(name, "password", user.password_version) if user and is_right else ()
+            if proven and self.accounts().is_current(proven, 0):
+                self._throttle.succeeded(source, name)
+                self._finish(attempt, proven)
+            else:
+                self._reject(attempt, accounts, _WRONG_PASSWORD)
+
+        if key in self._verdicts:
+            conclude(self._verdicts[key])
+        elif key in self._checking:
+            self._checking[key].append(conclude)
+        else:
+            work = partial(passwords.matches, password, stored)
+            self._hashing.submit(source, work, partial(self._checked, key, source, name))
+            self._checking[key] = [conclude]
+            self._throttle.charge(source, name, now_ms)
+        return None
+
+    def _checked(self, key: _Key, source: str, name: str, is_right: bool) -> None:
+        self._remember(key, verdict=is_right)
+        if is_right:
+            self._throttle.refund(source, name)
+        for conclude in self._checking.pop(key):
+            self._continue(conclude, is_right)
+
+    def _remember(self, key: _Key, *, verdict: bool) -> None:
+        self._verdicts[key] = verdict
+        if len(self._verdicts) > VERDICTS_MAX:
+            del self._verdicts[next(iter(self._verdicts))]

@@ -1,0 +1,1 @@
+"""Holds the state that all parts of the gateway share."""

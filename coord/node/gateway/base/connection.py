@@ -1,0 +1,321 @@
+"""The state of one client connection: phase, pause reasons, pending requests and output."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any, Final, NamedTuple
+
+from coord.model.acl import Identity, identities_of_address
+from coord.model.limits import WAITING_BYTES_MAX
+from coord.model.types import NO_SESSION, SessionId
+from coord.node.gateway.base.traffic import Traffic
+from coord.node.ports import ClientLink, Codec
+
+
+class Phase(IntEnum):
+    """The state of a connection's session. Every phase can lead to CLOSED."""
+
+    NEW = 0
+    """No session yet, or the handshake failed."""
+    ATTACHING = 1
+    """The handshake is in progress. Leads to ATTACHED, READ_ONLY or back to NEW."""
+    ATTACHED = 2
+    CLOSED = 3
+    """Nothing more is sent."""
+    READ_ONLY = 4
+    """The server has no quorum and serves only reads; the session is not attached."""
+
+
+class Pause(IntEnum):
+    """Why a connection's requests are queued instead of served. Each reason is one bit.
+
+    A reason never applies twice at once, because a paused connection starts no new work.
+    """
+
+    RECONFIG = 1
+    """A ZooKeeper reconfig request has not taken effect yet."""
+    HANDSHAKE = 2
+    """A ZooKeeper session is not attached yet."""
+    CONGESTED = 4
+    """The socket's send buffer is full."""
+    WINDOW = 8
+    """A write waits for room in the write window."""
+    REPLAY = 16
+    """A resumed watch stream is catching up."""
+    JOB = 32
+    """A job serves a long request, or the requests that found no time on arrival."""
+    CLOSED = 128
+    """The connection is closed, or waits for its turn to be closed. Requests are dropped."""
+    LOGIN = 256
+    """A credential is being checked."""
+    EVENTS = 512
+    """Many replies wait behind watch events that are not sent yet."""
+
+
+InFlight = tuple[int, int, bytes, int]
+"""(seq, xid, command, cost in the write window) of a write that is proposed and not applied here
+yet. It is a bare tuple because every write makes one."""
+
+
+class Waiting(NamedTuple):
+    """A request held back by the order of its session, or a linearizable read in its round."""
+
+    xid: int
+    request: Any
+    seq: int
+    acked: int
+    round: int
+
+
+_NOTHING: Final[deque[Any]] = deque(maxlen=0)
+"""An empty deque takes 760 bytes: idle connections share one that cannot be filled."""
+_WEIGHED_ITEMS_MAX: Final = 2_000
+"""A longer transaction or ACL counts as the limit, because weighing it would take too long."""
+
+
+def _bytes_of(value: Any) -> int:
+    """About what a request, or a part of one, takes."""
+    if isinstance(value, str | bytes):
+        return len(value)
+    if not isinstance(value, tuple):
+        return 8
+    return sum(map(_bytes_of, value)) if len(value) <= _WEIGHED_ITEMS_MAX else WAITING_BYTES_MAX
+
+
+class Connection:
+    """State of one client connection. Only its own methods change its phase and pause reasons.
+
+    Invariant: ``waiting`` holds only requests that came after everything in ``in_flight``; a
+    read in it therefore runs when ``in_flight`` is empty, and a write behind a read is not
+    proposed before that read is served (guarantee 3 in docs/guide/guarantees.md).
+    """
+
+    __slots__ = (
+        "_authorize",
+        "_identities_here",
+        "acked",
+        "address",
+        "client",
+        "codec",
+        "dirty",
+        "events",
+        "generation",
+        "handshake",
+        "heard_ms",
+        "identities",
+        "in_flight",
+        "is_confined",
+        "is_leaving",
+        "is_lost",
+        "is_zookeeper",
+        "link",
+        "needs_login",
+        "next_seq",
+        "outbox",
+        "owed",
+        "owed_bytes",
+        "pause_reasons",
+        "paused",
+        "phase",
+        "prerequisites",
+        "sasl_nonce",
+        "sasl_user",
+        "session",
+        "timeout_ms",
+        "traffic",
+        "unweighed",
+        "waiting",
+    )
+
+    def __init__(self, link: ClientLink, codec: Codec, address: str) -> None:
+        self.link = link
+        self.codec = codec
+        self.is_zookeeper = codec.is_zookeeper
+        """The node numbers its writes; an overload lets it wait; it ends without explanations."""
+        self.address = address
+        self.client = ""
+        self.phase = Phase.NEW
+        self.is_leaving = False
+        """It was silenced while the request to close its session was next in line."""
+        self.is_lost = False
+        """Its link has ended, and the gateway has released what it held."""
+        self.session = NO_SESSION
+        self.generation = 0
+        self.handshake = b""
+        """Under which its open or attach is on its way through the log."""
+        self.timeout_ms = 0
+        self.heard_ms = 0
+        """When something came from it last, or reading it was taken up again. As of a tick."""
+        self.identities: tuple[Identity, ...] | None = None
+        """What its client has proven; None: nothing. Goes with its writes."""
+        self._identities_here = identities_of_address(address)
+        self._authorize: Callable[[Connection], None] | None = None
+        """Set while ``_identities_here`` is outdated."""
+        self.is_confined = False
+        """Whether roles may limit it, or ``needs_login`` does."""
+        self.needs_login = False
+        """It is anonymous, and this server requires a login."""
+        self.sasl_nonce = b""
+        """Of the SASL challenge that awaits its response."""
+        self.sasl_user = ""
+        """The name that the last SASL response claimed."""
+        self.next_seq = 1
+        """A refusal that consumes no seq leaves it: every later write is then out of order."""
+        self.acked = 0
+        self.in_flight: deque[InFlight] = _NOTHING
+        """Filled by :meth:`launch` alone."""
+        self.prerequisites: dict[int, tuple[bytes, ...]] = {}
+        """By seq, the commands that are sent, and resent, ahead of a write in flight."""
+        self.owed: deque[tuple[int, int]] = _NOTHING
+        """(seq, bytes) of large results that every node keeps until they are acknowledged."""
+        self.owed_bytes = 0
+        self.waiting: deque[Waiting] = _NOTHING
+        """Filled by :meth:`wait` and :meth:`wait_first` alone."""
+        self.outbox: list[bytes] = []
+        self.events: list[tuple[int, bytes]] = []
+        """(revision, frame) of events that leave with the next flush, before later replies."""
+        self.dirty = False
+        self.pause_reasons = 0
+        """Bit set of :class:`Pause` reasons. A plain int, because every request tests it."""
+        self.paused = False
+        """Whether reading from the socket is stopped."""
+        self.unweighed = 0
+        """Bound on the bytes of what waits; put right when it is reached."""
+        self.traffic = Traffic()
+
+    def begin_handshake(self) -> None:
+        """The client has asked to open or attach a session."""
+        self.phase = Phase.ATTACHING
+
+    def fail_handshake(self) -> None:
+        """The handshake was refused or timed out. A native client may try again."""
+        self.phase = Phase.NEW
+
+    def attach(self, session: SessionId, generation: int, last_seq: int) -> None:
+        """The handshake's log entry was applied. Writes continue after ``last_seq``."""
+        self.phase = Phase.ATTACHED
+        self.handshake = b""
+        self.session = session
+        self.generation = generation
+        self.next_seq = last_seq + 1
+
+    def enter_read_only(self, session: SessionId) -> None:
+        """Complete the handshake without a log entry."""
+        self.phase = Phase.READ_ONLY
+        self.session = session
+
+    def silence(self) -> None:
+        """Serve and send nothing more. Queued requests stay until ``mark_closed``."""
+        self.phase = Phase.CLOSED
+        self.pause(Pause.CLOSED)
+
+    def reattach_to_close(self) -> None:
+        """Let a silenced connection propose its queued close, right before ``mark_closed``."""
+        self.outbox.clear()
+        self.events.clear()
+        self.phase = Phase.ATTACHED
+
+    def mark_closed(self) -> None:
+        """Stop serving permanently, and drop queued requests and output."""
+        self.silence()
+        self.waiting.clear()
+        self.outbox.clear()
+        self.events.clear()
+
+    def pause(self, reason: Pause) -> None:
+        """Queue further requests until ``Replies.resume`` is called with the same reason."""
+        self.pause_reasons |= int(reason)
+
+    def unpause(self, reason: Pause) -> None:
+        """Clear one reason. The caller serves the queued requests if no other remains."""
+        self.pause_reasons &= ~int(reason)
+
+    @property
+    def identities_here(self) -> tuple[Identity, ...]:
+        """``identities``, its address and its user's current grants, which decide its reads."""
+        if self._authorize is not None:
+            self._authorize(self)
+        return self._identities_here
+
+    def set_grants(self, who: tuple[Identity, ...], *, is_confined: bool) -> None:
+        """``who``: its proven identities with their grants."""
+        self._identities_here = (*identities_of_address(self.address), *who)
+        self._authorize, self.is_confined = None, is_confined
+
+    def outdate_grants(self, authorize: Callable[[Connection], None]) -> tuple[Identity, ...]:
+        """Have ``authorize`` call ``set_grants`` before their next use. Returns the old ones."""
+        self._authorize, self.is_confined = authorize, True
+        return self._identities_here
+
+    @property
+    def is_served(self) -> bool:
+        """Whether it is neither closed nor about to be."""
+        return not self.pause_reasons & int(Pause.CLOSED)
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether the socket's send buffer, or the queue in front of it, is full."""
+        return bool(self.pause_reasons & (int(Pause.CONGESTED) | int(Pause.EVENTS)))
+
+    @property
+    def is_logging_in(self) -> bool:
+        """Whether a credential is being checked."""
+        return bool(self.pause_reasons & int(Pause.LOGIN))
+
+    def launch(self, seq: int, xid: int, command: bytes, cost: int) -> None:
+        """Record a proposed write."""
+        if self.in_flight is _NOTHING:
+            self.in_flight = deque()
+        self.in_flight.append((seq, xid, command, cost))
+
+    def owe(self, seq: int, size: int) -> None:
+        """The result of write ``seq`` takes ``size`` bytes until it is acknowledged."""
+        if self.owed is _NOTHING:
+            self.owed = deque()
+        self.owed.append((seq, size))
+        self.owed_bytes += size
+
+    def settle(self) -> None:
+        """Forget the results that are acknowledged."""
+        while self.owed and self.owed[0][0] <= self.acked:
+            self.owed_bytes -= self.owed.popleft()[1]
+
+    def wait(self, waiting: Waiting) -> None:
+        """A request waits behind all others."""
+        if self.waiting is _NOTHING:
+            self.waiting = deque()
+        self.waiting.append(waiting)
+
+    def wait_first(self, waiting: Waiting) -> None:
+        """A request waits ahead of all others that wait."""
+        if self.waiting is _NOTHING:
+            self.waiting = deque()
+        self.waiting.appendleft(waiting)
+
+    @property
+    def backlog(self) -> int:
+        """Requests not answered yet."""
+        return len(self.in_flight) + len(self.waiting)
+
+    def weigh(self, size: int) -> None:
+        """``size`` bytes were read and something waits: read no more if it is too much. Cheap as
+        long as it is not: what waits is looked through once per so many bytes read."""
+        self.unweighed += size
+        if self.unweighed > WAITING_BYTES_MAX:
+            self.unweighed = sum(map(_bytes_of, self.waiting))
+            if self.unweighed > WAITING_BYTES_MAX // 2:
+                self.stop_reading()
+
+    def stop_reading(self) -> None:
+        """Read no more from this client for now."""
+        if not self.paused:
+            self.paused = True
+            self.link.pause_reading()
+
+    def resume_reading(self, now_ms: int) -> None:
+        """Read from the socket again. The time it went unread does not count as client silence."""
+        self.paused = False
+        self.heard_ms = now_ms
+        self.link.resume_reading()

@@ -1,0 +1,21 @@
+"""Defines the callbacks through which the gateway's lowest parts reach those above them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.connection import Connection
+
+
+class GatewayEvents(Protocol):
+    """``Node`` implements these."""
+
+    def on_resumed(self, conn: Connection) -> None:
+        """A connection has lost a pause reason, so its queued requests may be due."""
+
+    def on_closed(self, conn: Connection) -> None:
+        """The server has closed a connection, and what it holds must be released."""
+
+    def on_apply_released(self) -> None:
+        """Apply need not wait for watch events any longer."""

@@ -1,0 +1,86 @@
+"""Counts and logs the requests that a limit has refused."""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from coord.model.errors import (
+    OK,
+    CoordError,
+    InvalidAclError,
+    LimitError,
+    TooLargeError,
+    TransactionError,
+)
+from coord.model.limits import MULTI_OPERATION_BYTES
+
+if TYPE_CHECKING:
+    from coord.model.types import SessionId
+    from coord.node.ports import Clock
+
+log = logging.getLogger(__name__)
+
+SILENCE_MS: Final = 10_000
+"""Each limit is logged at most this often."""
+LOGGED_CHARS_MAX: Final = 300
+_CODES: Final = frozenset({TooLargeError.code, LimitError.code})
+_ACL_TOO_LONG: Final = re.compile("an ACL can have at most|the ACL is longer than")
+"""A result holds only a code and a message, and the code also stands for a malformed ACL."""
+REFUSED_EARLIER: Final = "limit exceeded: "
+"""Starts the message of a write that the gateway has already counted."""
+
+
+class Client(Protocol):
+    """The connection whose request was refused."""
+
+    session: SessionId
+    address: str
+
+
+def check_operation_count(count: int, multi_bytes_max: int) -> None:
+    """Raise TooLargeError if a multi or multiRead has too many operations."""
+    most = multi_bytes_max // MULTI_OPERATION_BYTES
+    if count > most:
+        text = f"a multi can have at most {most} operations (limits.multi_bytes_max)"
+        raise TooLargeError(text).at_limit("multi_bytes")
+
+
+class LimitHits:
+    """``counts``: refusals on this server, by the name of the limit."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.counts: dict[str, int] = {}
+        self._clock = clock
+        self._logged_ms: dict[str, int] = {}
+
+    def refused(self, conn: Client, error: CoordError) -> None:
+        """Record an error if a limit caused it."""
+        if error.limit or error.code in _CODES:
+            self._record(conn, error.limit or "other", str(error))
+
+    def applied(self, conn: Client, code: int, body: tuple[Any, ...]) -> None:
+        """Record the result of a failed write if a limit of apply caused it."""
+        if code == TransactionError.code:
+            code = next(each for each in body[1] if each != OK)
+        if code == TooLargeError.code and "bytes before and after" in body[0]:
+            self._record(conn, "multi_bytes", f"{body[0]} (limits.multi_bytes_max)")
+        elif code in _CODES and REFUSED_EARLIER not in body[0]:
+            self._record(conn, "write_size" if code == TooLargeError.code else "other", body[0])
+        elif code == InvalidAclError.code and _ACL_TOO_LONG.search(body[0]):
+            self._record(conn, "acl", body[0])
+
+    def _record(self, conn: Client, limit: str, why: str) -> None:
+        self.counts[limit] = self.counts.get(limit, 0) + 1
+        now_ms = self._clock.monotonic_ms()
+        if now_ms - self._logged_ms.get(limit, now_ms - SILENCE_MS) >= SILENCE_MS:
+            self._logged_ms[limit] = now_ms
+            fields = {
+                "limit": limit,
+                "why": why[:LOGGED_CHARS_MAX],
+                "session": f"{conn.session:#x}",
+                "address": conn.address,
+                "count": self.counts[limit],
+            }
+            log.warning("a request exceeded a limit", extra=fields)

@@ -1,0 +1,71 @@
+"""Tracks the read rounds that tell when this server has applied all earlier commits.
+
+All linearizable reads of one event loop iteration join one round and share its ReadIndex. Round ids
+increase. Confirming a round confirms all earlier ones, because its read index was taken later.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.core.driver import Driver
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.ports import Clock
+
+WAIT_MS_MAX: Final = 2_000
+"""How long a failed login or an account request waits for this server to catch up."""
+
+
+class ReadRounds:
+    """Records which rounds are wanted, started and confirmed, and what waits for them."""
+
+    def __init__(self, driver: Driver, clock: Clock) -> None:
+        self.next_id = 1
+        self.confirmed = 0
+        self.is_wanted = False
+        """Something waits for a round that has not been started."""
+        self.readers: dict[Connection, None] = {}
+        """The connections with a queued request that waits for a round."""
+        self._driver = driver
+        self._clock = clock
+        self._callbacks: deque[tuple[int, int, Callable[[bool], None]]] = deque()
+        """(round, deadline, callback). Invariant: rounds and deadlines ascend."""
+
+    def join(self) -> int:
+        """Return the round that a request belongs to if it arrived just now."""
+        self.is_wanted = True
+        self._driver.wake()
+        return self.next_id
+
+    def join_reader(self, conn: Connection) -> int:
+        """``join`` for a queued request. Its connection is served when a round is confirmed."""
+        self.readers[conn] = None
+        return self.join()
+
+    def wait(self, done: Callable[[bool], None]) -> None:
+        """Call ``done`` with True after a new round, or with False after WAIT_MS_MAX."""
+        self._callbacks.append((self.join(), self._clock.monotonic_ms() + WAIT_MS_MAX, done))
+
+    def start(self) -> None:
+        """Start the wanted round. Without a leader, it stays wanted."""
+        if self._driver.read_index(self.next_id):
+            self.is_wanted = False
+            self.next_id += 1
+
+    def retry(self) -> None:
+        """Replace the outstanding rounds, which are void, with a new one."""
+        self.is_wanted = True
+
+    def run_callbacks(self) -> None:
+        """Called periodically and after each confirmed round."""
+        while self._callbacks:
+            round_id, deadline_ms, done = self._callbacks[0]
+            is_confirmed = round_id <= self.confirmed
+            if not is_confirmed and self._clock.monotonic_ms() < deadline_ms:
+                return
+            self._callbacks.popleft()
+            done(is_confirmed)

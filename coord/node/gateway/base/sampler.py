@@ -1,0 +1,147 @@
+"""Estimates the busiest paths and clients from a random sample of requests, for ``coord top``.
+
+Sampling runs only while someone asks for its results. The sampling rate falls as the load rises, so
+neither time nor memory depends on the number of requests, paths or clients.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from heapq import nlargest
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from coord.model import requests as rq
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.base.traffic import NodeTraffic
+    from coord.node.ports import Clock
+
+ADJUST_MS: Final = 1_000
+SAMPLES_PER_ADJUSTMENT: Final = 500
+SAMPLES_KEPT: Final = 4_096
+WINDOW_MS_MAX: Final = 10_000
+LINGER_MS: Final = 10_000
+"""Sampling stops this long after the next report was due."""
+REUSE_MS: Final = 100
+"""A report takes milliseconds to compute, so requests that arrive together share one."""
+ROWS_MAX: Final = 50
+TEXT_CHARS_MAX: Final = 512
+
+WRITES: Final = frozenset({rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Multi})
+READS: Final = frozenset({
+    rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.MultiRead, rq.Ephemerals, rq.CountDescendants,
+    rq.Sync, rq.Watch, rq.ListWatch, rq.AddWatch,
+})  # fmt: skip
+
+Key = TypeVar("Key")
+Client = tuple[str, int, str]
+"""(address, session, name)."""
+
+
+class _Sample(NamedTuple):
+    at_ms: int
+    is_write: bool
+    client: Client
+    requests: int
+    """How many requests this sample stands for."""
+    path: str
+    operations: int
+
+
+class Busiest(NamedTuple):
+    """Estimated [reads, writes] during the last ``span_ms``, busiest first."""
+
+    span_ms: int
+    paths: dict[str, list[int]]
+    clients: dict[Client, list[int]]
+
+
+class Sampler:
+    """The recent samples of one server."""
+
+    def __init__(self, traffic: NodeTraffic, clock: Clock, jitter: Callable[[int], int]) -> None:
+        self._traffic = traffic
+        self._clock = clock
+        self._jitter = jitter
+        self._samples: deque[_Sample] = deque(maxlen=SAMPLES_KEPT)
+        self._reports: dict[int, tuple[int, Busiest]] = {}
+        """(when it was computed, report) by window."""
+        self._since_ms = self._until_ms = 0
+        self._stride = 1
+        """The mean number of requests per sample."""
+        self._weight = 1
+        """The stride with which the next sample was chosen."""
+        self._skip = 0
+        self._seen = self._taken = 0
+
+    def report(self, interval_ms: int) -> Busiest:
+        """Report on about the last ``interval_ms``, and keep sampling for as long again."""
+        now_ms = self._clock.monotonic_ms()
+        if self._traffic.sample is None:
+            self._traffic.sample = self._sample
+            self._since_ms = now_ms
+        self._until_ms = max(self._until_ms, now_ms + interval_ms + LINGER_MS)
+        window_ms = min(WINDOW_MS_MAX, -(-interval_ms // 1_000) * 1_000)
+        kept = self._reports.get(window_ms)
+        if kept is None or now_ms - kept[0] >= REUSE_MS:
+            kept = self._reports[window_ms] = now_ms, self._count(now_ms, window_ms)
+        return kept[1]
+
+    def adjust(self) -> None:
+        """Called every ADJUST_MS: follow the load, and stop if no report was requested."""
+        self._stride = max(1, self._seen // SAMPLES_PER_ADJUSTMENT)
+        self._seen = self._taken = 0
+        if self._skip >= 2 * self._stride:
+            self._skip, self._weight = 0, self._stride
+        if self._clock.monotonic_ms() > self._until_ms:
+            self._traffic.sample = None
+            self._samples.clear()
+            self._reports.clear()
+
+    def _sample(self, conn: Connection, items: Sequence[tuple[int, Any, int, int]]) -> None:
+        count, at = len(items), self._skip
+        self._seen += count
+        while at < count:
+            self._take(conn, items[at][1])
+            self._taken += 1
+            if self._taken % SAMPLES_PER_ADJUSTMENT == 0:
+                self._stride *= 2  # A burst must not wait for the next adjustment.
+            # Random gaps: a fixed one would keep hitting the same step of a client's loop.
+            self._weight = self._stride
+            at += 1 + self._jitter(2 * self._stride - 1)
+        self._skip = at - count
+
+    def _take(self, conn: Connection, request: Any) -> None:
+        kind = type(request)
+        if kind not in READS and kind not in WRITES:
+            return
+        parts = getattr(request, "operations", None) or getattr(request, "reads", None) or [request]
+        path = getattr(parts[self._jitter(len(parts))], "path", "")
+        if len(path) > TEXT_CHARS_MAX:
+            path = path[:TEXT_CHARS_MAX] + "…"
+        client = conn.address, conn.session, conn.client[:TEXT_CHARS_MAX]
+        now_ms, weight = self._clock.monotonic_ms(), self._weight
+        self._samples.append(
+            _Sample(now_ms, kind in WRITES, client, weight, path, weight * len(parts))
+        )
+
+    def _count(self, now_ms: int, window_ms: int) -> Busiest:
+        start_ms = max(self._since_ms, now_ms - window_ms)
+        if len(self._samples) == SAMPLES_KEPT:
+            start_ms = max(start_ms, self._samples[0].at_ms)
+        paths: dict[str, list[int]] = {}
+        clients: dict[Client, list[int]] = {}
+        for at_ms, is_write, client, requests, path, operations in reversed(self._samples):
+            if at_ms < start_ms:
+                break
+            clients.setdefault(client, [0, 0])[is_write] += requests
+            if path:
+                paths.setdefault(path, [0, 0])[is_write] += operations
+        return Busiest(now_ms - start_ms, _largest(paths), _largest(clients))
+
+
+def _largest(counts: dict[Key, list[int]]) -> dict[Key, list[int]]:
+    return dict(nlargest(ROWS_MAX, counts.items(), key=lambda item: sum(item[1])))

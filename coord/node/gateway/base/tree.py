@@ -1,0 +1,27 @@
+"""Holds the reader of the applied tree, which is replaced when a snapshot is installed."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from coord.store.query.reader import TreeReader
+
+if TYPE_CHECKING:
+    from coord.store.store import MemberStore
+
+
+class CurrentTree:
+    """Do not keep ``reader`` across a step of a job."""
+
+    def __init__(self, store: MemberStore) -> None:
+        self._store = store
+        self.reader = TreeReader(store.tree)
+
+    def get(self) -> TreeReader:
+        """Return ``reader``, for code that takes it as a function."""
+        return self.reader
+
+    def reopen(self) -> None:
+        """Switch to the tree of an installed snapshot."""
+        self.reader.close()
+        self.reader = TreeReader(self._store.tree)

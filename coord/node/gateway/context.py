@@ -1,0 +1,54 @@
+"""Builds the objects that every request handler uses."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from coord.node.gateway.base.rounds import ReadRounds
+from coord.node.gateway.base.traffic import NodeTraffic
+from coord.node.gateway.base.tree import CurrentTree
+from coord.node.gateway.output.event_queues import EventQueues
+from coord.node.gateway.output.jobs import Jobs
+from coord.node.gateway.output.replies import Replies
+from coord.watch.registry import WatchRegistry
+
+if TYPE_CHECKING:
+    from coord.node.core.driver import Driver
+    from coord.node.core.forwarding import Forwarder
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.base.events import GatewayEvents
+    from coord.node.ports import Clock, Loop
+    from coord.node.scheduler import Scheduler
+    from coord.node.settings import NodeSettings
+
+
+class Context:
+    """It is built before the handlers and passed to their constructors."""
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        driver: Driver,
+        forwarder: Forwarder,
+        clock: Clock,
+        loop: Loop,
+        scheduler: Scheduler,
+        events: GatewayEvents,
+    ) -> None:
+        self.settings = settings
+        self.driver = driver
+        self.store = driver.store
+        self.forwarder = forwarder
+        self.clock = clock
+        self.loop = loop
+        self.scheduler = scheduler
+        self.connections: dict[Connection, None] = {}
+        self.attached: dict[int, Connection] = {}
+        """By session. Invariant: ATTACHED or silenced, and of the newest generation known here."""
+        self.tree = CurrentTree(driver.store)
+        self.registry = WatchRegistry(settings.watches_per_connection_max, settings.watch_bytes_max)
+        self.traffic = NodeTraffic(clock)
+        self.rounds = ReadRounds(driver, clock)
+        self.queues = EventQueues(self.tree, self.traffic, loop, scheduler, events)
+        self.replies = Replies(self.tree, self.traffic, self.queues, scheduler, events)
+        self.jobs = Jobs(scheduler, self.replies)

@@ -1,0 +1,331 @@
+"""Serves each connection's requests in session order.
+
+This is guarantee 3 in docs/guide/guarantees.md: a session's writes are proposed in the order sent.
+A read runs once the session's earlier writes are applied here, and delays later writes until it is
+served. Ordinary requests need no task, future or callback.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+
+from coord.model import requests as rq
+from coord.model.errors import CoordError, NoAuthError, NotReadyError, StorageError
+from coord.model.limits import CONNECTION_REQUESTS_MAX, REPLY_BURST_BYTES
+from coord.model.types import NO_SESSION, ReadLevel
+from coord.node.gateway.auth.confined import screened
+from coord.node.gateway.base import read_only
+from coord.node.gateway.base.connection import Connection, Pause, Phase, Waiting
+from coord.node.gateway.output.jobs import describe
+from coord.node.gateway.reads.confined_reads import ConfinedReads
+from coord.node.gateway.reads.long_reads import LongReads
+from coord.node.gateway.writes.encoding import Command
+from coord.node.gateway.writes.writer import WRITES, DeferredWrite, Writer
+from coord.node.scheduler import Job, Priority
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from coord.node.gateway.auth.audit import Audit
+    from coord.node.gateway.context import Context
+    from coord.node.gateway.reads.listings import Listings
+    from coord.node.gateway.reads.short_reads import ShortReads
+    from coord.node.gateway.sessions.attach import Attachments
+    from coord.node.gateway.sessions.liveness import Liveness
+    from coord.node.gateway.writes.window import Window
+
+READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl})
+SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.SESSIONS})
+"""Admin requests whose answers must not be ahead of a stream that is catching up."""
+REQUESTS_AT_ONCE: Final = 16
+_LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
+_STALE: Final = int(ReadLevel.STALE)
+_OUTPUT_WAITS: Final = int(Pause.CONGESTED) | int(Pause.EVENTS)
+_WITHOUT_SESSION: Final = frozenset({rq.Auth, rq.WhoAmI, rq.Admin})
+
+Handler = Callable[[Connection, int, Any], None]
+
+
+class Service(Protocol):
+    """Handles the request types in ``KINDS``. It is called in session order."""
+
+    KINDS: ClassVar[tuple[type, ...]]
+
+    def serve(self, conn: Connection, xid: int, request: Any) -> None:
+        """Reply now, raise CoordError, or pause the connection and reply later."""
+        ...
+
+
+class Dispatcher:
+    """Passes each request to its handler as soon as the session's order and the time allow."""
+
+    def __init__(
+        self,
+        context: Context,
+        reads: ShortReads,
+        listings: Listings,
+        writer: Writer,
+        window: Window,
+        liveness: Liveness,
+        attachments: Attachments,
+        services: Sequence[Service],
+        audit: Audit | None,
+    ) -> None:
+        self._scheduler = context.scheduler
+        self._forwarder = context.forwarder
+        self._rounds = context.rounds
+        self._replies = context.replies
+        self._traffic = context.traffic
+        self._reads = reads
+        self._long_reads = LongReads(context, reads, listings)
+        self._confined_reads = ConfinedReads(context, listings)
+        self._writer = writer
+        self._window = window
+        self._liveness = liveness
+        self._audit = audit
+        self._handlers: dict[type, Handler] = {
+            rq.HangUp: self._refuse_and_close,
+            rq.Ping: self._answer_ping,
+            rq.Connect: attachments.connect,
+            DeferredWrite: writer.serve,
+        }
+        for service in (self._long_reads, *services):
+            self._handlers.update(dict.fromkeys(service.KINDS, service.serve))
+
+    # --- arrival --------------------------------------------------------------------------------
+
+    def receive(self, conn: Connection, items: Sequence[tuple[int, Any, int, int]]) -> None:
+        """Take the requests of one socket read, each as (xid, request, seq, acked)."""
+        if self._audit is not None:
+            self._audit.received(conn, items)
+        now_ms = self._liveness.now_ms
+        silent_ms, conn.heard_ms = now_ms - conn.heard_ms, now_ms
+        if conn.phase is Phase.ATTACHED:
+            self._liveness.heard(conn.session)
+            if conn.is_zookeeper and silent_ms > conn.timeout_ms:
+                # The session may be ending without this server's knowledge, and a reply would say
+                # that it lives. A new handshake asks the log.
+                self._replies.close(conn)
+                return
+        traffic = conn.traffic
+        traffic.received += len(items)
+        if self._traffic.sample is not None:
+            self._traffic.sample(conn, items)
+        if traffic.tick_ms != now_ms and items:
+            self._traffic.arrived(traffic, type(items[-1][1]), now_ms)
+        asked, burst = self._traffic.asked, 0
+        for xid, request, seq, acked in items:
+            kind = type(request)
+            asked[kind] += 1
+            if conn.waiting or conn.pause_reasons:
+                self._other(conn, kind, xid, request, seq, acked)
+            elif kind in WRITES:
+                self._writer.submit(conn, xid, request, seq, acked)
+            elif (
+                kind in READS
+                and not conn.in_flight
+                and (request.level == _STALE or (request.level and conn.session))
+                and self._scheduler.has_time()
+            ):
+                burst = self._read(conn, xid, request, burst)
+            else:
+                self._other(conn, kind, xid, request, seq, acked)
+        if self._forwarder.commands:
+            self._forwarder.wake()
+        if self._replies.dirty:
+            self._replies.flush()
+        if len(conn.in_flight) + len(conn.waiting) > CONNECTION_REQUESTS_MAX:
+            conn.stop_reading()
+
+    def _other(
+        self, conn: Connection, kind: type, xid: int, request: Any, seq: int, acked: int
+    ) -> None:
+        if not conn.is_served:
+            return
+        if conn.phase is Phase.READ_ONLY and kind in read_only.REFUSED:
+            self._queue(conn, xid, read_only.refusal(), 0, 0)
+        elif kind is rq.Ping and conn.phase is Phase.ATTACHED:
+            if conn.is_zookeeper:
+                self._replies.answer_ping(conn, xid)
+            else:
+                self._liveness.ping(conn, xid)
+        elif kind is rq.Connect and (conn.waiting or conn.is_logging_in):
+            self._queue(conn, xid, request, seq, acked)
+        elif kind is rq.Connect or (kind is rq.Admin and self._may_overtake(conn, request)):
+            self._handlers[kind](conn, xid, request)
+        elif (
+            conn.session == NO_SESSION
+            and not conn.is_zookeeper
+            and kind not in _WITHOUT_SESSION
+            and getattr(request, "level", 0) != _STALE
+        ):
+            error = (
+                request
+                if isinstance(request, CoordError)
+                else NotReadyError("this request requires a session: send connect first")
+            )
+            if conn.waiting or conn.is_logging_in:
+                self._queue(conn, xid, error, 0, 0)
+            else:
+                self._replies.refuse(conn, xid, error)
+        else:
+            self._queue(conn, xid, request, seq, acked)
+
+    def _may_overtake(self, conn: Connection, request: rq.Admin) -> bool:
+        """An admin call overtakes the session's reads and writes if the server has time for it.
+        It never overtakes a login, which decides what it may do.
+
+        Clients probe a silent server with MEMBERS and leave if it is not answered, so that call
+        also overtakes jobs.
+        """
+        if conn.is_logging_in or conn.pause_reasons & _OUTPUT_WAITS:
+            return False
+        if request.op != rq.MEMBERS and (
+            conn.pause_reasons & int(Pause.JOB)
+            or (conn.pause_reasons and request.op in SHOW_THE_TREE)
+            or not self._scheduler.has_time()
+        ):
+            return False
+        return not any(type(it.request) is rq.Auth for it in conn.waiting)
+
+    def _queue(self, conn: Connection, xid: int, request: Any, seq: int, acked: int) -> None:
+        round_id = self._rounds.join_reader(conn) if _needs_round(request) else 0
+        conn.wait(Waiting(xid, request, seq, acked, round_id))
+        if not conn.in_flight:
+            self._serve_due(conn)
+
+    # --- queued requests ------------------------------------------------------------------------
+
+    def serve(self, conn: Connection) -> None:
+        """Serve a connection's queued requests, now or from a job. The caller flushes."""
+        if conn.waiting:
+            self._serve_due(conn)
+        if conn.paused:
+            self._read_again(conn)
+
+    def serve_later(self, conn: Connection) -> None:
+        """Like ``serve``, but no request is served within this call."""
+        if self._is_due(conn):
+            conn.pause(Pause.JOB)
+            described = partial(describe, conn, conn.waiting[0].request)
+            self._scheduler.add(self._job(conn), described, Priority.FOREGROUND)
+        elif conn.paused:
+            self._read_again(conn)
+
+    def admit(self) -> None:
+        """Propose the writes that wait for the window, as far as it has room."""
+        while (conn := self._window.next_in_queue()) is not None:
+            if conn.is_served:
+                xid, command, _, _, _ = conn.waiting.popleft()
+                self._writer.propose(conn, xid, command, True)
+                self._forwarder.wake()
+                self.serve(conn)
+
+    def serve_readers(self) -> None:
+        """Serve the requests whose read round has been confirmed."""
+        for conn in list(self._rounds.readers):
+            self.serve(conn)
+        self._replies.flush()
+
+    def _is_due(self, conn: Connection) -> bool:
+        if not conn.waiting:
+            self._rounds.readers.pop(conn, None)
+            return False
+        if conn.pause_reasons:
+            return False
+        first = conn.waiting[0]
+        kind = type(first.request)
+        if kind in WRITES or kind is Command:
+            return True
+        return not conn.in_flight and first.round <= self._rounds.confirmed
+
+    def _serve_due(self, conn: Connection) -> None:
+        burst = 0
+        while self._is_due(conn):
+            if not self._scheduler.has_time():
+                self.serve_later(conn)
+                return
+            burst = self._serve_first(conn, burst)
+
+    def _job(self, conn: Connection) -> Job:
+        while True:
+            conn.unpause(Pause.JOB)
+            burst = 0
+            for count in range(REQUESTS_AT_ONCE):
+                if not self._is_due(conn) or (count and not self._scheduler.has_time()):
+                    break
+                burst = self._serve_first(conn, burst)
+            self._replies.flush()
+            if not self._is_due(conn):
+                self._read_again(conn)
+                return
+            conn.pause(Pause.JOB)
+            yield None
+
+    def _serve_first(self, conn: Connection, burst: int) -> int:
+        """``burst`` is passed through as in ``_read``."""
+        xid, request, seq, acked, _ = conn.waiting.popleft()
+        kind = type(request)
+        if kind in READS or (kind is rq.Sync and not conn.needs_login):
+            return self._read(conn, xid, request, burst)
+        if kind in WRITES:
+            self._writer.submit(conn, xid, request, seq, acked)
+            self._forwarder.wake()
+        elif kind is Command:
+            self._writer.propose(conn, xid, request, False)
+            self._forwarder.wake()
+        else:
+            self._handle(conn, xid, screened(conn, request) if conn.is_confined else request)
+        return burst
+
+    def _handle(self, conn: Connection, xid: int, request: Any) -> None:
+        if isinstance(request, CoordError):
+            self._replies.refuse(conn, xid, request)
+            return
+        try:
+            self._handlers[type(request)](conn, xid, request)
+        except StorageError:
+            raise
+        except CoordError as error:
+            self._replies.refuse(conn, xid, error)
+
+    def _read(self, conn: Connection, xid: int, request: Any, burst: int) -> int:
+        """``burst`` and the result count the bytes of unflushed replies. They are flushed in time
+        for a full socket to pause the connection."""
+        if conn.is_confined:
+            refusal = screened(conn, request)
+            if isinstance(refusal, NoAuthError):
+                self._confined_reads.serve(conn, xid, request, refusal)
+                return burst
+        frame = self._reads.serve(conn, xid, request)
+        if frame is None:
+            self._long_reads.serve(conn, xid, request)
+            return burst
+        self._replies.put(conn, frame)
+        if burst + len(frame) <= REPLY_BURST_BYTES:
+            return burst + len(frame)
+        self._replies.flush()
+        return 0
+
+    def _read_again(self, conn: Connection) -> None:
+        if conn.paused and not conn.pause_reasons and conn.backlog <= CONNECTION_REQUESTS_MAX // 2:
+            conn.resume_reading(self._liveness.now_ms)
+
+    def _answer_ping(self, conn: Connection, xid: int, _request: rq.Ping) -> None:
+        self._replies.answer_ping(conn, xid)
+
+    def _refuse_and_close(self, conn: Connection, xid: int, request: rq.HangUp) -> None:
+        self._replies.refuse(conn, xid, request.error)
+        self._replies.close(conn)
+
+
+def _needs_round(request: Any) -> bool:
+    kind = type(request)
+    if kind in READS:
+        return bool(request.level == _LINEARIZABLE)
+    if kind is rq.Watch:
+        return request.resume is None
+    # A reconfig is checked against the version and the ACL of /zookeeper/config.
+    return kind is rq.Sync or kind is rq.ListWatch or kind is rq.Reconfig

@@ -1,0 +1,1 @@
+"""Sends replies and watch events in order, and runs the jobs that produce replies."""

@@ -1,0 +1,369 @@
+"""Queues the watch events that cannot be sent at once, ahead of the replies that reflect them.
+
+A connection with such events has a queue, which also holds its later replies in revision order.
+One job sends from the queues in turn, and other connections are served as usual. While a batch is
+being matched, replies to its possible recipients wait here too. Heartbeat replies never wait.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import partial
+from heapq import nlargest
+from typing import TYPE_CHECKING, Final
+
+from coord.model.errors import CompactedError, LimitError
+from coord.model.limits import KIB, MIB, REPLY_BURST_BYTES
+from coord.node.gateway.base.connection import Pause, Phase
+from coord.node.scheduler import Job, Priority, Scheduler, named
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.base.events import GatewayEvents
+    from coord.node.gateway.base.traffic import NodeTraffic
+    from coord.node.gateway.base.tree import CurrentTree
+    from coord.node.gateway.output.publication import Publication
+    from coord.node.ports import Loop
+    from coord.watch.matching import Heard
+    from coord.watch.notify import Frame
+
+SENT_BYTES_AT_ONCE: Final = 256 * KIB
+QUEUED_BYTES_MAX: Final = 64 * MIB
+"""Memory of all undelivered events. Above it, apply waits and full sockets are written to anyway,
+so that a client that does not read is disconnected."""
+HOLD_MS: Final = 50
+"""If apply has waited this long, the connections that are furthest behind are closed, ..."""
+SPARED_BYTES: Final = 1 * MIB
+SPARED_MS: Final = 500
+"""... at first only those with more than ``SPARED_BYTES``: short queues usually drain in time."""
+CLOSED_AT_ONCE: Final = 200
+BEHIND_BYTES: Final = 8 * MIB
+"""The streams of a connection that is this far behind switch to replaying history."""
+_SHARE_BYTES: Final = 300
+_FEED_BYTES: Final = 100
+
+
+class _Queue:
+    """The undelivered output of one connection."""
+
+    __slots__ = (
+        "closed_at",
+        "event",
+        "frames",
+        "is_closing",
+        "replies",
+        "revision",
+        "shares",
+        "size",
+        "unsent",
+    )
+
+    def __init__(self, revision: int) -> None:
+        self.shares: list[tuple[Publication, Heard]] = []
+        self.size = 0
+        """The memory that ``shares`` keeps alive."""
+        self.frames: Iterator[tuple[int, Frame]] | None = None
+        """The rest of the first share, after ``event``."""
+        self.event: tuple[int, Frame] = (0, b"")
+        self.replies: deque[tuple[int, bytes]] | None = None
+        self.unsent = 0
+        """Bytes in ``replies``."""
+        self.revision = revision
+        """The client has been sent all events up to this revision."""
+        self.is_closing = False
+        self.closed_at = 0
+        """The revision at which ``is_closing`` was set."""
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.shares or self.replies)
+
+
+class EventQueues:
+    """The undelivered events of one server.
+
+    Invariant: a connection with a queue is in ``_ready`` unless it waits for its socket to drain.
+    """
+
+    def __init__(
+        self,
+        tree: CurrentTree,
+        traffic: NodeTraffic,
+        loop: Loop,
+        scheduler: Scheduler,
+        events: GatewayEvents,
+    ) -> None:
+        self.is_active = False
+        """Whether any connection's output may have to pass through ``divert``."""
+        self.holds_apply = False
+        """A batch is being matched, or the queues are full."""
+        self._tree = tree
+        self._traffic = traffic
+        self._loop = loop
+        self._scheduler = scheduler
+        self._events = events
+        self._queues: dict[Connection, _Queue] = {}
+        self._ready: deque[Connection] = deque()
+        self._congested: dict[Connection, None] = {}
+        self._size = 0
+        self._matching: tuple[int, Callable[[Connection], bool]] | None = None
+        self._full_count = 0
+        """Odd while the queues are full. Lets a timer tell whether they have been ever since."""
+        self._has_job = False
+
+    # --- adding events --------------------------------------------------------------------------
+
+    @property
+    def is_matching(self) -> bool:
+        """Whether a batch is being matched in several steps."""
+        return self._matching is not None
+
+    def begin_matching(self, first: int, may_hear: Callable[[Connection], bool]) -> None:
+        """Hold the replies to the possible recipients of the batch that starts at ``first``."""
+        self._matching = (first, may_hear)
+        self._update()
+
+    def end_matching(self) -> None:
+        """Start sending, because all events of a batch have been added."""
+        self._matching = None
+        self._update()
+
+    def has_queue(self, conn: Connection) -> bool:
+        """Whether a new event must be added here, because it could overtake queued ones."""
+        return conn in self._queues
+
+    def is_far_behind(self, conn: Connection) -> bool:
+        """Whether a connection's streams should replay history. No reply may be queued then."""
+        queue = self._queues.get(conn)
+        return queue is not None and queue.size > BEHIND_BYTES and not queue.replies
+
+    def is_owed(self, conn: Connection, first: int) -> bool:
+        """Whether a closed connection's last replies may reflect the batch that starts at
+        ``first``. Its watches are dropped by a job, so they can also match later batches, whose
+        events would have gaps."""
+        queue = self._queues.get(conn)
+        return queue is not None and first <= queue.closed_at
+
+    def add(self, conn: Connection, publication: Publication, heard: Heard) -> None:
+        """Queue a connection's events of one batch."""
+        queue = self._queues.get(conn) or self._open(conn, publication.first - 1)
+        if queue.is_empty:
+            queue.revision = publication.first - 1
+        if heard:
+            queue.shares.append((publication, heard))
+            queue.size += publication.size + _bytes_of(heard)
+            self._size += _bytes_of(heard) + (0 if publication.readers else publication.size)
+            publication.readers += 1
+
+    def _open(self, conn: Connection, revision: int) -> _Queue:
+        queue = self._queues[conn] = _Queue(revision)
+        self._ready.append(conn)
+        return queue
+
+    def _update(self) -> None:
+        is_matching, is_full = self._matching is not None, self._size > QUEUED_BYTES_MAX
+        self.is_active = is_matching or bool(self._queues)
+        was_holding, self.holds_apply = self.holds_apply, is_matching or is_full
+        if was_holding and not self.holds_apply:
+            self._events.on_apply_released()
+        if is_full != bool(self._full_count % 2):
+            self._full_count += 1
+            if is_full:
+                self._loop.call_later(HOLD_MS, partial(self._shed, self._full_count, 0))
+        if is_full:
+            self._ready.extend(self._congested)
+            self._congested.clear()
+        if self._ready and not self._has_job:
+            self._has_job = True
+            self._scheduler.add(self._send_all(), named("send watch events"), Priority.APPLY)
+
+    def _shed(self, full_count: int, waited_ms: int) -> None:
+        """Close connections whose events are produced faster than they can be sent."""
+        if full_count != self._full_count:
+            return
+        waited_ms += HOLD_MS
+        spared = SPARED_BYTES if waited_ms < SPARED_MS else 0
+        error = LimitError(
+            "closing connection: its watch events arrive faster than they can be sent"
+        ).at_limit("unsent_events")
+        behind = [pair for pair in self._queues.items() if pair[1].size > spared]
+        for conn, queue in nlargest(CLOSED_AT_ONCE, behind, key=lambda pair: pair[1].size):
+            if self._size > QUEUED_BYTES_MAX - QUEUED_BYTES_MAX // 4:
+                self._traffic.limits.refused(conn, error)
+                self._abandon(conn, queue)
+        self._loop.call_later(HOLD_MS, partial(self._shed, full_count, waited_ms))
+        self._update()
+
+    def _abandon(self, conn: Connection, queue: _Queue) -> None:
+        """Close a connection that misses events. It catches up when it reconnects."""
+        self._discard(queue)
+        if queue.is_closing or conn.phase is not Phase.CLOSED:
+            conn.link.close()
+        queue.is_closing = False
+        conn.mark_closed()  # At once, because no later reply may reach it.
+        self._loop.call_soon(partial(self._events.on_closed, conn))
+
+    # --- connections ----------------------------------------------------------------------------
+
+    def revision_of(self, conn: Connection) -> int | None:
+        """The highest revision that a reply may name if it skips the queue. None: no queue."""
+        queue = self._queues.get(conn)
+        if queue is not None and not queue.is_empty:
+            return queue.revision
+        if self._matching is None or not self._matching[1](conn):
+            return None
+        return self._matching[0] - 1
+
+    def divert(self, conn: Connection) -> bool:
+        """Queue flushed output behind the connection's events, and send as long as there is time.
+
+        Returns False if the connection has no events that its output must wait for.
+        """
+        queue = self._queues.get(conn)
+        revision = None if conn.phase is Phase.CLOSED else self.revision_of(conn)
+        if revision is None:
+            return False
+        if queue is None:
+            queue = self._open(conn, revision)
+            self._update()
+        if conn.events or conn.outbox:
+            revision = self._tree.reader.revision
+            replies = sorted(conn.events, key=lambda pair: pair[0])
+            replies += [(revision, frame) for frame in conn.outbox]
+            conn.events.clear()
+            conn.outbox.clear()
+            if queue.replies is None:
+                queue.replies = deque()
+            queue.replies.extend(replies)
+            queue.unsent += sum(len(frame) for _, frame in replies)
+        while self._scheduler.has_time() and self._may_send(conn, queue):
+            if not self._send(conn, queue):
+                break
+        if queue.unsent > REPLY_BURST_BYTES:
+            conn.pause(Pause.EVENTS)
+        return True
+
+    def close(self, conn: Connection) -> None:
+        """Close the link once its queue is sent."""
+        queue = self._queues.get(conn)
+        if queue is None or queue.is_empty:
+            conn.link.close()
+        else:
+            queue.is_closing = True
+            queue.closed_at = self._tree.reader.revision
+            self.drained(conn)
+
+    def drained(self, conn: Connection) -> None:
+        """The socket takes output again, or is closed."""
+        if conn in self._congested:
+            del self._congested[conn]
+            self._ready.append(conn)
+            self._update()
+
+    # --- sending --------------------------------------------------------------------------------
+
+    def write(self, conn: Connection, frames: list[bytes]) -> None:
+        """Send frames at once, ahead of any that are queued."""
+        traffic = conn.traffic
+        traffic.sent += len(frames)
+        if traffic.awaited:
+            self._traffic.answered(traffic, conn.backlog, self._tree.reader.revision)
+        conn.link.write(b"".join(frames))
+
+    def write_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
+        """``write`` for one frame with a large value, which is not copied."""
+        self.write(conn, [pieces[0]])
+        for piece in pieces[1:]:
+            conn.link.write(piece)
+
+    def _send_all(self) -> Job:
+        while self._ready:
+            self._serve(self._ready.popleft())
+            self._update()
+            yield None
+        self._has_job = False
+
+    def _serve(self, conn: Connection) -> None:
+        queue = self._queues[conn]
+        if conn.phase is Phase.CLOSED and not queue.is_closing:
+            self._discard(queue)
+        if not queue.is_empty and not self._may_send(conn, queue):
+            self._congested[conn] = None
+        elif not queue.is_empty and self._send(conn, queue):
+            self._ready.append(conn)
+        else:
+            del self._queues[conn]
+            if queue.is_closing:
+                conn.link.close()
+        if conn.pause_reasons & int(Pause.EVENTS) and not queue.unsent:
+            conn.unpause(Pause.EVENTS)
+            self._events.on_resumed(conn)
+
+    def _may_send(self, conn: Connection, queue: _Queue) -> bool:
+        is_congested = conn.pause_reasons & int(Pause.CONGESTED)
+        return not is_congested or queue.is_closing or self._size > QUEUED_BYTES_MAX
+
+    def _send(self, conn: Connection, queue: _Queue) -> bool:
+        """Send some of the queue. Returns whether more is queued."""
+        frames: list[bytes] = []
+        pieces: tuple[bytes, ...] = ()
+        size = 0
+        try:
+            while not queue.is_empty and size < SENT_BYTES_AT_ONCE:
+                frame = self._next_frame(conn, queue)
+                if isinstance(frame, tuple):
+                    pieces = frame
+                elif frame:
+                    frames.append(frame)
+                    size += len(frame)
+                if pieces or not self._scheduler.has_time():
+                    break
+        except CompactedError:
+            self._abandon(conn, queue)
+            return False
+        if frames:
+            self.write(conn, frames)
+        if pieces:
+            self.write_pieces(conn, pieces)
+        return not queue.is_empty
+
+    def _next_frame(self, conn: Connection, queue: _Queue) -> Frame:
+        """The next event or reply. Empty if a step produced none."""
+        revision, frame = queue.event
+        if queue.shares and not frame:
+            publication, heard = queue.shares[0]
+            if queue.frames is None:
+                queue.frames = publication.frames(conn, heard)
+            event = next(queue.frames, None)
+            if event is None:
+                self._end_share(queue)
+                return b""
+            revision, frame = queue.event = event
+            if not frame:
+                return b""
+        if queue.replies and (not frame or queue.replies[0][0] < revision):
+            revision, reply = queue.replies.popleft()
+            queue.unsent -= len(reply)
+            queue.revision = max(queue.revision, revision)
+            return reply
+        queue.event = (0, b"")
+        queue.revision = max(queue.revision, revision - 1)
+        return frame
+
+    def _end_share(self, queue: _Queue) -> None:
+        publication, heard = queue.shares.pop(0)
+        queue.frames, queue.event = None, (0, b"")
+        queue.size -= publication.size + _bytes_of(heard)
+        publication.readers -= 1
+        self._size -= _bytes_of(heard) + (0 if publication.readers else publication.size)
+
+    def _discard(self, queue: _Queue) -> None:
+        while queue.shares:
+            self._end_share(queue)
+        queue.replies, queue.unsent = None, 0
+
+
+def _bytes_of(heard: Heard) -> int:
+    return _SHARE_BYTES + _FEED_BYTES * len(heard)

@@ -1,0 +1,179 @@
+"""Turns the matched events of one batch into a connection's frames, checking ACLs on the way."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from coord.model.acl import READ, UNPACED_BYTES_MAX, unpack
+from coord.model.authorization import HistoryAccess, allows
+from coord.model.errors import CompactedError
+from coord.model.events import ChangeKind
+from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
+from coord.protocol.native.server import push_in_pieces
+from coord.watch.matching import in_order
+from coord.watch.notify import Encodings, pushes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from coord.model.events import Change, WatchEvent
+    from coord.node.gateway.base.connection import Connection
+    from coord.store.apply.applied import AppliedBatch
+    from coord.store.query.reader import TreeReader
+    from coord.watch.matching import Feed, Heard
+    from coord.watch.notify import Frame
+
+CHECKED_AT_ONCE: Final = 64
+CHANGE_BYTES: Final = 600
+"""The memory of a change and its events, apart from its path, values and ACL."""
+_CHILDREN: Final = int(ChangeKind.CHILDREN)
+_PAUSE: Final = (0, b"")
+
+
+class Publication:
+    """The events of one batch. Later batches may be applied before all of them are sent."""
+
+    def __init__(
+        self,
+        batch: AppliedBatch,
+        events: list[WatchEvent],
+        reader: Callable[[], TreeReader],
+    ) -> None:
+        self.first = batch.first
+        self.events = events
+        self.size = 0
+        """About the memory that it holds."""
+        self.readers = 0
+        """Connections that have yet to receive their events."""
+        self.has_long_acl = False
+        """Whether the check of any event may need pauses, which only ``frames`` can make."""
+        self._access = HistoryAccess(reader())
+        self._parent_acls: dict[str, bytes | None] = {}
+        self._acl_loader = reader().acl_loader
+        self._values = _OldValues(batch.unread, reader)
+        self._encodings = Encodings(self._values.added, push_in_pieces)
+        self._one_shots: tuple[dict[int, bytes], dict[int, bytes]] = ({}, {})
+        """By position, for each protocol."""
+
+    def weigh(self, start: int, end: int) -> None:
+        """Add some of the events to ``size`` and ``has_long_acl``."""
+        for event in self.events[start:end]:
+            it = event.change
+            values = len(it.data or b"") + len(it.prev_data or b"")
+            self.size += CHANGE_BYTES + len(it.path) + len(it.acl) + values
+            self.has_long_acl |= len(it.acl) > UNPACED_BYTES_MAX
+
+    def note_parent(self, reader: TreeReader, path: str, deletion: Change | None) -> int:
+        """Record the ACL that decides on a path's CHILDREN events, and return its size."""
+        packed = reader.packed_acl(path)
+        if packed is None and deletion is not None:
+            packed = deletion.acl
+        self._parent_acls[path] = packed
+        self.has_long_acl |= len(packed or b"") > UNPACED_BYTES_MAX
+        return len(packed or b"")
+
+    def _load_acl(self, position: int) -> Iterator[None]:
+        event = self.events[position]
+        packed = self._parent_acls[event.path] if event.kind == _CHILDREN else event.change.acl
+        return self._acl_loader.load(packed or b"")
+
+    def keep_values(self, heard: Heard) -> None:
+        """Read old values now, because history has already dropped the batch."""
+        for stream, feed in heard:
+            if stream is not None and stream.with_values:
+                for position in feed:
+                    self._values.keep(self.events[position])
+
+    def frames(self, conn: Connection, heard: Heard) -> Iterator[tuple[int, Frame]]:
+        """(revision, frame) in order, and an empty frame wherever the caller may pause.
+
+        Raises CompactedError if history has dropped a value.
+        """
+        for count, (stream, run) in enumerate(in_order(heard, self.events), 1):
+            if not count % CHECKED_AT_ONCE:
+                yield _PAUSE
+            if stream is not None:
+                yield from pushes(
+                    conn.codec,
+                    stream.watch_id,
+                    self._readable(conn, run),
+                    with_values=stream.with_values,
+                    shared=self._encodings,
+                )
+                continue
+            for position in run:
+                if self.has_long_acl:
+                    for _ in self._load_acl(position):
+                        yield _PAUSE
+                yield self.events[position].revision, self.one_shot(conn, position)
+
+    def one_shot(self, conn: Connection, position: int) -> bytes:
+        """The frame of a one-shot or standing watch. Empty if the client may not receive it."""
+        event = self.events[position]
+        if not self._may_receive(conn, event):
+            return b""
+        known = self._one_shots[conn.is_zookeeper]
+        frame = known.get(position)
+        if frame is None:
+            frame = known[position] = conn.codec.one_shot(event)
+        return frame
+
+    def _readable(self, conn: Connection, run: Feed) -> Iterator[WatchEvent | None]:
+        for count, position in enumerate(run, 1):
+            if not count % CHECKED_AT_ONCE:
+                yield None
+            if self.has_long_acl:
+                yield from self._load_acl(position)
+            if self._may_receive(conn, self.events[position]):
+                yield self.events[position]
+
+    def _may_receive(self, conn: Connection, event: WatchEvent) -> bool:
+        if event.kind == _CHILDREN:
+            packed = self._parent_acls[event.path]
+            acl = () if packed is None else unpack(packed)
+            return allows(event.path, acl, READ, conn.identities_here)
+        return self._access.may_receive(event, conn.identities_here)
+
+
+class _OldValues:
+    """Reads the large old values that apply left out of a batch's changes."""
+
+    def __init__(
+        self,
+        keys: dict[tuple[str, bytes], bytes],
+        reader: Callable[[], TreeReader],
+    ) -> None:
+        self._last = (b"", b"")
+        """The key and value that were read last: a crowd needs the same one."""
+        self._keys = keys
+        self._reader = reader
+        self._kept: dict[bytes, bytes] = {}
+        self._room = CONNECTION_OUTBOX_BYTES_MAX
+
+    def keep(self, event: WatchEvent) -> None:
+        key = self._key(event)
+        if key is not None and key not in self._kept and self._room > 0:
+            self._kept[key] = self._reader().flushed_blob(key)
+            self._room -= len(self._kept[key])
+
+    def _reader_for(self, event: WatchEvent) -> TreeReader:
+        reader = self._reader()
+        if event.revision <= reader.floor:
+            raise CompactedError(f"history starts after revision {reader.floor}")
+        return reader
+
+    def added(self, event: WatchEvent) -> WatchEvent:
+        key = self._key(event)
+        if key is None:
+            return event
+        value = self._last[1] if self._last[0] == key else self._kept.get(key)
+        if value is None:
+            value = self._reader_for(event).blob(key)
+            self._last = (key, value)
+        return event._replace(change=event.change._replace(prev_data=value))
+
+    def _key(self, event: WatchEvent) -> bytes | None:
+        change = event.change
+        if not self._keys or change.prev_data is not None or event.kind == _CHILDREN:
+            return None
+        return self._keys.get((change.path, change.prev_stat or b""))

@@ -1,0 +1,229 @@
+"""Sends replies and closes connections on behalf of all request handlers.
+
+Frames gather in each connection's outbox, so that a flush makes one socket write per connection.
+Events are sent before the replies that reflect them.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import requests as rq
+from coord.model.limits import KIB
+from coord.node.gateway.base.connection import Pause, Phase
+from coord.node.scheduler import Scheduler, named
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from coord.model.errors import CoordError
+    from coord.model.steps import Steps
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.base.events import GatewayEvents
+    from coord.node.gateway.base.traffic import NodeTraffic
+    from coord.node.gateway.base.tree import CurrentTree
+    from coord.node.gateway.output.event_queues import EventQueues
+
+LARGE_FRAME_BYTES: Final = 16 * KIB
+
+
+class Replies:
+    """The output of one server's connections.
+
+    Invariant: a connection is in ``dirty``, once, exactly if its own ``dirty`` is set.
+    """
+
+    def __init__(
+        self,
+        tree: CurrentTree,
+        traffic: NodeTraffic,
+        queues: EventQueues,
+        scheduler: Scheduler,
+        events: GatewayEvents,
+    ) -> None:
+        self.dirty: list[Connection] = []
+        self._tree = tree
+        self._traffic = traffic
+        self._queues = queues
+        self._scheduler = scheduler
+        self._events = events
+
+    # --- sending --------------------------------------------------------------------------------
+
+    def mark(self, conn: Connection) -> None:
+        """Include the connection in the next flush."""
+        if not conn.dirty:
+            conn.dirty = True
+            self.dirty.append(conn)
+
+    def put(self, conn: Connection, frame: bytes) -> None:
+        """Queue a frame for the next flush."""
+        conn.outbox.append(frame)
+        self.mark(conn)
+
+    def send(self, conn: Connection, frame: bytes) -> None:
+        """Like ``put``, but a large frame leaves at once, so that a full socket is noticed before
+        the next one is made."""
+        if conn.phase is not Phase.CLOSED:
+            self.put(conn, frame)
+            if len(frame) > LARGE_FRAME_BYTES:
+                self.flush()
+
+    def reply(self, conn: Connection, xid: int, body: tuple[Any, ...] = ()) -> None:
+        """Send a successful reply at the current revision."""
+        self.send(conn, conn.codec.reply(xid, self._tree.reader.revision, body))
+
+    def refuse(self, conn: Connection, xid: int, error: CoordError) -> None:
+        """Reply with an error, or close the connection if its protocol cannot express it."""
+        self._traffic.limits.refused(conn, error)
+        if conn.codec.closes_on(error):
+            self.close(conn)
+        else:
+            self.put(conn, conn.codec.error(xid, self._tree.reader.revision, error))
+
+    def result(self, conn: Connection, revision: int, frame: bytes) -> None:
+        """Queue a write's reply, which follows the events up to its revision and no others."""
+        if conn.events or self._queues.is_active:
+            conn.events.append((revision, frame))
+        else:
+            conn.outbox.append(frame)
+        if not conn.dirty:
+            conn.dirty = True
+            self.dirty.append(conn)
+
+    def send_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
+        """Send a frame with a large value. It is copied only if it must wait behind events."""
+        self.flush()
+        if self._queues.revision_of(conn) is not None:
+            self.send(conn, b"".join(pieces))
+        elif conn.phase is not Phase.CLOSED:
+            self._queues.write_pieces(conn, pieces)
+
+    def event(self, conn: Connection, revision: int, frame: bytes) -> None:
+        """Send an event. It leaves at once if no reply can precede it, so that the first of many
+        watchers do not wait for the last."""
+        if conn.dirty or conn.in_flight:
+            conn.events.append((revision, frame))
+            self.mark(conn)
+        elif conn.phase is not Phase.CLOSED:
+            conn.traffic.sent += 1
+            conn.link.write(frame)
+
+    def answer_ping(self, conn: Connection, xid: int) -> None:
+        """Reply to a heartbeat, ahead of undelivered events."""
+        if conn.phase is Phase.CLOSED:
+            return
+        revision = self._queues.revision_of(conn)
+        if revision is None or not conn.traffic.sent:  # Nothing overtakes the handshake.
+            self.reply(conn, xid)
+        else:
+            self._queues.write(conn, [conn.codec.reply(xid, revision, ())])
+
+    def flush(self) -> None:
+        """Write all queued frames to their sockets."""
+        dirty, self.dirty = self.dirty, []
+        queues = self._queues
+        for conn in dirty:
+            conn.dirty = False
+            if queues.is_active and queues.divert(conn):
+                continue
+            if conn.events:
+                _merge_events(conn)
+            if conn.outbox:
+                frames = conn.outbox
+                data = frames[0] if len(frames) == 1 else b"".join(frames)
+                traffic = conn.traffic
+                traffic.sent += len(frames)
+                frames.clear()
+                if conn.phase is not Phase.CLOSED:
+                    if traffic.awaited:
+                        self._traffic.answered(traffic, conn.backlog, self._tree.reader.revision)
+                    conn.link.write(data)
+
+    def resume(self, conn: Connection, reason: Pause) -> None:
+        """Flush and clear a pause reason. Queued requests are served later, never in this call."""
+        conn.unpause(reason)
+        self.flush()
+        self._events.on_resumed(conn)
+
+    # --- closing --------------------------------------------------------------------------------
+
+    def close(self, conn: Connection) -> None:
+        """Send what is queued, then close the connection."""
+        if conn.phase is not Phase.CLOSED:
+            self.flush()
+            if conn.waiting and type(conn.waiting[0].request) is not rq.Close:
+                conn.waiting.clear()  # A close is still proposed: its client will not return.
+            self._queues.close(conn)
+            self._events.on_closed(conn)
+
+    def end(self, conn: Connection, reason: str, message: str) -> None:
+        """Tell a native client why, then close the connection."""
+        if conn.phase is not Phase.CLOSED:
+            if not conn.is_zookeeper:
+                self.put(conn, conn.codec.notice(self._tree.reader.revision, reason, message))
+            self.close(conn)
+
+    def close_many(self, conns: Iterable[Connection]) -> None:
+        """Stop serving connections at once, and ``close`` them in a job."""
+        self._close_in_steps(_stop_serving(conns), self.close)
+
+    def end_many(self, conns: Iterable[Connection], reason: str, message: str) -> None:
+        """Stop serving connections at once, and ``end`` them in a job."""
+        end = partial(self.end, reason=reason, message=message)
+        self._close_in_steps(_stop_serving(conns), end)
+
+    def abandon(self, conns: Iterable[Connection], reason: str, message: str) -> None:
+        """Like ``end_many``, for a gap in the events: from now on only the notice is sent. It names
+        the revision up to which the connection has had its events."""
+        self.flush()
+        current = self._tree.reader.revision
+        revisions: dict[Connection, int] = {}
+        for conn in conns:
+            if conn.phase is Phase.CLOSED:
+                continue
+            if conn.phase is Phase.ATTACHED and conn.waiting:
+                conn.is_leaving = type(conn.waiting[0].request) is rq.Close
+            revision = self._queues.revision_of(conn)
+            revisions[conn] = current if revision is None else revision
+            conn.silence()
+        end = partial(self._end_silenced, revisions, reason, message)
+        self._close_in_steps(list(revisions), end)
+
+    def _end_silenced(
+        self, revisions: dict[Connection, int], reason: str, message: str, conn: Connection
+    ) -> None:
+        if not conn.is_lost and not conn.is_zookeeper:
+            self._queues.write(conn, [conn.codec.notice(revisions[conn], reason, message)])
+        conn.link.close()
+        self._events.on_closed(conn)
+
+    def _close_in_steps(self, conns: list[Connection], close: Callable[[Connection], None]) -> None:
+        if conns:
+            self._scheduler.run(_each(conns, close), named("close connections"))
+
+
+def _stop_serving(conns: Iterable[Connection]) -> list[Connection]:
+    """Return those that were still served. None of them has another request or heartbeat answered,
+    but they may still receive events and the results of earlier writes."""
+    closed = int(Pause.CLOSED)
+    served = [conn for conn in conns if not conn.pause_reasons & closed]
+    for conn in served:
+        conn.pause_reasons |= closed
+    return served
+
+
+def _each(conns: list[Connection], close: Callable[[Connection], None]) -> Steps[None]:
+    for conn in conns:
+        close(conn)
+        yield
+
+
+def _merge_events(conn: Connection) -> None:
+    """Events precede every reply of the same or a later revision. Replies of applied writes
+    were put among the events; what is in the outbox already reflects the newest revision
+    only if it was served after them, so the events go first."""
+    merged = [frame for _, frame in sorted(conn.events, key=lambda pair: pair[0])]
+    conn.events.clear()
+    conn.outbox[:0] = merged

@@ -1,0 +1,1 @@
+"""Serves reads from the applied tree."""

@@ -1,0 +1,241 @@
+"""Reads long child lists in steps, keeps them current, and shares them between connections.
+
+Applied changes are merged into the part of a list that has been read. A list is therefore always
+at the latest revision, and reading never starts over, however often the directory changes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from itertools import accumulate, chain, islice
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet, WeakValueDictionary
+
+from coord.model.events import ChangeKind
+from coord.model.limits import MIB
+from coord.model.paths import parent_of
+from coord.model.znode import Stat
+from coord.protocol.native.server import packed_items
+from coord.protocol.zookeeper.jute import INT, packed_string
+from coord.store.query.reader import check_count
+from coord.store.tables.schema import listing_order
+
+if TYPE_CHECKING:
+    from coord.model.events import Change
+    from coord.model.requests import Children
+    from coord.store.query.reader import TreeReader
+
+LISTED_AT_ONCE: Final = 2_000
+"""Names read in one step, ..."""
+LISTED_BYTES_AT_ONCE: Final = 1 * MIB
+"""... unless their records are larger than this."""
+LISTED_BETWEEN: Final = 200
+"""A list this short is read on arrival and not kept."""
+PAGE_BYTES_MAX: Final = 5 * MIB
+"""Holds a full page of names of up to 480 bytes."""
+CHUNK_NAMES: Final = 128
+LISTINGS_KEPT: Final = 8
+LISTING_BYTES_KEPT: Final = 32 * MIB
+"""For the lists that no request is using, apart from the newest."""
+_STR_BYTES: Final = 60
+"""What a name takes beside its letters."""
+_CREATED: Final = int(ChangeKind.CREATED)
+_DELETED: Final = int(ChangeKind.DELETED)
+
+
+class _Chunk:
+    """Consecutive names, also in both protocols' encodings, which are too slow to do per reply."""
+
+    __slots__ = ("names", "native", "packed")
+
+    def __init__(self, names: list[str]) -> None:
+        self.names = names
+        self.packed = bytearray().join(map(packed_string, names))
+        self.native = packed_items(names)
+
+    def offset(self, at: int) -> int:
+        return INT.size * at + len("".join(self.names[:at]).encode())
+
+
+class Listing:
+    """The names of the children of ``path`` that sort after ``after``, as far as they are read.
+
+    Invariant: chunks are in order and not empty.
+    """
+
+    def __init__(self, path: str, after: str, stat: bytes) -> None:
+        self.path = path
+        self.is_complete = False
+        self.count = 0
+        self.wire_bytes = 0
+        """The size of the names in ZooKeeper's encoding."""
+        self._after = self._cursor = after
+        self._chunks: list[_Chunk] = []
+        found = Stat.unpack(stat)
+        self._czxid, self._pzxid = found.czxid, found.pzxid
+
+    @property
+    def name_bytes(self) -> int:
+        """The size of the names alone."""
+        return self.wire_bytes - INT.size * self.count
+
+    @property
+    def size(self) -> int:
+        """About the memory that it takes."""
+        return 3 * self.wire_bytes + _STR_BYTES * self.count
+
+    def is_of(self, stat: bytes) -> bool:
+        """Whether it lists the znode with this packed Stat."""
+        found = Stat.unpack(stat)
+        return (found.czxid, found.pzxid) == (self._czxid, self._pzxid)
+
+    def covers(self, limit: int) -> bool:
+        """Whether enough is read for a page of ``limit`` names, or with 0 for all."""
+        return self.is_complete or 0 < limit < self.count
+
+    def read_on(self, reader: TreeReader) -> None:
+        """Read the next names. Raises CorruptionError."""
+        found = reader.children(self.path, self._cursor, LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE)
+        assert found is not None, "the znode's Stat was read at this revision"
+        names, stat, more = found
+        for at in range(0, len(names), CHUNK_NAMES):
+            chunk = _Chunk(names[at : at + CHUNK_NAMES])
+            self._chunks.append(chunk)
+            self.wire_bytes += len(chunk.packed)
+        self.count += len(names)
+        self.is_complete = not more
+        if more:
+            self._cursor = names[-1]
+        elif not self._after:
+            check_count(self.path, Stat.unpack(stat).num_children, self.count)
+
+    def names(self, limit: int) -> list[str]:
+        """The first ``limit`` names, fewer if they are long."""
+        names = chain.from_iterable(chunk.names for chunk in self._chunks)
+        page = list(islice(names, limit))
+        if self.wire_bytes > PAGE_BYTES_MAX:
+            sizes = list(accumulate(len(name.encode()) for name in page))
+            del page[bisect_left(sizes, PAGE_BYTES_MAX) + 1 :]
+        return page
+
+    def packed(self) -> list[bytes | bytearray]:
+        """All names as a vector of ZooKeeper's protocol. The next ``update`` changes the pieces."""
+        return [INT.pack(self.count), *[chunk.packed for chunk in self._chunks]]
+
+    def native(self) -> list[bytes]:
+        """All names as the items of an array of the native protocol."""
+        return [chunk.native for chunk in self._chunks]
+
+    def update(self, name: str, change: Change) -> None:
+        """A child was created or deleted."""
+        self._pzxid = change.revision
+        key = listing_order(name)
+        is_unread = key > listing_order(self._cursor) and not self.is_complete
+        if is_unread or key <= listing_order(self._after):
+            return
+        if not self._chunks:
+            self._chunks.append(_Chunk([]))
+        last = len(self._chunks) - 1
+        number = bisect_left(self._chunks, key, hi=last, key=lambda it: listing_order(it.names[-1]))
+        chunk, packed = self._chunks[number], packed_string(name)
+        at = bisect_left(chunk.names, key, key=listing_order)
+        offset = chunk.offset(at)
+        if change.kind == _CREATED:
+            chunk.names.insert(at, name)
+            chunk.packed[offset:offset] = packed
+        else:
+            assert chunk.names[at] == name, "a deleted child was listed"
+            del chunk.names[at], chunk.packed[offset : offset + len(packed)]
+        chunk.native = packed_items(chunk.names)
+        sign = 1 if change.kind == _CREATED else -1
+        self.count += sign
+        self.wire_bytes += sign * len(packed)
+        if not chunk.names:
+            del self._chunks[number]
+        elif len(chunk.names) >= 2 * CHUNK_NAMES:
+            halves = chunk.names[:CHUNK_NAMES], chunk.names[CHUNK_NAMES:]
+            self._chunks[number : number + 1] = map(_Chunk, halves)
+
+
+class Found:
+    """The znodes that a job has found so far, kept current between its steps.
+
+    Deleted znodes are removed. With ``parent``, its new children are added.
+    """
+
+    def __init__(self, parent: str | None) -> None:
+        self.paths: set[str] = set()
+        self._parent = parent
+
+    def update(self, changes: list[Change]) -> None:
+        """Merge applied changes."""
+        for change in changes:
+            if change.kind == _DELETED:
+                self.paths.discard(change.path)
+            elif change.kind == _CREATED and parent_of(change.path) == self._parent:
+                self.paths.add(change.path)
+
+
+class Listings:
+    """The lists that requests are reading, and those used recently."""
+
+    def __init__(self) -> None:
+        self._reader: TreeReader | None = None
+        self._live: WeakValueDictionary[tuple[str, str], Listing] = WeakValueDictionary()
+        """By path and ``after``. A request keeps its list alive by referring to it."""
+        self._kept: dict[Listing, bool] = {}
+        """The newest last, with whether it was used since the last ``expire``."""
+        self._found: WeakSet[Found] = WeakSet()
+
+    def follow(self, parent: str | None = None) -> Found:
+        """Return an empty set that is kept current for as long as the caller refers to it."""
+        found = Found(parent)
+        self._found.add(found)
+        return found
+
+    def current(self, reader: TreeReader, request: Children, stat: bytes) -> Listing:
+        """The shared list for a request. ``stat`` is the znode's current packed Stat."""
+        self._follow(reader)
+        listing = self._live.get((request.path, request.after))
+        if listing is None or not listing.is_of(stat):
+            listing = Listing(request.path, request.after, stat)
+            self._live[request.path, request.after] = listing
+        kept = self._kept
+        kept.pop(listing, None)
+        while len(kept) >= LISTINGS_KEPT or sum(it.size for it in kept) > LISTING_BYTES_KEPT:
+            del kept[next(iter(kept))]
+        kept[listing] = True
+        return listing
+
+    def update(self, reader: TreeReader, changes: list[Change]) -> None:
+        """Merge the changes of an applied batch. Must be called for every batch."""
+        if self._found:
+            for found in self._found:
+                found.update(changes)
+        if self._reader is None:
+            return
+        self._follow(reader)
+        by_path: dict[str, list[Listing]] | None = None
+        for change in changes:
+            if change.kind not in {_CREATED, _DELETED}:
+                continue
+            if by_path is None:
+                by_path = {}
+                for listing in self._live.values():
+                    by_path.setdefault(listing.path, []).append(listing)
+            parent, _, name = change.path.rpartition("/")
+            for listing in by_path.get(parent or "/", ()):
+                listing.update(name, change)
+
+    def expire(self) -> None:
+        """Drop the lists that were not used since the last call."""
+        self._kept = {listing: False for listing, is_used in self._kept.items() if is_used}
+        if not self._live:
+            self._reader = None
+
+    def _follow(self, reader: TreeReader) -> None:
+        """Installing a snapshot replaces the reader, and reports no changes."""
+        if reader is not self._reader:
+            self._reader = reader
+            self._live.clear()
+            self._kept.clear()

@@ -1,0 +1,108 @@
+"""Serves ZooKeeper's multiRead: a short one at once, a long one as a job on a pinned tree.
+
+Long ones run one at a time, which bounds both the pinned views and the results held in memory.
+A multiRead sets no watches, so events of later revisions may be sent before its reply.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from coord.model import requests as rq
+from coord.model.acl import READ
+from coord.model.errors import OK, NoAuthError, NoNodeError, TooLargeError
+from coord.model.limits import KIB
+from coord.model.steps import Steps
+from coord.node.gateway.base.limit_hits import check_operation_count
+from coord.node.gateway.reads.listings import Listing
+from coord.node.scheduler import JobQueue
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.node.gateway.reads.short_reads import ShortReads
+    from coord.store.query.reader import TreeReader
+
+READS_AT_ONCE: Final = 200
+BYTES_AT_ONCE: Final = 64 * KIB
+"""A multiRead pauses after this many reads or bytes. One that ends sooner is served on arrival."""
+_RESULT_BYTES: Final = 100
+"""About what a result takes in the reply besides its value or names."""
+
+_Body = tuple[Any, ...]
+
+
+class MultiReads:
+    """Serves the multiReads of one server."""
+
+    KINDS: ClassVar[tuple[type, ...]] = (rq.MultiRead,)
+
+    def __init__(self, context: Context, reads: ShortReads) -> None:
+        self._tree = context.tree
+        self._replies = context.replies
+        self._jobs = context.jobs
+        self._bytes_max = context.settings.multi_bytes_max
+        self._reads = reads
+        self._queue = JobQueue(context.scheduler)
+
+    def serve(self, conn: Connection, xid: int, request: Any) -> None:
+        """Reply now, or from a job."""
+        if self._jobs.step(conn, xid, self._steps(self._tree.reader, conn, xid, request)):
+            # The live tree may change before the next step, so the first one is repeated.
+            self._jobs.add(conn, xid, request, self._pinned(conn, xid, request), self._queue)
+
+    def _pinned(self, conn: Connection, xid: int, request: rq.MultiRead) -> Steps[None]:
+        with closing(self._tree.reader.pin()) as reader:
+            yield from self._steps(reader, conn, xid, request)
+
+    def _steps(
+        self, reader: TreeReader, conn: Connection, xid: int, request: rq.MultiRead
+    ) -> Steps[None]:
+        check_operation_count(len(request.reads), self._bytes_max)
+        results: list[_Body] = []
+        size = paused_at = 0
+        for count, read in enumerate(request.reads):
+            if (count and not count % READS_AT_ONCE) or size - paused_at > BYTES_AT_ONCE:
+                paused_at = size
+                yield
+            result = self._look_up(reader, read)
+            if result[0] == OK and reader.is_restricted:
+                yield from reader.load_acl(read.path)
+                if not self._may_read(reader, conn, read.path):
+                    result = (NoAuthError.code,)
+            if result[0] == OK:
+                if type(read) is rq.Children:
+                    listing = Listing(read.path, "", result[1])
+                    listing.read_on(reader)
+                    while not listing.is_complete:
+                        self._check_size(size + listing.wire_bytes)
+                        yield
+                        listing.read_on(reader)
+                    result = (OK, b"".join(listing.packed()))
+                size += len(result[1]) + _RESULT_BYTES
+                self._check_size(size)
+            results.append(result)
+        self._replies.reply(conn, xid, tuple(results))
+
+    def _look_up(self, reader: TreeReader, read: rq.Get | rq.Children) -> _Body:
+        """(OK, data, Stat) for a get, (OK, Stat) for a listing, or (error code,)."""
+        found: tuple[bytes, ...] | None
+        if type(read) is rq.Get:
+            found = reader.get(read.path)
+        else:
+            stat = reader.stat(read.path)
+            found = None if stat is None else (stat,)
+        return (NoNodeError.code,) if found is None else (OK, *found)
+
+    def _may_read(self, reader: TreeReader, conn: Connection, path: str) -> bool:
+        try:
+            self._reads.check(conn, reader, path, READ)
+        except NoAuthError:
+            return False
+        return True
+
+    def _check_size(self, size: int) -> None:
+        if size > self._bytes_max:
+            text = f"the results exceed {self._bytes_max} bytes (limits.multi_bytes_max)"
+            raise TooLargeError(text).at_limit("multi_bytes")

@@ -1,0 +1,72 @@
+"""Pins the tree for a paged listing, so that all its pages show one revision."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model.errors import ListingExpiredError
+from coord.model.limits import PINNED_LISTING_MS_MAX, PINNED_LISTINGS_MAX
+
+if TYPE_CHECKING:
+    from coord.node.ports import Clock
+    from coord.store.query.reader import TreeReader
+
+PINNED_LIFETIME_MS: Final = 60_000
+"""A paged listing that keeps asking for pages ends after this long."""
+
+
+class _Pin(NamedTuple):
+    reader: TreeReader
+    idle_until_ms: int
+    end_ms: int
+
+
+class Pages:
+    """The pinned trees of paged listings: at most 16, each until it is unused for 2 s."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._pinned: dict[tuple[int, str, int], _Pin] = {}
+
+    def first(self, session: int, path: str, reader: TreeReader) -> None:
+        """Pin the current tree for the pages to come."""
+        self.expire()
+        self.done(session, path, reader.revision)
+        if len(self._pinned) >= PINNED_LISTINGS_MAX:
+            self._make_room()
+        now_ms = self._clock.monotonic_ms()
+        pin = _Pin(reader.pin(), now_ms + PINNED_LISTING_MS_MAX, now_ms + PINNED_LIFETIME_MS)
+        self._pinned[session, path, reader.revision] = pin
+
+    def _make_room(self) -> None:
+        """End the oldest listing of the session with the most, so that it cannot block others."""
+        greedy = Counter(session for session, _, _ in self._pinned).most_common(1)[0][0]
+        self.done(*next(key for key in self._pinned if key[0] == greedy))
+
+    def next(self, session: int, path: str, revision: int) -> TreeReader:
+        """The tree the first page was read from."""
+        self.expire()
+        pin = self._pinned.get((session, path, revision))
+        if pin is None:
+            raise ListingExpiredError(f"the listing of {path} at revision {revision} has expired")
+        until_ms = min(pin.end_ms, self._clock.monotonic_ms() + PINNED_LISTING_MS_MAX)
+        self._pinned[session, path, revision] = _Pin(pin.reader, until_ms, pin.end_ms)
+        return pin.reader
+
+    def done(self, session: int, path: str, revision: int) -> None:
+        """The last page was served."""
+        pin = self._pinned.pop((session, path, revision), None)
+        if pin is not None:
+            pin.reader.close()
+
+    def expire(self) -> None:
+        """Close what is past its time."""
+        now_ms = self._clock.monotonic_ms()
+        for key in [key for key, pin in self._pinned.items() if pin.idle_until_ms <= now_ms]:
+            self.done(*key)
+
+    def close(self) -> None:
+        """Close all pinned trees, before the tree itself is closed."""
+        for key in list(self._pinned):
+            self.done(*key)

@@ -1,0 +1,204 @@
+"""Serves the reads that take one step, and provides the checks that longer ones share."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import authorization
+from coord.model import requests as rq
+from coord.model.acl import ADMIN, READ, UnloadedAclError, needs_steps, unpack
+from coord.model.errors import (
+    CoordError,
+    NoNodeError,
+    StorageError,
+)
+from coord.model.limits import PAGE_CHILDREN_MAX
+from coord.model.znode import Stat
+from coord.node.gateway.reads.listings import LISTED_BETWEEN
+from coord.node.gateway.reads.pages import Pages
+from coord.node.gateway.reads.short_listings import ShortListings
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.store.query.reader import TreeReader
+
+LONG_ACL_BYTES: Final = 128 * 1_024
+"""A getACL of a larger record runs as a job."""
+
+
+class ShortReads:
+    """Turns a read into its reply, from the state applied on this server."""
+
+    def __init__(self, context: Context) -> None:
+        self.pages = Pages(context.clock)
+        self._tree = context.tree
+        self._watches = context.registry
+        self._limit_hits = context.traffic.limits
+        self._short = ShortListings()
+
+    def check_readable(self, conn: Connection, path: str) -> bytes:
+        """The packed Stat. Raises NoNodeError, NoAuthError."""
+        authorization.require_role(path, READ, conn.identities_here)
+        stat = self._tree.reader.stat(path)
+        if stat is None:
+            raise NoNodeError(f"znode {path} does not exist")
+        self.check(conn, self._tree.reader, path, READ)
+        return stat
+
+    def may_read(self, conn: Connection, path: str) -> bool:
+        """READ on a node that exists; True for one that does not."""
+        return authorization.may_read(self._tree.reader, path, conn.identities_here)
+
+    def serve(self, conn: Connection, xid: int, request: Any) -> bytes | None:
+        """Return the reply frame, or None if the read needs a job."""
+        kind = type(request)
+        try:
+            if kind is rq.Get:
+                body = self.get(conn, request, True)
+            elif kind is rq.Children:
+                body = self._list_at_once(conn, request)
+            elif kind is rq.Exists:
+                body = self.exists(conn, request, True)
+            elif kind is rq.GetAcl:
+                body = self._get_acl(conn, request)
+            else:
+                body = (request.path,)  # A sync has waited for its read round.
+        except UnloadedAclError:
+            body = ()
+        except StorageError:
+            raise
+        except CoordError as error:
+            self._limit_hits.refused(conn, error)
+            return conn.codec.error(xid, self._tree.reader.revision, error)
+        return conn.codec.reply(xid, self._tree.reader.revision, body) if body else None
+
+    def _list_at_once(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
+        """The body of a listing's reply; empty if the directory must be read by a job."""
+        path, watch, _, after, limit, revision = request
+        if after or revision:
+            return self._short_page(conn, request)
+        reader, stat = self.directory(conn, request, True)
+        listing = self._short.cached(path, stat)
+        count = Stat.unpack(stat).num_children if listing is None else len(listing.names)
+        if count > LISTED_BETWEEN or 0 < limit < count:
+            return self._short_page(conn, request)
+        if listing is None:
+            listing = self._short.read(reader, path)
+            if listing is None:
+                return ()
+        if watch:
+            self._watches.add_once(conn, path, "child")
+        names = listing.packed if conn.is_zookeeper else list(listing.names)
+        return names, stat, False, reader.revision
+
+    def get(self, conn: Connection, request: rq.Get, is_inline: bool) -> tuple[Any, ...]:
+        """The body of a get's reply; empty for a large value if inline. Raises CoordError."""
+        path, watch, _ = request
+        reader = self._tree.reader
+        found = reader.get(path, is_inline)
+        if found is None:
+            raise NoNodeError(f"znode {path} does not exist")
+        if reader.is_restricted:
+            self.check(conn, reader, path, READ, is_inline)
+        if not found[1]:
+            return ()
+        if watch:
+            self._watches.add_once(conn, path, "data")
+        return found
+
+    def exists(
+        self, conn: Connection, request: rq.Exists, is_inline: bool = False
+    ) -> tuple[Any, ...]:
+        """The body of the reply to an exists. Raises CoordError."""
+        stat = self._tree.reader.stat(request.path)
+        if stat is not None:
+            self.check(conn, self._tree.reader, request.path, READ, is_inline)
+        if request.watch:
+            self._watches.add_once(conn, request.path, "exist" if stat is None else "data")
+        if stat is None:
+            raise NoNodeError(f"znode {request.path} does not exist")
+        return (stat,)
+
+    def _short_page(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
+        """The body of the reply if the request asks for a short page; otherwise empty."""
+        if not 0 < request.limit <= LISTED_BETWEEN:
+            return ()
+        reader, _ = self.directory(conn, request, True)
+        found = reader.children(request.path, request.after, page_size(request))
+        assert found is not None, "the znode was found at this revision"
+        names, stat, more = found
+        return self.listed(conn, request, names, stat, more=more)
+
+    def directory(
+        self, conn: Connection, request: rq.Children, is_inline: bool = False
+    ) -> tuple[TreeReader, bytes]:
+        """The tree to list from, and the znode's packed Stat in it. Raises CoordError."""
+        path, reader = request.path, self._tree.reader
+        if request.limit and request.revision:
+            if reader.stat(path) is not None:
+                self.check(conn, reader, path, READ, is_inline)  # The pinned ACL may be old.
+            reader = self.pages.next(conn.session, path, request.revision)
+        stat = reader.stat(path)
+        if stat is None:
+            raise NoNodeError(f"znode {path} does not exist")
+        self.check(conn, reader, path, READ, is_inline)
+        return reader, stat
+
+    def listed(
+        self,
+        conn: Connection,
+        request: rq.Children,
+        names: object,
+        stat: bytes,
+        *,
+        more: bool,
+    ) -> tuple[Any, ...]:
+        """The body of a listing's reply. Sets its watch and pins or releases its tree. Raises
+        CoordError."""
+        if more and not request.revision:
+            self.pages.first(conn.session, request.path, self._tree.reader)
+        elif request.limit and request.revision and not more:
+            self.pages.done(conn.session, request.path, request.revision)
+        if request.watch:
+            self._watches.add_once(conn, request.path, "child")
+        return (names, stat, more, request.revision or self._tree.reader.revision)
+
+    def _get_acl(self, conn: Connection, request: rq.GetAcl) -> tuple[Any, ...]:
+        record = self._tree.reader.record(request.path)
+        is_long = record is not None and len(record) > LONG_ACL_BYTES
+        return () if is_long else self.get_acl(conn, request, True)
+
+    def get_acl(
+        self, conn: Connection, request: rq.GetAcl, is_inline: bool = False
+    ) -> tuple[Any, ...]:
+        """The body of a getACL's reply. Raises CoordError."""
+        found = self._tree.reader.acl(request.path)
+        if found is None:
+            raise NoNodeError(f"znode {request.path} does not exist")
+        if self._tree.reader.is_restricted:
+            self.check(conn, self._tree.reader, request.path, READ | ADMIN, is_inline)
+            who = conn.identities_here
+            return authorization.visible_acl(self._tree.reader, request.path, found[0], who), found[
+                1
+            ]
+        return found
+
+    def check(
+        self, conn: Connection, reader: TreeReader, path: str, wanted: int, is_inline: bool = False
+    ) -> None:
+        """Check the ACL of ``path``, right after ``reader`` found it. Raises NoAuthError.
+
+        With ``is_inline``, an ACL that must be loaded in steps raises UnloadedAclError.
+        """
+        if reader.is_restricted:
+            packed = reader.packed_acl(path)
+            assert packed is not None, "the znode was found in the same transaction"
+            if is_inline and needs_steps(packed):
+                raise UnloadedAclError(packed)
+            authorization.require(path, unpack(packed), wanted, conn.identities_here)
+
+
+def page_size(request: rq.Children) -> int:
+    """The most names that the reply may hold; 0 for all."""
+    return min(request.limit, PAGE_CHILDREN_MAX)

@@ -1,0 +1,106 @@
+"""Handles each applied batch: events first, then results, then the requests that waited for them.
+
+A revision's events therefore precede any reply that reflects it.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from coord.model import commands
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.model.authorization import Who
+    from coord.model.steps import Steps
+    from coord.node.gateway.auth.logins import Logins
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.node.gateway.dispatch import Dispatcher
+    from coord.node.gateway.sessions.attach import Attachments
+    from coord.node.gateway.sessions.liveness import Liveness
+    from coord.node.gateway.watches.delivery import Delivery
+    from coord.node.gateway.writes.writer import Writer
+    from coord.store.apply.applied import Applied, AppliedBatch
+
+REVIEWED_AT_ONCE: Final = 24
+"""Connections that an account change affects, in one step."""
+_REVOKED: Final = "the credentials or roles of this connection have changed"
+
+
+class Results:
+    """Passes the parts of a batch to the objects that wait for them."""
+
+    def __init__(
+        self,
+        context: Context,
+        dispatcher: Dispatcher,
+        writer: Writer,
+        delivery: Delivery,
+        logins: Logins,
+        liveness: Liveness,
+        attachments: Attachments,
+        on_account_change: Callable[[Applied], None],
+    ) -> None:
+        self._tree = context.tree
+        self._forwarder = context.forwarder
+        self._replies = context.replies
+        self._attached = context.attached
+        self._dispatcher = dispatcher
+        self._writer = writer
+        self._delivery = delivery
+        self._logins = logins
+        self._liveness = liveness
+        self._attachments = attachments
+        self._on_account_change = on_account_change
+
+    def on_applied(self, batch: AppliedBatch) -> None:
+        """Answer and notify, with one socket write per client."""
+        self._tree.reader.refresh()
+        revoked = self._publish(batch)
+        if batch.parts:
+            self._writer.parts.on_applied(batch.parts)
+        attached, answered = self._attached, []
+        for applied in batch.results:
+            if applied.kind < commands.OPEN_SESSION:
+                conn = attached.get(applied.session)
+                if conn is not None and self._writer.answer(conn, applied):
+                    answered.append(conn)
+            elif applied.kind == commands.EDIT_ACCOUNTS:
+                self._on_account_change(applied)
+            else:
+                self._attachments.on_control(applied)
+                self._liveness.on_control(applied)
+        if answered:
+            self._forwarder.progress += 1
+        for conn in revoked:
+            self._replies.end(conn, "revoked", _REVOKED)
+        self._dispatcher.admit()
+        for conn in answered:
+            if conn.waiting or conn.paused:
+                self._dispatcher.serve(conn)
+        self._attachments.review_behind()
+        self._replies.flush()
+
+    def _publish(self, batch: AppliedBatch) -> list[Connection]:
+        """Apply a change of the accounts, and then deliver the events. Returns the connections that
+        the caller must close, after it has queued their replies."""
+        affected = self._logins.take_affected()
+        if len(affected) > REVIEWED_AT_ONCE:
+            self._delivery.publish(batch, self._end_revoked(affected))
+            return []
+        revoked = self._logins.revoked(affected.items()) if affected else []
+        if batch.changes:
+            self._delivery.publish(batch)
+        return revoked
+
+    def _end_revoked(self, affected: dict[Connection, Who]) -> Steps[None]:
+        """Review many connections. Events wait for that: a connection without grants would miss
+        some, and its client would resume after those."""
+        pairs = iter(affected.items())
+        for _ in range(0, len(affected), REVIEWED_AT_ONCE):
+            yield
+            for conn in self._logins.revoked(list(islice(pairs, REVIEWED_AT_ONCE))):
+                self._replies.end(conn, "revoked", _REVOKED)

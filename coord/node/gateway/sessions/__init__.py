@@ -1,0 +1,1 @@
+"""Opens sessions, reports their heartbeats and expires them."""

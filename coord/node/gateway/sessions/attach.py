@@ -1,0 +1,417 @@
+"""Opens sessions and attaches them to this server's connections.
+
+Both are log entries, so all servers agree on the newest attach. A handshake that is ahead of this
+server's applied index waits for a bounded time and then fails, and the client tries another server.
+If it is ahead of the whole cluster, the cluster was restored or recreated and the session has
+expired.
+
+A handshake can wait behind a long command. Its session is reported as alive meanwhile, so a backlog
+of apply never expires a client that is trying to reconnect.
+"""
+
+from __future__ import annotations
+
+import hmac
+from hashlib import sha256
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import commands
+from coord.model.authorization import LOGIN_REQUIRED
+from coord.model.errors import (
+    OK,
+    AuthFailedError,
+    BadArgumentsError,
+    CoordError,
+    LimitError,
+    NoAuthError,
+    NotReadyError,
+    SessionExpiredError,
+    SessionMovedError,
+)
+from coord.model.features import LEVEL_1_SESSION_TIMEOUT_MS_MAX, LIMITS_LEVEL
+from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS
+from coord.model.types import NO_SESSION, SessionId
+from coord.node.gateway.base import read_only
+from coord.node.gateway.base.connection import Pause, Phase
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from coord.model.requests import Connect
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.node.gateway.sessions.liveness import Liveness
+    from coord.node.gateway.writes.writer import Writer
+    from coord.store.apply.applied import Applied
+    from coord.store.tables.sessions import SessionRow
+
+CATCH_UP_MS_MAX: Final = 2_000
+HANDSHAKE_MS_MAX: Final = 10_000
+REVIEWED_AT_ONCE: Final = 128
+"""Handshakes per call that are ahead of this server, or overdue."""
+
+
+class _Pending(NamedTuple):
+    """An open or attach that has been proposed. ``session`` is NO_SESSION for an open."""
+
+    conn: Connection
+    xid: int
+    secret: bytes
+    command: bytes
+    since_ms: int
+    session: int = NO_SESSION
+
+
+class _Behind(NamedTuple):
+    """A handshake that waits for this node to apply ``revision``.
+
+    ``round``: once it is confirmed, this node has applied all that was committed before the
+    handshake: a session unknown then does not exist.
+    """
+
+    revision: int
+    deadline_ms: int
+    round: int
+    conn: Connection
+    xid: int
+    request: Connect
+
+
+class Attachments:
+    """Serves the handshakes of one server."""
+
+    def __init__(
+        self,
+        context: Context,
+        liveness: Liveness,
+        writer: Writer,
+        random_bytes: Callable[[int], bytes],
+    ) -> None:
+        self._settings = context.settings
+        self._store = context.store
+        self._raft = context.driver.raft
+        self._forwarder = context.forwarder
+        self._rounds = context.rounds
+        self._clock = context.clock
+        self._replies = context.replies
+        self._limit_hits = context.traffic.limits
+        self._by_session = context.attached
+        self._liveness = liveness
+        self._writer = writer
+        self._random_bytes = random_bytes
+        self._pending: dict[bytes, _Pending] = {}
+        """By secret hash (open) or nonce (attach), oldest first."""
+        self._opening = 0
+        """How many of them open a session."""
+        self._spent: dict[bytes, int] = {}
+        """When each open was completed or given up, by secret hash, oldest first. It may have been
+        sent more than once, so each further session that it opens is closed again."""
+        self._behind: dict[Connection, _Behind] = {}
+
+    def connect(self, conn: Connection, xid: int, request: Connect) -> None:
+        """A client's CONNECT request."""
+        if conn.phase is not Phase.NEW:
+            self._replies.refuse(
+                conn, xid, BadArgumentsError("this connection already has a session")
+            )
+            return
+        if conn.needs_login and not conn.is_zookeeper:
+            # A ZooKeeper client can log in only afterwards; ``Logins`` ends its session otherwise.
+            self._replies.refuse(conn, xid, NoAuthError(LOGIN_REQUIRED))
+            return
+        conn.begin_handshake()
+        if conn.is_zookeeper:
+            if self._liveness.is_cut_off:
+                self._without_quorum(conn, xid, request)
+                return
+            conn.pause(Pause.HANDSHAKE)
+        conn.client = request.client
+        conn.timeout_ms = self._clamp(request.timeout_ms or SESSION_TIMEOUT_MS)
+        wanted = self._revision_needed(request)
+        if wanted > self._store.machine.applied_index:
+            wait_ms = min(conn.timeout_ms // 3, CATCH_UP_MS_MAX)
+            self._behind[conn] = _Behind(
+                wanted, self._now() + wait_ms, self._rounds.join(), conn, xid, request
+            )
+            self._vouch_for(request)
+        else:
+            self._start(conn, xid, request)
+
+    def _clamp(self, wanted_ms: int) -> int:
+        timeout_ms = self._settings.clamp_timeout_ms(wanted_ms)
+        if self._store.machine.feature_level < LIMITS_LEVEL:
+            return min(timeout_ms, LEVEL_1_SESSION_TIMEOUT_MS_MAX)
+        return timeout_ms
+
+    def _revision_needed(self, request: Connect) -> int:
+        """An unknown session may be opened by the entry whose index is its id. A known one needs
+        no wait: if it was imported from ZooKeeper, its id is not an index."""
+        is_known = self._store.machine.sessions.get(request.session_id) is not None
+        return max(request.last_revision, 0 if is_known else request.session_id)
+
+    def _without_quorum(self, conn: Connection, xid: int, request: Connect) -> None:
+        """Nothing can enter the log: served reads alone, if both sides want that, else closed."""
+        applied = self._store.machine.applied_index
+        is_made_up = request.session_id >= read_only.LOCAL_SESSION
+        seen = request.last_revision if is_made_up else self._revision_needed(request)
+        is_ahead = seen > applied  # a session that this node has not heard of yet has not ended
+        if is_ahead or not self._liveness.is_read_only or not read_only.is_content(conn):
+            self._replies.close(conn)
+            return
+        conn.timeout_ms = self._clamp(request.timeout_ms)
+        try:
+            session, secret = read_only.admit(conn, request, self._store, self._random_bytes)
+        except CoordError as error:
+            self._fail(conn, xid, error)
+            return
+        body = (session, secret, 0, conn.timeout_ms, 0, self._info())
+        self._replies.send(conn, conn.codec.reply(xid, applied, body))
+
+    def _start(self, conn: Connection, xid: int, request: Connect) -> None:
+        if request.session_id == NO_SESSION:
+            self._open(conn, xid)
+            return
+        row = self._store.machine.sessions.get(SessionId(request.session_id))
+        if row is None:
+            text = f"session {request.session_id:#x} has ended; see `coord why-session`"
+            self._fail(conn, xid, SessionExpiredError(text))
+        elif not _has_secret(request, row):
+            self._fail(conn, xid, AuthFailedError("the session's secret does not match"))
+        else:
+            self._liveness.heard(request.session_id)
+            nonce = self._random_bytes(SECRET_BYTES)
+            command = commands.attach_session(
+                request.session_id,
+                nonce,
+                conn.timeout_ms,
+                conn.address,
+                restart_seq=conn.is_zookeeper,
+            )
+            self._submit(
+                nonce,
+                _Pending(conn, xid, request.secret, command, self._now(), request.session_id),
+            )
+
+    def _open(self, conn: Connection, xid: int) -> None:
+        most = self._settings.sessions_max
+        if len(self._store.machine.sessions) + self._opening >= most:
+            text = f"cluster limit of {most} sessions reached (limits.sessions_max)"
+            error = LimitError(text).at_limit("sessions")
+            self._limit_hits.refused(conn, error)
+            self._fail(conn, xid, error)
+            return
+        self._opening += 1
+        secret = self._random_bytes(SECRET_BYTES)
+        digest = sha256(secret).digest()
+        command = commands.open_session(conn.timeout_ms, digest, conn.address, conn.client)
+        self._submit(digest, _Pending(conn, xid, secret, command, self._now()))
+
+    def _submit(self, key: bytes, pending: _Pending) -> None:
+        self._pending[key] = pending
+        pending.conn.handshake = key
+        self._forwarder.forward(pending.command)
+
+    def _take(self, key: bytes) -> _Pending:
+        pending = self._pending.pop(key)
+        if pending.session == NO_SESSION:
+            self._opening -= 1
+            self._spent[key] = self._now()
+        return pending
+
+    def _info(self) -> dict[str, Any]:
+        return {
+            "node": int(self._settings.raft.id),
+            "version": self._settings.version,
+            "history_id": self._store.machine.history_id,
+            "leader": int(self._raft.leader),
+            "drift_ppm": self._settings.drift_ppm,
+        }
+
+    def _now(self) -> int:
+        return self._clock.monotonic_ms()
+
+    # --- what the log decided -------------------------------------------------------------------
+
+    def on_control(self, applied: Applied) -> None:
+        """An entry about sessions was applied."""
+        if applied.kind == commands.OPEN_SESSION:
+            self._opened(applied)
+        elif applied.kind == commands.ATTACH_SESSION:
+            self._attached(applied)
+        elif applied.kind in (commands.CLOSE_SESSION, commands.EXPIRE_SESSION):
+            self._ended(applied)
+        elif applied.kind == commands.END_ALL_SESSIONS:
+            self._liveness.close_read_only()
+            text = "the cluster was restored; every session has ended"
+            self._replies.end_many(self._by_session.values(), "expired", text)
+
+    def _ended(self, applied: Applied) -> None:
+        """Tell the client of an ended session, in the reply to its close or in a notice."""
+        if applied.code == OK and self._liveness.is_cut_off:
+            self._liveness.close_read_only(applied.session)
+        conn = self._by_session.get(applied.session)
+        if conn is None:
+            return
+        # A close that has overtaken a write of its client is not answered, but sent again.
+        is_answer = applied.kind == commands.CLOSE_SESSION and self._writer.answer(conn, applied)
+        if applied.code != OK:
+            return
+        if is_answer:
+            self._replies.close(conn)
+        else:
+            error = SessionExpiredError(f"session {applied.session:#x} has expired")
+            self._replies.end(conn, "expired", str(error))
+
+    def _opened(self, applied: Applied) -> None:
+        """A session was created; perhaps for a connection of this node."""
+        if applied.code != OK:
+            return
+        (secret_hash,) = applied.body
+        if secret_hash in self._pending:
+            self._forwarder.progress += 1
+            self._attach(self._take(secret_hash), applied, last_seq=0)
+        elif secret_hash in self._spent:
+            self._forwarder.progress += 1
+            close = commands.close_session(applied.session, applied.generation, 1, 0)
+            self._forwarder.forward(close)
+
+    def _attached(self, applied: Applied) -> None:
+        """A session was attached: here, or elsewhere (then its connection here is obsolete)."""
+        if applied.code != 0:
+            self._not_attached(applied.session)
+            return
+        nonce, last_seq = applied.body
+        pending = self._take(nonce) if nonce in self._pending else None
+        old = self._by_session.get(applied.session)
+        if old is not None and old.generation < applied.generation:
+            error = SessionMovedError(f"session {old.session:#x} has moved to another connection")
+            self._replies.end(old, "moved", str(error))
+        if pending is not None:
+            self._forwarder.progress += 1
+            self._attach(pending, applied, last_seq)
+
+    def _not_attached(self, session: int) -> None:
+        """The session had ended when its attach was applied: nobody attaches it any more."""
+        for key in [key for key, it in self._pending.items() if it.session == session]:
+            pending = self._take(key)
+            self._forwarder.progress += 1
+            text = f"session {session:#x} has ended; see `coord why-session`"
+            self._fail(pending.conn, pending.xid, SessionExpiredError(text))
+
+    def _attach(self, pending: _Pending, applied: Applied, last_seq: int) -> None:
+        conn = pending.conn
+        conn.heard_ms = self._liveness.now_ms
+        conn.attach(SessionId(applied.session), applied.generation, last_seq)
+        row = self._store.machine.sessions.get(conn.session)
+        if row is not None:
+            conn.acked = row.acked
+            if row.results:
+                conn.owe(last_seq, row.result_bytes)
+        self._by_session[conn.session] = conn
+        body = (
+            conn.session,
+            pending.secret,
+            conn.generation,
+            conn.timeout_ms,
+            last_seq,
+            self._info(),
+        )
+        self._replies.send(conn, conn.codec.reply(pending.xid, applied.index, body))
+        if conn.is_zookeeper:
+            self._replies.resume(conn, Pause.HANDSHAKE)
+
+    def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
+        """A native client may try again on its connection; ZooKeeper's has the one attempt."""
+        conn.fail_handshake()
+        revision = self._store.machine.applied_index
+        frame = conn.codec.error(xid, revision, error)
+        if frame:
+            self._replies.send(conn, frame)
+        if conn.is_zookeeper:
+            self._replies.close(conn)
+
+    # --- time and loss --------------------------------------------------------------------------
+
+    def review_behind(self) -> None:
+        """Start the handshakes whose revision this server has reached, and fail those that have
+        waited too long. Each call takes the next REVIEWED_AT_ONCE of them in turn."""
+        if not self._behind:
+            return
+        now_ms, applied = self._now(), self._store.machine.applied_index
+        for conn in list(islice(self._behind, REVIEWED_AT_ONCE)):
+            entry = self._behind.pop(conn, None)
+            if entry is None:
+                continue
+            if self._revision_needed(entry.request) <= applied:
+                self._start(conn, entry.xid, entry.request)
+            elif entry.deadline_ms <= now_ms or self._is_foreign(entry):
+                self._fail(conn, entry.xid, self._too_late(entry))
+            else:
+                self._behind[conn] = entry
+
+    def tick(self) -> None:
+        """Fail the handshakes that have waited too long. Their clients try another server."""
+        if not (self._pending or self._behind):
+            return
+        self.review_behind()
+        since_ms = self._now() - HANDSHAKE_MS_MAX
+        overdue = takewhile(lambda key: self._pending[key].since_ms <= since_ms, self._pending)
+        for key in list(islice(overdue, REVIEWED_AT_ONCE)):
+            pending = self._take(key)
+            text = "no leader accepted the session in time; try again"
+            self._fail(pending.conn, pending.xid, NotReadyError(text))
+        self._replies.flush()
+
+    def upkeep(self) -> None:
+        """Report the sessions of waiting handshakes as alive. Called periodically."""
+        for pending in self._pending.values():
+            if pending.session != NO_SESSION:
+                self._liveness.heard(pending.session)
+        for entry in self._behind.values():
+            self._vouch_for(entry.request)
+        since_ms = self._now() - HANDSHAKE_MS_MAX
+        for key in list(takewhile(lambda key: self._spent[key] <= since_ms, self._spent)):
+            del self._spent[key]
+
+    def _vouch_for(self, request: Connect) -> None:
+        """The secret cannot be checked while the entry that opens the session is unapplied here."""
+        machine, session = self._store.machine, request.session_id
+        row = machine.sessions.get(session)
+        if _has_secret(request, row) if row else machine.applied_index < session:
+            self._liveness.heard(session)
+
+    def _is_foreign(self, entry: _Behind) -> bool:
+        """Whether the session has seen a revision that this cluster never committed. A lagging or
+        isolated server cannot confirm the round, so it never concludes this."""
+        return (
+            entry.request.session_id != NO_SESSION
+            and self._rounds.confirmed >= entry.round
+            and self._revision_needed(entry.request) > self._store.machine.applied_index
+        )
+
+    def _too_late(self, entry: _Behind) -> CoordError:
+        if not self._is_foreign(entry):
+            return NotReadyError(
+                f"this server has not applied revision {entry.revision} yet; try another server"
+            )
+        return SessionExpiredError(
+            f"session {entry.request.session_id:#x} has seen revision {entry.revision}, which this"
+            " cluster has not reached: the cluster was restored or recreated"
+        )
+
+    def lost(self, conn: Connection) -> None:
+        """The client has gone. Without a quorum thousands come and go: nothing is searched."""
+        self._behind.pop(conn, None)
+        if conn.handshake in self._pending:
+            # Not sent again: a late attach would take the session from its client's next
+            # connection.
+            self._take(conn.handshake)
+
+    def unapplied(self) -> Iterable[bytes]:
+        """Commands that a new leader must get."""
+        return [pending.command for pending in self._pending.values()]
+
+
+def _has_secret(request: Connect, row: SessionRow) -> bool:
+    return hmac.compare_digest(sha256(request.secret).digest(), row.secret_hash)

@@ -1,0 +1,182 @@
+"""Expires sessions while this server is the leader.
+
+Extends deadlines from the heartbeat batches of all servers, acknowledges each batch once a quorum
+has confirmed the leadership, and proposes a log entry for each session that has timed out
+(guarantee 4 in docs/guide/guarantees.md). The timing rules are in ``coord.session.expiry``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model import commands
+from coord.model.limits import MIB, TICK_MS
+from coord.node.peers.messages import Touches, TouchesConfirmed
+from coord.node.scheduler import Job, Priority, named
+from coord.raft.types import EntryKind, Index, NodeId
+from coord.session.expiry import EXPIRIES_AT_ONCE, ExpiryPolicy
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.gateway.context import Context
+    from coord.store.apply.applied import Applied
+
+SCANNED_AT_ONCE: Final = 2_000
+
+
+class _Unconfirmed(NamedTuple):
+    """A batch of contacts whose sender (None: this node) waits for the acknowledgement."""
+
+    round: int
+    peer: NodeId | None
+    batch: int
+    refused: list[int]
+
+
+class LeaderExpiry:
+    """Connects the expiry policy to Raft. Inactive on a follower."""
+
+    def __init__(
+        self,
+        context: Context,
+        spaces: SpaceBook,
+        acknowledge_local: Callable[[int, list[int], bool], None],
+    ) -> None:
+        self._acknowledge_local = acknowledge_local
+        self._driver = context.driver
+        self._store = context.store
+        self._clock = context.clock
+        self._scheduler = context.scheduler
+        self._rounds = context.rounds
+        self._policy = ExpiryPolicy(context.settings.raft.id, context.settings.grace_ms)
+        self._scan: set[int] | None = None
+        """Collects ``_ending``, while a job searches the log."""
+        self._ending: set[int] = set()
+        """The sessions that unapplied entries of earlier leaders expire."""
+        self._spaces = spaces
+        self._unconfirmed: list[_Unconfirmed] = []
+        """Batches counted, not yet acknowledged. Invariant: rounds do not fall."""
+        self.has_more = False
+        """Overdue or unloaded sessions may be left, so the next tick checks again."""
+        self._last_proposed = 0
+
+    def on_touches(self, peer: NodeId, message: Touches) -> None:
+        """A gateway's batch; unanswered unless contact counts here."""
+        self._spaces.told(peer, has_space=message.has_space)
+        pairs = [(session, ago_ms) for session, ago_ms in message.pairs]
+        self.record(peer, message.batch, pairs, self._clock.monotonic_ms())
+
+    def record(
+        self, peer: NodeId | None, batch: int, pairs: list[tuple[int, int]], now_ms: int
+    ) -> None:
+        """Extend deadlines now, acknowledge after a read round that began after the batch came:
+        it proves that no newer leader had started its deadlines before."""
+        refused = self._policy.touch(pairs, now_ms)
+        if refused is None:
+            return
+        # A session's id is the index of the entry that opens it, which another server may have
+        # applied first. Its timeout starts here only when this server applies that entry.
+        raft = self._driver.raft
+        refused = [it for it in refused if not raft.applied_index < it <= raft.last_index]
+        if self._ending:
+            refused += [session for session, _ in pairs if session in self._ending]
+        self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))
+
+    def on_round_confirmed(self, confirmed: int) -> None:
+        """This node led when the rounds up to ``confirmed`` began. Heartbeats read nothing, so they
+        do not wait until the round's index is applied."""
+        done = [entry for entry in self._unconfirmed if entry.round <= confirmed]
+        self._unconfirmed = [entry for entry in self._unconfirmed if entry.round > confirmed]
+        for _, peer, batch, refused in done:
+            has_space = self._spaces.is_enough()
+            if peer is None:
+                self._acknowledge_local(batch, refused, has_space)
+            else:
+                self._driver.post(peer, TouchesConfirmed(batch, refused, has_space))
+
+    def deadlines(self) -> Iterator[tuple[int, int]] | None:
+        """(session, when its timeout ends unless it is heard); None unless this node leads."""
+        return self._policy.deadlines()
+
+    def deactivate(self) -> None:
+        """Decide nothing until this server is known to lead again."""
+        self._unconfirmed.clear()
+        self._policy.deactivate()
+        self._ending, self._scan = set(), None
+
+    def activate(self) -> None:
+        """Start to count contact if this server leads. Called on each batch and leader change.
+
+        A new leader does not wait for a backlog of apply, during which its clients would get no
+        heartbeat replies. It first searches that backlog for expiries, because it must not tell a
+        client that its session lives if an earlier leader has ended it.
+        """
+        if self._driver.accepts_proposals:
+            self._scan = None
+            self._ending.clear()
+            self._start()
+        elif self._driver.is_leader and not self._policy.is_active and self._scan is None:
+            found: set[int] = set()
+            self._scan = found
+            self._scheduler.add(self._search(found), named("find expiries"), Priority.CONTROL)
+
+    def _search(self, found: set[int]) -> Job:
+        raft = self._driver.raft
+        last, index = raft.last_index, 0
+        while self._scan is found:
+            index = max(index, raft.applied_index)
+            stop = Index(min(last, raft.durable_index, index + SCANNED_AT_ONCE))
+            if index >= last:
+                self._ending, self._scan = found, None
+                self._start()
+            elif stop <= index:
+                yield TICK_MS
+            else:
+                for run in self._store.log.slices(Index(index + 1), stop, MIB):
+                    index = run.last
+                    if run.kind is EntryKind.NORMAL:
+                        found.update(filter(None, map(commands.expired_by, run.payloads)))
+                yield None
+
+    def _start(self) -> None:
+        """Every session has its whole timeout again."""
+        if not self._policy.is_active:
+            sessions = self._store.machine.sessions.rows
+            self._policy.activate(sessions, self._lookup, self._clock.monotonic_ms())
+            self.has_more = self.has_more or self._policy.is_loading
+
+    def _lookup(self, session: int) -> tuple[int, int] | None:
+        row = self._store.machine.sessions.get(session)
+        return None if row is None else (row.generation, row.timeout_ms)
+
+    def on_control(self, applied: Applied) -> None:
+        """A session was opened, attached or ended successfully."""
+        if applied.kind in (commands.OPEN_SESSION, commands.ATTACH_SESSION):
+            row = self._store.machine.sessions.get(applied.session)
+            if row is not None:
+                now_ms = self._clock.monotonic_ms()
+                self._policy.opened(row.id, row.generation, row.timeout_ms, now_ms)
+        elif applied.kind in (commands.CLOSE_SESSION, commands.EXPIRE_SESSION):
+            self._policy.closed(applied.session)
+
+    def check(self) -> None:
+        """Propose the end of sessions that were silent too long; called every CHECK_INTERVAL_MS."""
+        self._policy.free_some()
+        if self.has_more and self._policy.is_ending(self._last_proposed):
+            return
+        self.has_more = False
+        if not self._driver.accepts_proposals:
+            return
+        ends = self._policy.check(self._clock.monotonic_ms())
+        self.has_more = len(ends) == EXPIRIES_AT_ONCE or self._policy.is_loading
+        if not ends:
+            return
+        self._last_proposed = ends[-1].session
+        # Once queued, a proposal is in doubt until the log or a new term has decided: the policy
+        # refuses the session's contact until then.
+        proposals = [commands.expire_session(*end) for end in ends]
+        if not self._driver.propose(proposals):
+            for end in ends:
+                self._policy.withdrawn(end.session)

@@ -1,0 +1,1 @@
+"""Opens watches, matches applied changes against them and replays missed events."""

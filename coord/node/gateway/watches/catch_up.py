@@ -1,0 +1,211 @@
+"""Replays history to watch streams that are behind, as a job, until they can receive live events.
+
+The connection is paused meanwhile, so no reply reflects a change that its streams have not seen.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model.acl import loading_bytes
+from coord.model.authorization import HistoryAccess
+from coord.model.errors import CompactedError, LimitError
+from coord.model.events import ChangeKind
+from coord.model.steps import Steps, advance
+from coord.node.gateway.base.connection import Pause, Phase
+from coord.node.gateway.output.jobs import describe
+from coord.node.gateway.watches.history_cache import LONG_REVISION_CHANGES, HistoryCache
+from coord.protocol.native.server import push_in_pieces
+from coord.watch.notify import PART_BYTES_MAX, PART_EVENTS_MAX, event_bytes, split
+from coord.watch.registry import StreamMode
+from coord.watch.replay import events_for
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from coord.model.events import WatchEvent
+    from coord.model.requests import Watch
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.node.gateway.watches.history_cache import Missed
+    from coord.node.scheduler import Job
+    from coord.store.query.history import Unread
+    from coord.store.query.reader import TreeReader
+
+CHECKED_ACL_BYTES: Final = 4 * 1_024 * 1_024
+"""Of cached ACLs, in one step."""
+CHECKED_AT_ONCE: Final = 500
+DELETED_AT_ONCE: Final = 128
+"""Of a long revision. Checking a deleted znode searches history, and takes about 30 µs."""
+CONGESTED_MS: Final = 5
+"""How long replay waits before it tries a full socket again."""
+
+
+class Behind(NamedTuple):
+    """A stream that has received everything up to ``revision``."""
+
+    watch_id: int
+    request: Watch
+    revision: int
+
+
+class CatchUp:
+    """Runs the replays of one server."""
+
+    def __init__(self, context: Context) -> None:
+        self._registry = context.registry
+        self._reader = context.tree.get
+        self._scheduler = context.scheduler
+        self._replies = context.replies
+        self._history = HistoryCache()
+        self._access: tuple[TreeReader, int, HistoryAccess] | None = None
+        self._running = 0
+
+    def start(self, conn: Connection, streams: list[Behind]) -> None:
+        """Pause the connection and replay its streams one after another."""
+        conn.pause(Pause.REPLAY)
+        self._running += 1
+        self._scheduler.add(self._run(conn, streams), partial(describe, conn, streams[0].request))
+
+    def expire(self) -> None:
+        """Drop the cached history if no stream is behind."""
+        if not self._running:
+            self._history.forget()
+            self._access = None
+
+    def _run(self, conn: Connection, streams: list[Behind]) -> Job:
+        steps = self._replay_all(conn, streams)
+        while conn.phase is not Phase.CLOSED:
+            if conn.is_congested:
+                yield CONGESTED_MS
+            elif advance(steps):
+                self._replies.flush()
+                yield None
+            else:
+                break
+        self._running -= 1
+        self._replies.resume(conn, Pause.REPLAY)
+
+    def _replay_all(self, conn: Connection, streams: list[Behind]) -> Steps[None]:
+        for number, stream in enumerate(streams):
+            if number:
+                yield
+            try:
+                yield from self._replay(conn, stream)
+            except (CompactedError, LimitError) as error:
+                frame = conn.codec.cancelled(stream.watch_id, self._reader().revision, error)
+                self._replies.send(conn, frame)
+
+    def _replay(self, conn: Connection, stream: Behind) -> Iterator[None]:
+        xid, request, revision = stream
+        while True:
+            missed = self._history.after(self._reader(), revision, request.path)
+            if missed.end == revision < self._reader().revision:
+                yield  # The next revision is long, and not read to its end yet.
+                continue
+            events = yield from self._readable(conn, request, missed)
+            if events and request.mode == StreamMode.ONE_SHOT:
+                yield from self._send(conn, stream, events[:1], missed.unread)
+                return
+            yield from self._send(conn, stream, events, missed.unread)
+            revision, events = missed.end, []
+            is_done = revision == self._reader().revision
+            if is_done:
+                self._registry.add_stream(
+                    conn, xid, request.path, request.mode, request.with_values
+                )
+            self._replies.send(conn, bookmark_frame(conn, xid, revision))
+            if is_done:
+                return
+            yield
+
+    def _readable(
+        self, conn: Connection, request: Watch, missed: Missed
+    ) -> Steps[list[WatchEvent]]:
+        readable: list[WatchEvent] = []
+        acl_bytes, deleted, is_long = 0, 0, len(missed.changes) >= LONG_REVISION_CHANGES
+        for at in range(0, len(missed.changes), CHECKED_AT_ONCE):
+            if at or is_long:
+                deleted = 0
+                yield
+            for change in missed.changes[at : at + CHECKED_AT_ONCE]:
+                for event in events_for(request.path, request.mode, change):
+                    if acl_bytes > CHECKED_ACL_BYTES or (is_long and deleted == DELETED_AT_ONCE):
+                        acl_bytes = deleted = 0
+                        yield
+                    deleted += change.stat is None
+                    latest = None
+                    if not self._history_access().knows(event.path):
+                        yield from self._reader().find_last_acl(event.path)
+                        latest = self._reader().last_packed_acl(event.path)
+                    for packed in filter(None, (change.acl, latest)):
+                        acl_bytes += len(packed)
+                        # A stream that paused for every event would never catch up with a writer.
+                        if loading_bytes(packed):
+                            yield from self._reader().acl_loader.load(packed)
+                    # The latest ACL of a znode whose delete was trimmed would count as open.
+                    self._reader_for(event)
+                    access = self._history_access()
+                    if access.may_replay(event, conn.identities_here):
+                        readable.append(event)
+        return readable
+
+    def _send(
+        self, conn: Connection, stream: Behind, events: list[WatchEvent], unread: Unread
+    ) -> Iterator[None]:
+        codec, with_values, number = conn.codec, stream.request.with_values, 0
+        for count, (part, is_last) in enumerate(_parts(events, with_values=with_values)):
+            if count:
+                yield
+            head = (stream.watch_id, part[0].revision, number, is_last)
+            whole = [self._with_values(it, unread) for it in part] if with_values else part
+            if with_values and event_bytes(part[0], with_values=True) > PART_BYTES_MAX:
+                self._replies.send_pieces(conn, push_in_pieces(*head, whole[0]))
+            else:
+                changes = codec.changes(whole, with_values=with_values)
+                self._replies.send(conn, codec.events(*head, changes))
+            number = 0 if is_last else number + 1
+
+    def _with_values(self, event: WatchEvent, unread: Unread) -> WatchEvent:
+        change = event.change
+        keys = unread.get(id(change))
+        if keys is None or event.kind == ChangeKind.CHILDREN:
+            return event
+        read = self._reader_for(event).blob
+        data = read(keys[0]) if keys[0] else change.data
+        prev_data = read(keys[1]) if keys[1] else change.prev_data
+        return event._replace(change=change._replace(data=data, prev_data=prev_data))
+
+    def _reader_for(self, event: WatchEvent) -> TreeReader:
+        reader = self._reader()
+        if event.revision <= reader.floor:
+            raise CompactedError(f"history starts after revision {reader.floor}")
+        return reader
+
+    def _history_access(self) -> HistoryAccess:
+        """Shared until the tree changes: after a failover many streams replay the same paths."""
+        reader, cached = self._reader(), self._access
+        if cached is None or cached[0] is not reader or cached[1] != reader.revision:
+            cached = self._access = (reader, reader.revision, HistoryAccess(reader))
+        return cached[2]
+
+
+def _parts(
+    events: list[WatchEvent], *, with_values: bool
+) -> Iterator[tuple[list[WatchEvent], bool]]:
+    """Each part, with whether it ends its revision. A long revision is split as it is sent."""
+    for at in range(0, len(events), PART_EVENTS_MAX):
+        end = at + PART_EVENTS_MAX
+        for revision, of_revision in groupby(events[at:end], lambda event: event.revision):
+            is_whole = end >= len(events) or events[end].revision != revision
+            parts = split(list(of_revision), with_values=with_values)
+            for part in parts:
+                yield part, is_whole and part is parts[-1]
+
+
+def bookmark_frame(conn: Connection, watch_id: int, revision: int) -> bytes:
+    """Tells a stream that it has received everything up to ``revision``."""
+    nothing = conn.codec.changes((), with_values=False)
+    return conn.codec.events(watch_id, revision, 0, True, nothing)

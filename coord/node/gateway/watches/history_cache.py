@@ -1,0 +1,176 @@
+"""Reads history in slices and caches it for resuming watch streams.
+
+After a failover, many clients resume at once and need mostly the same changes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model.limits import KIB, MIB
+from coord.model.paths import parent_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from coord.model.events import Change
+    from coord.store.query.history import Unread
+    from coord.store.query.reader import TreeReader
+
+REPLAY_CHANGES: Final = 256
+"""Changes of history read at a time: about 5 ms, ..."""
+REPLAY_BYTES: Final = 1 * MIB
+"""... unless their values come to more: then a slice ends behind the revision that has it."""
+LONG_REVISION_CHANGES: Final = 512
+"""A slice is cut short past this, and a revision that is longer is read in steps."""
+LONG_REVISION_BYTES: Final = 2 * MIB
+"""The same for the size of its changes."""
+PAST_BYTES_KEPT: Final = 32 * MIB
+"""Of all slices together, but for the newest read."""
+_CHANGE_BYTES: Final = 1 * KIB
+"""What a change takes beside its values; an empty slice takes as much."""
+
+_after: Final = attrgetter("after")
+_revision: Final = attrgetter("revision")
+
+
+class Missed(NamedTuple):
+    """The changes that a stream may have to receive next, up to revision ``end``. ``unread`` names
+    the large values that they leave out."""
+
+    changes: list[Change]
+    end: int
+    unread: Unread
+
+
+class _Slice(NamedTuple):
+    """All changes after revision ``after``, up to ``end``."""
+
+    after: int
+    end: int
+    changes: list[Change]
+    paths: set[str]
+    """Those that changed and all above them: streams on others hear nothing."""
+    size: int
+    unread: Unread
+
+
+class HistoryCache:
+    """Keeps the slices of history that were read recently.
+
+    Invariant: they are in order and do not overlap.
+    """
+
+    def __init__(self) -> None:
+        self._kept: list[_Slice] = []
+        self._size = 0
+        self._long: tuple[_Slice, Iterator[Change], TreeReader] | None = None
+        """The long revision that is being read. Nothing else is read meanwhile."""
+
+    def after(self, reader: TreeReader, revision: int, path: str) -> Missed:
+        """What a stream on ``path`` has missed after ``revision``: a slice at most, and at most one
+        is read. Raises CompactedError."""
+        if self._long is not None:
+            piece, _, source = self._long
+            if source is not reader or piece.after < reader.floor:  # The rest cannot be read.
+                self._long = None
+        kept, has_read = self._kept, False
+        while revision < reader.revision:
+            at = bisect_right(kept, revision, key=_after)
+            if at and revision < kept[at - 1].end:
+                piece = kept[at - 1]
+            elif has_read:
+                break
+            else:
+                if self._long is None:
+                    self._read(reader, revision, at)
+                else:
+                    self._read_long()
+                has_read = True
+                continue
+            if path in piece.paths:
+                changes = piece.changes[bisect_right(piece.changes, revision, key=_revision) :]
+                return Missed(changes, piece.end, piece.unread)
+            revision = piece.end
+        return Missed([], revision, {})
+
+    def forget(self) -> None:
+        """Drop all cached history."""
+        self._long = None
+        self._kept.clear()
+        self._size = 0
+
+    def _read(self, reader: TreeReader, revision: int, at: int) -> None:
+        """Read the slice after ``revision``, which becomes number ``at``: it ends where the next
+        one begins."""
+        wanted = self._kept[at].after if at < len(self._kept) else reader.revision
+        # Rows without changes, such as failed writes, take time too.
+        end = reader.journal().step_end(revision, wanted)
+        changes: list[Change] = []
+        unread: Unread = {}
+        size = 0
+        for change in reader.changes_after(revision, REPLAY_CHANGES, unread, end):
+            if size >= REPLAY_BYTES and change.revision > changes[-1].revision:
+                end = changes[-1].revision
+                break
+            if len(changes) == LONG_REVISION_CHANGES or size >= LONG_REVISION_BYTES:
+                end = change.revision - 1
+                changes = [it for it in changes if it.revision <= end]
+                if not changes:
+                    unread = {}
+                    piece = _Slice(revision, end + 1, [], set(), 0, unread)
+                    self._long = piece, reader.changes_at(end + 1, unread), reader
+                    return
+                break
+            changes.append(change)
+            size += _bytes_of(change)
+        else:
+            if len(changes) >= REPLAY_CHANGES:
+                end = changes[-1].revision
+        size += _CHANGE_BYTES * (len(changes) + 1)
+        self._keep(_Slice(revision, end, changes, _concerned(changes), size, unread), at)
+
+    def _read_long(self) -> None:
+        assert self._long is not None
+        piece, rest, reader = self._long
+        self._long = None  # After an error, ``rest`` would appear to be complete.
+        changes: list[Change] = []
+        size, is_whole = 0, True
+        for change in rest:
+            changes.append(change)
+            size += _bytes_of(change)
+            if len(changes) == LONG_REVISION_CHANGES or size >= LONG_REVISION_BYTES:
+                is_whole = False
+                break
+        piece.changes.extend(changes)
+        piece.paths.update(_concerned(changes))
+        piece = piece._replace(size=piece.size + size + _CHANGE_BYTES * len(changes))
+        if is_whole:
+            self._keep(piece, bisect_right(self._kept, piece.after, key=_after))
+        else:
+            self._long = piece, rest, reader
+
+    def _keep(self, piece: _Slice, at: int) -> None:
+        """The oldest go first: most streams are past them."""
+        self._kept.insert(at, piece)
+        self._size += piece.size
+        while self._size > PAST_BYTES_KEPT and len(self._kept) > 1:
+            dropped = self._kept.pop(int(self._kept[0] is piece))
+            self._size -= dropped.size
+
+
+def _bytes_of(change: Change) -> int:
+    values = len(change.data or b"") + len(change.prev_data or b"")
+    return values + len(change.acl) + len(change.path)
+
+
+def _concerned(changes: list[Change]) -> set[str]:
+    found: set[str] = set()
+    for change in changes:
+        path = change.path
+        while path not in found:
+            found.add(path)
+            path = parent_of(path)
+    return found

@@ -1,0 +1,1 @@
+"""Checks, encodes and proposes writes, and answers them once they are applied."""

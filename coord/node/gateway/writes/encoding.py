@@ -1,0 +1,138 @@
+"""Turns a client's write into a command: checks its limits, resolves its ACLs and encodes it.
+
+Most writes are encoded on arrival, without a look at the tree. The others are deferred: they wait
+for a read round, as a linearizable read does, and are then encoded by a job. A decision that
+depends on the tree therefore reflects every write that was acknowledged before the request.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import commands
+from coord.model import requests as rq
+from coord.model.acl import OPEN
+from coord.model.commands import ACL_ENTRIES_AT_ONCE
+from coord.model.inheritance import inherits_from, with_inherited_acl
+from coord.model.limits import COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX
+from coord.model.steps import Steps, to_end
+from coord.node.core.lock_paths import is_old_contender, keep_lock_path
+from coord.node.gateway.auth.acls import has_only_open_acls, with_acls_resolved
+from coord.node.gateway.writes.limits import WriteLimits
+from coord.node.gateway.writes.quota_writes import affects_quota, authorize
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+
+_BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
+"""They carry no ACL."""
+_WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
+"""A transaction of these is accepted when space is short. Releasing a lock is one."""
+_STAT_BYTES: Final = 100
+
+
+class Command(NamedTuple):
+    """An encoded write, with what the write window must know about it."""
+
+    seq: int
+    payload: bytes
+    operations: int
+    result_bytes: int
+    """About the size of a transaction's result, or 0 for a single write."""
+    frees_space: bool
+    prerequisites: tuple[bytes, ...]
+    """The commands to propose ahead of it."""
+
+
+class WriteEncoder:
+    """Its methods raise CoordError for a write that is refused without using its seq."""
+
+    def __init__(self, context: Context) -> None:
+        self._tree = context.tree
+        self._limits = WriteLimits(context)
+
+    def depends_on_tree(self, conn: Connection, request: Any) -> bool:
+        """Whether the command for a write could be wrong if this server lags."""
+        may_inherit = not conn.is_zookeeper and type(request) not in _BARE_WRITES
+        if may_inherit and (inherits_from(request) or _is_old_contender(request)):
+            return True
+        return affects_quota(request) or self._limits.depends_on_tree(conn, request)
+
+    def encode(self, conn: Connection, request: Any, seq: int, acked: int) -> Command:
+        """Encode a write that does not depend on the tree, in one step."""
+        request = self._limits.checked(conn, request)
+        if type(request) not in _BARE_WRITES and not has_only_open_acls(request):
+            request = to_end(with_acls_resolved(request, conn))
+        payload = commands.encode_write(
+            request, conn.session, conn.generation, seq, acked, conn.identities
+        )
+        return self._command(request, seq, payload, ())
+
+    def encode_in_steps(
+        self, conn: Connection, request: Any, seq: int, acked: int
+    ) -> Steps[Command]:
+        """Encode any write. The tree must have caught up since the write arrived."""
+        if affects_quota(request):
+            request = yield from authorize(self._tree.get, request, conn.identities_here)
+        request = self._limits.checked(conn, request)
+        prerequisites: tuple[bytes, ...] = ()
+        if not conn.is_zookeeper:
+            for parent in inherits_from(request):
+                yield from self._tree.reader.load_acl(parent)
+            request = yield from with_inherited_acl(request, self._tree.get, conn.identities_here)
+        request = yield from with_acls_resolved(request, conn)
+        payload = yield from commands.encode_in_steps(
+            request, conn.session, conn.generation, seq, acked, conn.identities
+        )
+        if not conn.is_zookeeper and _is_old_contender(request):
+            prerequisites = tuple(keep_lock_path(self._tree.reader, request, conn.identities_here))
+        return self._command(request, seq, payload, prerequisites)
+
+    def _command(
+        self, request: Any, seq: int, payload: bytes, prerequisites: tuple[bytes, ...]
+    ) -> Command:
+        is_multi = type(request) is rq.Multi
+        if is_multi:
+            payload = self._limits.with_setting(payload)
+        if len(payload) > COMMAND_BYTES_MAX:
+            self._limits.check_size(request, len(payload))
+        if not is_multi:
+            return Command(seq, payload, 1, 0, type(request) is rq.Delete, prerequisites)
+        operations = request.operations
+        created = [len(it.path) for it in operations if type(it) is rq.Create]
+        result_bytes = _STAT_BYTES * len(operations) + sum(created)
+        frees_space = not created and _WRITES_NOTHING.issuperset(map(type, operations))
+        return Command(seq, payload, len(operations), result_bytes, frees_space, prerequisites)
+
+
+def _is_old_contender(request: Any) -> bool:
+    return type(request) is rq.Create and is_old_contender(request)
+
+
+def has_long_acls(request: Any) -> bool:
+    """Whether resolving a write's ACLs in one step could take up to a second."""
+    operations = request.operations if type(request) is rq.Multi else (request,)
+    acls = [getattr(it, "acl", OPEN) for it in operations]
+    return sum([len(acl) for acl in acls if acl is not OPEN]) > ACL_ENTRIES_AT_ONCE
+
+
+def is_long(request: Any) -> bool:
+    """Whether encoding a write takes more than a few milliseconds. Runs for every write."""
+    kind = type(request)
+    if kind is rq.Set:
+        return len(request.data) > COMMAND_BYTES_MAX
+    if kind is rq.Create:
+        return len(request.data) > COMMAND_BYTES_MAX or len(request.acl) > ACL_ENTRIES_AT_ONCE
+    if kind is not rq.Multi:
+        return kind is rq.SetAcl and len(request.acl) > ACL_ENTRIES_AT_ONCE
+    if len(request.operations) > TXN_OPERATIONS_MAX:
+        return True
+    size = entries = 0
+    for operation in request.operations:
+        kind = type(operation)
+        if kind is rq.Set or kind is rq.Create:
+            size += len(operation.data)
+        if (kind is rq.Create or kind is rq.SetAcl) and operation.acl is not OPEN:
+            entries += len(operation.acl)
+    return size > COMMAND_BYTES_MAX or entries > ACL_ENTRIES_AT_ONCE

@@ -1,0 +1,189 @@
+"""Checks writes against this server's limits and the cluster's feature level.
+
+The checks precede the log, and the one setting that only apply can check travels in the entry, so
+servers with different settings still agree on every result. A refused operation is replaced by a
+``Refuse``, as in ``quota_writes``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from coord.model import requests as rq
+from coord.model.acl import ALL
+from coord.model.authorization import role_allows
+from coord.model.errors import BadArgumentsError, CoordError, LimitError, TooLargeError
+from coord.model.features import LEVEL_1, LEVEL_2, LIMITS_LEVEL
+from coord.model.limits import (
+    COMMAND_BYTES_MAX,
+    VALUE_BYTES_MAX,
+    WRITE_BYTES_MAX,
+)
+from coord.model.null_data import NULL_DATA
+from coord.model.znode import CreateMode
+from coord.node.gateway.base.limit_hits import REFUSED_EARLIER, check_operation_count
+from coord.node.gateway.writes.quota_writes import SINGLE
+from coord.protocol.zookeeper.operations import foreign_prefix
+from coord.store.apply.quotas import has_counted
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+
+_EPHEMERAL: Final = frozenset(int(mode) for mode in CreateMode if mode.is_ephemeral)
+_PATH_CHECKED: Final = (rq.Set, rq.SetAcl, rq.Check)
+"""Besides creates, the operations whose path ZooKeeper validates."""
+_UPGRADE: Final = f"requires feature level {LIMITS_LEVEL}: upgrade and start every member"
+
+
+class WriteLimits:
+    """Applies the checks to the writes of one server."""
+
+    def __init__(self, context: Context) -> None:
+        self._store = context.store
+        self._tree = context.tree
+        self._hits = context.traffic.limits
+        self._multi_bytes_max = context.settings.multi_bytes_max
+        self._ephemerals_max = context.settings.ephemerals_per_session_max
+
+    def depends_on_tree(self, conn: Connection, request: Any) -> bool:
+        """Whether ``checked`` could refuse or alter a write only because this server lags."""
+        is_old = self._store.machine.feature_level < LIMITS_LEVEL
+        kind = type(request)
+        if not is_old and kind is not rq.Multi:
+            if kind is rq.Create:
+                return request.mode in _EPHEMERAL and self._room(conn) < 1
+            if request.path.isascii():
+                return False
+        operations = request.operations if kind is rq.Multi else (request,)
+        if is_old and self._needs_level_2(request, operations):
+            return True
+        paths = "".join([it.path for it in operations if type(it) in _PATH_CHECKED])
+        if conn.is_zookeeper and not paths.isascii() and foreign_prefix(paths):
+            return True
+        created = len([it for it in operations if _creates_ephemeral(it)])
+        return created > 0 and self._room(conn) < created
+
+    def _needs_level_2(self, request: Any, operations: tuple[Any, ...]) -> bool:
+        if type(request) is rq.Multi and self._multi_bytes_max != LEVEL_2.txn_history_bytes:
+            return True
+        try:
+            _check_quota_scans(operations)
+            return any([_at_level_1(it) is not it for it in operations])  # noqa: C419
+        except BadArgumentsError:
+            return True
+
+    def _room(self, conn: Connection) -> int:
+        """Writes in flight are not counted, so a session can pass the limit by one window."""
+        row = self._store.machine.sessions.get(conn.session)
+        return self._ephemerals_max - (row.ephemerals if row else 0)
+
+    def checked(self, conn: Connection, request: Any) -> Any:
+        """The write to propose in place of ``request``."""
+        is_old = self._store.machine.feature_level < LIMITS_LEVEL
+        kind = type(request)
+        is_multi = kind is rq.Multi
+        is_ephemeral = kind is rq.Create and request.mode in _EPHEMERAL
+        if not (is_old or is_multi or is_ephemeral) and request.path.isascii():
+            return request
+        operations = list(request.operations) if is_multi else [request]
+        try:
+            check_operation_count(len(operations), self._multi_bytes_max)
+            if is_old and is_multi:
+                _check_quota_scans(operations)
+        except (BadArgumentsError, TooLargeError) as error:
+            return rq.Multi((self._refusal(conn, error, SINGLE),))
+        room = self._room(conn)
+        for at, operation in enumerate(operations):
+            try:
+                if is_old:
+                    operations[at] = _at_level_1(operation)
+                if _creates_ephemeral(operation):
+                    room -= 1
+                    self._check_room(room)
+                elif type(operation) in _PATH_CHECKED and not operation.path.isascii():
+                    self._check_names(conn, operation.path)
+            except (BadArgumentsError, LimitError) as error:
+                refusal = self._refusal(conn, error, "" if is_multi else SINGLE)
+                return rq.Multi(
+                    (*operations[:at], refusal, *[_SKIPPED] * len(operations[at + 1 :]))
+                )
+        return rq.Multi(tuple(operations)) if is_multi else operations[0]
+
+    def with_setting(self, multi: bytes) -> bytes:
+        """An encoded multi, with ``limits.multi_bytes_max`` as its last field unless it is the
+        default or a member could not read it."""
+        is_default = self._multi_bytes_max == LEVEL_2.txn_history_bytes
+        if is_default or self._store.machine.feature_level < LIMITS_LEVEL:
+            return multi
+        # The first byte of a short msgpack array holds its length.
+        return bytes([multi[0] + 1]) + multi[1:] + bytes(msgpack.packb(self._multi_bytes_max))
+
+    def _refusal(self, conn: Connection, error: CoordError, marker: str) -> rq.Refuse:
+        self._hits.refused(conn, error)
+        return rq.Refuse(error.code, f"{marker}{REFUSED_EARLIER if error.limit else ''}{error}")
+
+    def _check_names(self, conn: Connection, path: str) -> None:
+        """ZooKeeper refuses a character above U+FFFF. Names that other protocols created pass."""
+        prefix = foreign_prefix(path) if conn.is_zookeeper else ""
+        # Apply refuses a caller without a role, and does not reveal whether the znode exists.
+        is_visible = bool(prefix) and role_allows(prefix, ALL, conn.identities_here)
+        if is_visible and self._tree.reader.stat(prefix) is None:
+            raise BadArgumentsError(f"path {path!r} has a character that is not allowed")
+
+    def _check_room(self, room: int) -> None:
+        if room < 0:
+            raise LimitError(
+                f"a session can have at most {self._ephemerals_max} ephemeral znodes"
+                " (limits.ephemerals_per_session_max)"
+            ).at_limit("ephemerals")
+
+    def check_size(self, request: Any, size: int) -> None:
+        """Check a write of ``size`` encoded bytes, which needs parts. Raises TooLargeError."""
+        if self._store.machine.feature_level < LIMITS_LEVEL:
+            text = f"a write of more than {COMMAND_BYTES_MAX} bytes {_UPGRADE}"
+            raise TooLargeError(text).at_limit("feature_level")
+        if size > WRITE_BYTES_MAX:
+            text = f"write is too large: {size} bytes including ACLs; split it"
+        elif len(getattr(request, "data", b"")) > VALUE_BYTES_MAX:
+            text = f"data of {len(request.data)} bytes exceeds the limit of {VALUE_BYTES_MAX}"
+        else:
+            return
+        raise TooLargeError(text).at_limit("write_size")
+
+
+_SKIPPED: Final = rq.Refuse(BadArgumentsError.code, "")
+"""Takes the place of the operations after a refused one, which are never tried."""
+
+
+def _creates_ephemeral(operation: Any) -> bool:
+    """Whether an operation counts towards its session's limit on ephemeral znodes."""
+    return type(operation) is rq.Create and operation.mode in _EPHEMERAL
+
+
+def _check_quota_scans(operations: Sequence[Any]) -> None:
+    """Release 0.1.0 serves nobody while it counts a subtree."""
+    if sum(type(each) is rq.Create and has_counted(each.path) for each in operations) > 1:
+        text = f"a transaction that creates several zookeeper_stats znodes {_UPGRADE}"
+        raise BadArgumentsError(text).at_limit("feature_level")
+
+
+def _at_level_1(operation: Any) -> Any:
+    """The operation as release 0.1.0 can apply it. Raises BadArgumentsError."""
+    kind = type(operation)
+    if kind is rq.Refuse:
+        return operation
+    if len(operation.path) * 4 > LEVEL_1.name_bytes:
+        path = operation.path.removesuffix(rq.INVALID_NAME).encode()
+        if len(path) > LEVEL_1.path_bytes or max(map(len, path.split(b"/"))) > LEVEL_1.name_bytes:
+            raise BadArgumentsError(
+                f"a name of more than {LEVEL_1.name_bytes} bytes or a path of more than"
+                f" {LEVEL_1.path_bytes} {_UPGRADE}"
+            ).at_limit("feature_level")
+    if kind is rq.Create and operation.mode == rq.SEQUENTIAL_CONTAINER:
+        operation = operation._replace(mode=int(CreateMode.PERSISTENT_SEQUENTIAL))
+    return operation._replace(data=b"") if operation[1] is NULL_DATA else operation

@@ -1,0 +1,80 @@
+"""Sends a write that is too large for one log entry, a few parts at a time.
+
+All parts together could overflow the link to the leader, and other writes could not pass them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from coord.model import commands
+from coord.model.limits import COMMAND_BYTES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from coord.node.core.forwarding import Forwarder
+    from coord.node.gateway.base.connection import Connection
+
+PARTS_AHEAD: Final = 2
+"""Entries of one write that are sent and not yet applied. Two keep the network and disks busy."""
+
+
+@dataclass(slots=True)
+class _Write:
+    seq: int
+    command: bytes
+    sent: int = 0
+
+
+class PartSender:
+    """The writes of one gateway that have entries left to send.
+
+    Invariant: such a write is the last that its connection has in flight.
+    """
+
+    def __init__(self, forwarder: Forwarder) -> None:
+        self._forwarder = forwarder
+        self._writes: dict[Connection, _Write] = {}
+
+    def send(self, conn: Connection, seq: int, command: bytes) -> None:
+        """Queue an encoded write, or its first parts. The caller wakes the forwarder."""
+        if len(command) <= COMMAND_BYTES_MAX:
+            self._forwarder.commands.append(command)
+        else:
+            self._writes[conn] = _Write(seq, command)
+            self._send(conn, PARTS_AHEAD)
+
+    def on_applied(self, parts: list[tuple[int, int, int, int]]) -> None:
+        """Send one more entry for each part that has been applied."""
+        for session, generation, seq, number in parts:
+            for conn, write in list(self._writes.items()):
+                if (conn.session, conn.generation, write.seq) == (session, generation, seq):
+                    self._forwarder.progress += 1
+                    self._send(conn, number + 1 + PARTS_AHEAD)
+
+    def finish(self, conn: Connection) -> None:
+        """Send the rest at once, because the connection has ended or a close follows."""
+        if conn in self._writes:
+            self._send(conn, commands.entry_count(self._writes[conn].command))
+
+    def sent(self, conn: Connection, seq: int, command: bytes) -> Iterator[bytes]:
+        """The entries of a write in flight that have been sent, to send them again."""
+        write = self._writes.get(conn)
+        count = write.sent if write and write.seq == seq else commands.entry_count(command)
+        for number in range(count):
+            yield commands.entry_of(command, conn.session, conn.generation, seq, number)
+
+    def _send(self, conn: Connection, stop: int) -> None:
+        write = self._writes[conn]
+        count = commands.entry_count(write.command)
+        while write.sent < min(stop, count):
+            self._forwarder.forward(
+                commands.entry_of(
+                    write.command, conn.session, conn.generation, write.seq, write.sent
+                )
+            )
+            write.sent += 1
+        if write.sent == count:
+            del self._writes[conn]

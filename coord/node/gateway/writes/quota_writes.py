@@ -1,0 +1,50 @@
+"""Authorizes writes to quotas before they enter the log.
+
+Apply cannot do it: at feature level 1 it accepts these writes, and an entry must have the same
+result in every release. A denied write is replaced by a transaction with a ``Refuse`` operation,
+which every release applies alike and which uses up the write's sequence number, as clients expect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from coord.model import requests as rq
+from coord.model.authorization import QUOTA_PREFIX, TreeView, Who, check_quota_write, quota_target
+from coord.model.errors import NoAuthError
+from coord.model.steps import Steps
+
+SINGLE: Final = "write denied: "
+"""Marks a refusal that replaced a single write, whose client expects no transaction result."""
+_SINGLE_FAILED: Final = f"operation 1 of 1 failed: {SINGLE}"
+
+
+def affects_quota(request: Any) -> bool:
+    """Whether a write needs the check. Runs for every write."""
+    kind = type(request)
+    if kind is rq.Multi:
+        paths = [getattr(it, "path", "") for it in request.operations]
+        return QUOTA_PREFIX in "".join(paths) and any(map(quota_target, request.operations))
+    if kind is rq.Close or not request.path.startswith(QUOTA_PREFIX):
+        return False
+    return quota_target(request) is not None
+
+
+def authorize(tree: Callable[[], TreeView], request: Any, who: Who) -> Steps[Any]:
+    """Return the write to propose in place of ``request``."""
+    is_multi = type(request) is rq.Multi
+    operations = request.operations if is_multi else (request,)
+    for at, operation in enumerate(operations):
+        try:
+            yield from check_quota_write(tree, operation, who)
+        except NoAuthError as error:
+            refusal = rq.Refuse(error.code, str(error) if is_multi else f"{SINGLE}{error}")
+            request = rq.Multi((*operations[:at], refusal, *operations[at + 1 :]))
+            break
+    return request
+
+
+def single_denial(message: str) -> str | None:
+    """The reason, if a failed transaction with this message replaced a single write."""
+    return message.removeprefix(_SINGLE_FAILED) if message.startswith(_SINGLE_FAILED) else None

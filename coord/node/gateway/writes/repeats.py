@@ -1,0 +1,66 @@
+"""Answers native writes with an unexpected sequence number, and encodes write results.
+
+A write resent after a reconnect gets its stored result. A write that follows a refused one is also
+refused, which preserves their order.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from coord.model.authorization import Who, visible_error
+from coord.model.errors import (
+    OK,
+    BadArgumentsError,
+    CoordError,
+    NotReadyError,
+    ResultUnknownError,
+    SequenceGapError,
+)
+from coord.node.gateway.base.connection import Phase
+from coord.node.gateway.writes.quota_writes import single_denial
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.connection import Connection
+    from coord.store.query.reader import TreeReader
+    from coord.store.store import MemberStore
+
+
+def answer_to(
+    conn: Connection, seq: int, store: MemberStore
+) -> CoordError | tuple[int, int, tuple[Any, ...]]:
+    """What to say to write ``seq``, which is not the next: a refusal in its order, or the stored
+    (code, revision, body)."""
+    if conn.phase is not Phase.ATTACHED:
+        return NotReadyError("open or attach a session before writing")
+    if seq > conn.next_seq:
+        return SequenceGapError(f"expected seq {conn.next_seq}, got {seq}")
+    if conn.in_flight and seq >= conn.in_flight[0][0]:
+        return BadArgumentsError(f"seq {seq} is already in flight on this connection")
+    stored = store.machine.sessions.results_of(conn.session, seq)
+    return ResultUnknownError(f"result of seq {seq} was discarded") if stored is None else stored
+
+
+def visible_result(
+    tree: TreeReader, who: Who, code: int, body: tuple[Any, ...]
+) -> tuple[int, tuple[Any, ...]]:
+    """(code, body) of an applied write as its client receives them."""
+    if code == OK or not body:
+        return code, body
+    denial = single_denial(body[0])
+    if denial is not None:
+        return body[1][0], (denial,)
+    return code, (visible_error(tree.quick_last_acl, body[0], who), *body[1:])
+
+
+def result_frame(
+    tree: TreeReader, conn: Connection, xid: int, code: int, revision: int, body: tuple[Any, ...]
+) -> bytes:
+    """The reply that carries a write's result. A refused one's ``body`` is (message,) or
+    (message, detail)."""
+    if code == OK:
+        return conn.codec.reply(xid, revision, body)
+    code, body = visible_result(tree, conn.identities_here, code, body)
+    message = body[0] if body else ""
+    detail = body[1] if len(body) > 1 else None
+    return conn.codec.error(xid, revision, code, message, detail)

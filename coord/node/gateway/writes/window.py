@@ -1,0 +1,130 @@
+"""Limits the writes that one server has proposed and not yet applied.
+
+The log is first in, first out, so every write waits for all that were accepted before it. The write
+window keeps that wait short. A write occupies it with its bytes and a fixed size per operation.
+While it is full, connections wait in one queue. The first few small writes of each connection are
+exempt, as are handshakes and closes, whose number the connection limit bounds.
+
+The hard limits are far above the window. There a native client gets an error and retries.
+ZooKeeper's protocol has no such error, so those connections wait in the same queue.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from coord.model.errors import CoordError, NoSpaceError, OverloadedError
+from coord.model.limits import (
+    COMMAND_BYTES_MAX,
+    KIB,
+    NODE_BYTES_IN_FLIGHT_MAX,
+    NODE_WRITES_IN_FLIGHT_MAX,
+    RESULT_BYTES_KEPT_MAX,
+    WRITES_IN_FLIGHT_MAX,
+)
+from coord.node.gateway.base.connection import Pause
+
+if TYPE_CHECKING:
+    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.writes.encoding import Command
+
+WINDOW_BYTES: Final = 256 * KIB
+OPERATION_BYTES: Final = 512
+SMALL_BYTES_MAX: Final = 8 * KIB
+"""Including its operations, so that a lock's transaction is a small write."""
+EXEMPT_IN_FLIGHT_MAX: Final = 8
+READ_IN_QUEUE_MAX: Final = 16
+"""Queued connections whose sockets are still read. Reading all would take unbounded memory."""
+
+
+class Window:
+    """Counts the writes in flight, and queues the connections that wait for room.
+
+    Invariant: every queued connection has ``Pause.WINDOW``, and its first request is a Command.
+    """
+
+    def __init__(self, spaces: SpaceBook) -> None:
+        self.writes_in_flight = 0
+        self.bytes_in_flight = 0
+        self.has_space = True
+        """As of the last tick. The reserve is far more than one tick can write."""
+        self._spaces = spaces
+        self._used = 0
+        self._queue: dict[Connection, None] = {}
+
+    def refusal(self, conn: Connection, command: Command) -> CoordError | None:
+        """Check the hard limits and the disk. A refused write does not use its seq."""
+        if not conn.is_zookeeper and (overload := self._overload()):
+            return OverloadedError(f"this server has {overload} in flight; retry later")
+        if command.seq - conn.acked > WRITES_IN_FLIGHT_MAX:
+            return OverloadedError(
+                f"this session has {WRITES_IN_FLIGHT_MAX} unacknowledged write results"
+            )
+        if command.result_bytes:
+            conn.settle()
+            if conn.owed_bytes >= RESULT_BYTES_KEPT_MAX:
+                return OverloadedError("this session has 4 MiB of unacknowledged write results")
+        if not (self.has_space and self._spaces.cluster_has_space) and not command.frees_space:
+            return NoSpaceError(
+                "disk space or the data quota is nearly exhausted on this server or on too many"
+                " others; delete znodes or free disk space, and writes resume automatically"
+            )
+        return None
+
+    def _overload(self) -> str:
+        if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
+            return "20,000 writes"
+        # One write in the window can be as large as the limit, so only exempt ones count.
+        if self.bytes_in_flight - self._used >= NODE_BYTES_IN_FLIGHT_MAX:
+            return "16 MiB of writes"
+        return ""
+
+    def cost_of(self, conn: Connection, command: Command, is_its_turn: bool) -> int | None:
+        """Return what a write occupies in the window if it is proposed now. None: it must wait."""
+        if conn.is_zookeeper and self._overload():
+            return None
+        cost = len(command.payload) + OPERATION_BYTES * command.operations
+        in_flight = conn.in_flight
+        is_small = cost <= SMALL_BYTES_MAX and len(in_flight) < EXEMPT_IN_FLIGHT_MAX
+        # A write must not overtake the parts of the one before it, which fills the window.
+        follows_parts = bool(in_flight) and len(in_flight[-1][2]) > COMMAND_BYTES_MAX
+        if is_small and not is_its_turn and not follows_parts:
+            return 0
+        return cost if self._used < WINDOW_BYTES else None
+
+    def enter(self, size: int, cost: int) -> None:
+        """Count a proposed write of ``size`` bytes."""
+        self.writes_in_flight += 1
+        self.bytes_in_flight += size
+        self._used += cost
+
+    def leave(self, size: int, cost: int) -> None:
+        """Stop counting a write."""
+        self.writes_in_flight -= 1
+        self.bytes_in_flight -= size
+        self._used -= cost
+
+    def wait(self, conn: Connection) -> None:
+        """Queue a connection until there is room for its next write."""
+        assert conn not in self._queue, "a queued connection is paused and starts no write"
+        conn.pause(Pause.WINDOW)
+        if len(self._queue) >= READ_IN_QUEUE_MAX:
+            conn.stop_reading()
+        self._queue[conn] = None
+
+    def next_in_queue(self) -> Connection | None:
+        """Take the first connection out of the queue if there is room."""
+        if not self._queue or self._used >= WINDOW_BYTES or self._overload():
+            return None
+        conn = next(iter(self._queue))
+        del self._queue[conn]
+        conn.unpause(Pause.WINDOW)
+        return conn
+
+    def forget(self, conn: Connection) -> None:
+        """Stop counting the writes of a connection that has ended."""
+        for _, _, command, cost in conn.in_flight:
+            self.leave(len(command), cost)
+        conn.in_flight.clear()
+        self._queue.pop(conn, None)

@@ -1,0 +1,221 @@
+"""Proposes each session's writes in order, and answers them once they are applied.
+
+A write that cannot be proposed yet stays first in its connection's queue, so nothing overtakes it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import commands
+from coord.model import requests as rq
+from coord.model.authorization import LOGIN_REQUIRED
+from coord.model.errors import OK, CoordError, NoAuthError, SequenceGapError, TooLargeError
+from coord.node.gateway.base import read_only
+from coord.node.gateway.base.connection import Phase, Waiting
+from coord.node.gateway.writes.encoding import Command, WriteEncoder, has_long_acls, is_long
+from coord.node.gateway.writes.part_sender import PartSender
+from coord.node.gateway.writes.repeats import answer_to, result_frame
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from coord.model.steps import Steps
+    from coord.node.gateway.base.connection import Connection
+    from coord.node.gateway.context import Context
+    from coord.node.gateway.writes.window import Window
+    from coord.store.apply.applied import Applied
+
+WRITES: Final = frozenset({rq.Set, rq.Create, rq.Delete, rq.SetAcl, rq.Multi, rq.Close})
+_GAP: Final = SequenceGapError.code
+_DECIDE_LATER_WRITES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})
+
+
+class DeferredWrite(NamedTuple):
+    """A write that waits like a linearizable read, and is then encoded by a job."""
+
+    request: Any
+    seq: int
+    acked: int
+
+
+class Writer:
+    """Handles the writes of all connections of one server."""
+
+    def __init__(self, context: Context, window: Window) -> None:
+        self.parts = PartSender(context.forwarder)
+        self._store = context.store
+        self._tree = context.tree
+        self._forwarder = context.forwarder
+        self._rounds = context.rounds
+        self._replies = context.replies
+        self._jobs = context.jobs
+        self._attached = context.attached
+        self._limit_hits = context.traffic.limits
+        self._window = window
+        self._encoder = WriteEncoder(context)
+
+    # --- proposing ------------------------------------------------------------------------------
+
+    def submit(self, conn: Connection, xid: int, request: Any, seq: int, acked: int) -> None:
+        """Take the connection's next request, one of WRITES. The caller wakes the forwarder."""
+        if seq != conn.next_seq or conn.phase is not Phase.ATTACHED:
+            if not conn.is_zookeeper:
+                self._out_of_order(conn, xid, seq)
+                return
+            if conn.phase is Phase.READ_ONLY:
+                self._without_quorum(conn, xid, request)
+                return
+            assert conn.phase is Phase.ATTACHED, "a ZooKeeper connection is paused until attached"
+            seq = conn.next_seq
+            acked = seq - 1
+        conn.acked = max(conn.acked, acked)
+        if type(request) is rq.Close:
+            self.parts.finish(conn)
+            close = commands.close_session(conn.session, conn.generation, seq, acked)
+            self._launch(conn, xid, seq, close, 0)
+        elif conn.needs_login:
+            self._refuse_in_order(conn, xid, NoAuthError(LOGIN_REQUIRED))
+        elif self._must_defer(conn, request):
+            write = DeferredWrite(request, seq, acked)
+            conn.wait_first(Waiting(xid, write, 0, 0, self._rounds.join_reader(conn)))
+        else:
+            try:
+                command = self._encoder.encode(conn, request, seq, acked)
+            except TooLargeError as error:
+                self._refuse_in_order(conn, xid, error.with_traceback(None))
+            else:
+                self.propose(conn, xid, command, False)
+
+    def _must_defer(self, conn: Connection, request: Any) -> bool:
+        if is_long(request) and (not conn.is_lost or has_long_acls(request)):
+            return True
+        return self._encoder.depends_on_tree(conn, request)
+
+    def serve(self, conn: Connection, xid: int, write: DeferredWrite) -> None:
+        """Encode a deferred write, whose read round is confirmed."""
+        conn.wait_first(Waiting(xid, write, 0, 0, 0))
+        self._jobs.start(conn, xid, write.request, self._encode(conn, xid, write))
+
+    def _encode(self, conn: Connection, xid: int, write: DeferredWrite) -> Steps[None]:
+        outcome: Command | CoordError
+        try:
+            outcome = yield from self._encoder.encode_in_steps(
+                conn, write.request, write.seq, write.acked
+            )
+        except TooLargeError as error:
+            outcome = error.with_traceback(None)
+        conn.waiting[0] = Waiting(xid, outcome, 0, 0, 0)
+
+    def propose(self, conn: Connection, xid: int, command: Command, is_its_turn: bool) -> None:
+        """Propose the connection's next write, or refuse it, or queue it for the window."""
+        refusal = self._window.refusal(conn, command)
+        if refusal is not None:
+            self._refuse_in_order(conn, xid, refusal)
+            return
+        cost = self._window.cost_of(conn, command, is_its_turn)
+        if cost is None:
+            conn.wait_first(Waiting(xid, command, 0, 0, 0))
+            self._window.wait(conn)
+            return
+        if command.prerequisites:
+            conn.prerequisites[command.seq] = command.prerequisites
+            self._forwarder.commands.extend(command.prerequisites)
+        if command.result_bytes:
+            conn.owe(command.seq, command.result_bytes)
+        self._launch(conn, xid, command.seq, command.payload, cost)
+
+    def _launch(self, conn: Connection, xid: int, seq: int, payload: bytes, cost: int) -> None:
+        conn.next_seq = seq + 1
+        conn.launch(seq, xid, payload, cost)
+        self._window.enter(len(payload), cost)
+        self.parts.send(conn, seq, payload)
+
+    def _without_quorum(self, conn: Connection, xid: int, request: Any) -> None:
+        if type(request) is rq.Close:
+            self._replies.reply(conn, xid)
+            self._replies.close(conn)
+        else:
+            self._replies.refuse(conn, xid, read_only.refusal())
+
+    def _out_of_order(self, conn: Connection, xid: int, seq: int) -> None:
+        answer = answer_to(conn, seq, self._store)
+        if isinstance(answer, CoordError):
+            self._refuse_in_order(conn, xid, answer)
+        else:
+            self._replies.put(conn, result_frame(self._tree.reader, conn, xid, *answer))
+
+    def _refuse_in_order(self, conn: Connection, xid: int, error: CoordError) -> None:
+        """The refusal follows the replies to earlier writes, and precedes all queued requests."""
+        if conn.in_flight:
+            conn.wait_first(Waiting(xid, error, 0, 0, 0))
+        else:
+            self._replies.refuse(conn, xid, error)
+
+    def unapplied(self) -> Iterator[bytes]:
+        """Yield the commands that a new leader must get, each session's in order."""
+        if not self._window.writes_in_flight:
+            return  # An idle server asks several times a second, and may have many connections.
+        for conn in self._attached.values():
+            for seq, _, command, _ in conn.in_flight:
+                yield from conn.prerequisites.get(seq, ())
+                yield from self.parts.sent(conn, seq, command)
+
+    # --- ending ---------------------------------------------------------------------------------
+
+    def answer(self, conn: Connection, applied: Applied) -> bool:
+        """Reply to an applied write. Returns False if the connection does not await it: it is a
+        duplicate, follows a gap that resending fills, or is of an older generation."""
+        in_flight = conn.in_flight
+        if not in_flight or applied.generation != conn.generation:
+            return False
+        if applied.code == _GAP:
+            # An earlier write was overtaken or lost on its way to the leader. Nothing else notices
+            # that while other sessions' writes are applied.
+            self._forwarder.resend_later()
+            return False
+        if in_flight[0][0] != applied.seq:
+            return False
+        _, xid, command, cost = in_flight.popleft()
+        if conn.prerequisites:
+            conn.prerequisites.pop(applied.seq, None)
+        self._window.leave(len(command), cost)
+        if applied.code == OK:
+            frame = conn.codec.reply(xid, applied.index, applied.body)
+        elif conn.codec.closes_on(applied.code):
+            self._replies.close(conn)
+            return False
+        else:
+            self._limit_hits.applied(conn, applied.code, applied.body)
+            reader = self._tree.reader
+            frame = result_frame(reader, conn, xid, applied.code, applied.index, applied.body)
+        self._replies.result(conn, applied.index, frame)
+        return True
+
+    def lost(self, conn: Connection) -> None:
+        """Release the writes of a connection that has ended. Those in flight may still commit."""
+        self.parts.finish(conn)
+        self._window.forget(conn)
+        if conn.is_leaving:
+            conn.reattach_to_close()
+        if conn.waiting and conn.phase is Phase.ATTACHED and not conn.is_logging_in:
+            self._propose_queued(conn)
+            self._forwarder.wake()
+            self._window.forget(conn)
+
+    def _propose_queued(self, conn: Connection) -> None:
+        """A client may close its session and disconnect at once, so its queued writes are still
+        proposed. Nothing overtakes a write that must wait, or a change of who the client is."""
+        waiting = tuple(conn.waiting)
+        conn.waiting.clear()
+        for xid, request, seq, acked, _ in waiting:
+            kind = type(request)
+            if kind is Command:
+                self.propose(conn, xid, request, False)
+            elif kind is DeferredWrite:
+                self.submit(conn, xid, request.request, request.seq, request.acked)
+            elif kind in WRITES:
+                self.submit(conn, xid, request, seq, acked)
+            self.parts.finish(conn)
+            if conn.waiting or kind in _DECIDE_LATER_WRITES:
+                break

@@ -1,0 +1,218 @@
+"""Shares the event loop between Raft and all work whose size depends on user data.
+
+Raft runs in every iteration of the loop and is not scheduled here. Requests are served on arrival
+for one time slice per iteration. All other work is a job: a generator that yields wherever it can
+be interrupted. Each iteration gives one time slice to the jobs of each priority.
+
+Only this module measures how long work takes. The simulator passes a stopwatch that advances at
+random, so a slice can end at any step.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from enum import IntEnum
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from coord.model.histogram import Histogram
+from coord.model.limits import TICK_MS
+from coord.model.steps import Steps, advance
+
+if TYPE_CHECKING:
+    from coord.node.ports import Loop
+
+log = logging.getLogger(__name__)
+
+Job = Iterator[int | None]
+"""It yields None between steps, END_SLICE, or a number of milliseconds to sleep."""
+Describe = Callable[[], dict[str, object]]
+"""Returns the log fields that name a job. It is called only after a slow slice."""
+_Entry = tuple[Job, Describe]
+
+
+class Priority(IntEnum):
+    """The queues of jobs, in the order in which they get their slices."""
+
+    CONTROL = 0
+    """Heartbeat replies and TLS handshakes, which keep clients connected."""
+    FOREGROUND = 1
+    """Requests that found no time on arrival. Each job gets one step and then moves to BACKGROUND,
+    so a client that asks for little does not wait for those that ask for much."""
+    BACKGROUND = 2
+    """Long requests, which take turns."""
+    APPLY = 3
+    """Applying the log and sending its watch events, which no number of requests may starve."""
+
+
+END_SLICE: Final = 0
+INLINE_MS: Final = 3
+SLICES_MS: Final[tuple[int, ...]] = (2, 3, 1, 3)
+"""By priority. Work that has no competition gets all the time, because the loop does not idle."""
+SLOW_SLICE_MS: Final = 100
+SLOW_LOG_INTERVAL_MS: Final = 1_000
+LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
+_NO_SLICE: Final = -1
+_DONE: Final = -1
+
+
+class Scheduler:
+    """Runs the jobs of one server. ``stopwatch`` returns milliseconds and never goes back."""
+
+    def __init__(self, loop: Loop, stopwatch: Callable[[], int]) -> None:
+        self.lag_s = Histogram(LAG_BOUNDS_S)
+        """How late the event loop has run its ticks."""
+        self.slow_slices = 0
+        self._loop = loop
+        self._stopwatch = stopwatch
+        self._queues: list[deque[_Entry]] = [deque() for _ in SLICES_MS]
+        self._deadline_ms = _NO_SLICE
+        self._is_exclusive = False
+        self._is_turn_due = False
+        self._ticked_ms = -1
+        self._quiet_until_ms = 0
+
+    def has_time(self) -> bool:
+        """Whether work that could wait may begin now. Otherwise it must become a job."""
+        if self._is_exclusive:
+            return False
+        if self._deadline_ms != _NO_SLICE:
+            return self._stopwatch() < self._deadline_ms
+        self._deadline_ms = self._stopwatch() + INLINE_MS
+        self._request_turn()
+        return True
+
+    def add(self, job: Job, describe: Describe, priority: Priority = Priority.BACKGROUND) -> None:
+        """Queue a job."""
+        self._queues[priority].append((job, describe))
+        self._request_turn()
+
+    def run(self, job: Steps[None], describe: Describe) -> None:
+        """Run a job for as long as there is time, and queue the rest in the background."""
+        while self.has_time():
+            if not advance(job):
+                return
+        self.add(job, describe)
+
+    def start(self, job: Job, describe: Describe, priority: Priority) -> None:
+        """Give a job a slice of its own at once, and queue the rest."""
+        if not self._may_run(priority):
+            self.add(job, describe, priority)
+            return
+        outer_ms, self._deadline_ms = self._deadline_ms, self._stopwatch() + SLICES_MS[priority]
+        try:
+            self._continue((job, describe), priority)
+        finally:
+            self._deadline_ms = outer_ms
+
+    def run_alone(self, job: Job, describe: Describe) -> None:
+        """Queue a job that nothing but CONTROL jobs may overlap: no read runs until it ends."""
+        assert not self._is_exclusive, "apply waits for such a job, and only apply starts one"
+        self._is_exclusive = True
+        self.add(self._alone(job), describe, Priority.CONTROL)
+
+    def waiting(self) -> int:
+        """The number of queued jobs."""
+        return sum(map(len, self._queues))
+
+    def tick(self, now_ms: int) -> None:
+        """Measure the loop's lag. Called on every tick."""
+        if 0 <= self._ticked_ms < now_ms:
+            self.lag_s.observe(max(0, now_ms - self._ticked_ms - TICK_MS) / 1_000)
+        self._ticked_ms = now_ms
+
+    def _alone(self, job: Job) -> Job:
+        yield from job
+        self._is_exclusive = False
+
+    def _may_run(self, priority: Priority) -> bool:
+        return not self._is_exclusive or priority is Priority.CONTROL
+
+    def _request_turn(self) -> None:
+        if not self._is_turn_due:
+            self._is_turn_due = True
+            self._loop.call_soon(self._turn)
+
+    def _turn(self) -> None:
+        try:
+            if any(self._queues):
+                for priority in Priority:
+                    self._serve(priority)
+        finally:
+            self._deadline_ms, self._is_turn_due = _NO_SLICE, False
+            if any(self._queues):
+                self._request_turn()
+
+    def _serve(self, priority: Priority) -> None:
+        queue = self._queues[priority]
+        if queue:
+            self._deadline_ms = self._stopwatch() + SLICES_MS[priority]
+        while queue and self._may_run(priority) and self._continue(queue.popleft(), priority):
+            pass
+
+    def _continue(self, entry: _Entry, priority: Priority) -> bool:
+        """Run a job until it or the slice ends. Returns whether the slice has time left."""
+        job, describe = entry
+        began_ms = self._stopwatch()
+        is_one_step = priority is Priority.FOREGROUND
+        while True:
+            sleep_ms = next(job, _DONE)
+            now_ms = self._stopwatch()
+            has_time = now_ms < self._deadline_ms and self._may_run(priority)
+            if sleep_ms is not None or is_one_step or not has_time:
+                break
+        if now_ms - began_ms >= SLOW_SLICE_MS:
+            self._report(now_ms, now_ms - began_ms, describe)
+        later = Priority.BACKGROUND if is_one_step else priority
+        if sleep_ms is None or sleep_ms == END_SLICE:
+            self.add(job, describe, later)
+        elif sleep_ms != _DONE:
+            self._loop.call_later(sleep_ms, partial(self.add, job, describe, later))
+        return has_time and sleep_ms != END_SLICE
+
+    def _report(self, now_ms: int, took_ms: int, describe: Describe) -> None:
+        self.slow_slices += 1
+        if now_ms >= self._quiet_until_ms:
+            self._quiet_until_ms = now_ms + SLOW_LOG_INTERVAL_MS
+            log.warning("slow time slice", extra={"duration_ms": took_ms, **describe()})
+
+
+class JobQueue:
+    """Runs jobs one after another, as one background job.
+
+    This bounds their memory, and the share of time that they get together.
+    """
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._jobs: deque[_Entry] = deque()
+        self._describe: Describe = dict
+
+    def add(self, job: Job, describe: Describe) -> None:
+        """Queue a job behind the others."""
+        if not self._jobs:
+            self._scheduler.add(self._run(), self._describe_last)
+        self._jobs.append((job, describe))
+
+    def _describe_last(self) -> dict[str, object]:
+        return self._describe()
+
+    def _run(self) -> Job:
+        while self._jobs:
+            job, self._describe = self._jobs[0]
+            yield from job
+            yield None
+            self._jobs.popleft()
+
+
+def named(request: str) -> Describe:
+    """Describes a job that belongs to no client."""
+    return lambda: {"request": request}
+
+
+def one_step(call: Callable[[], object]) -> Steps[None]:
+    """The job that makes one call."""
+    call()
+    yield from ()
