@@ -22,8 +22,8 @@
 #   make jepsen-campaign  every workload and fault on 3 and 5 servers; takes hours, resumable
 #   make http-api         test the HTTP API against its OpenAPI description (EXAMPLES=100)
 #   make zk-differential  compare random sequences with a real ZooKeeper (SEQUENCES=2000 SEED=)
-#   make stress           every kind of request up to its limit, beside small writes; needs an idle
-#                         machine (STRESS='--scale 0.1')
+#   make stress           every kind of request beside small writes; needs an idle machine.
+#                         STRESS=--all takes each to its limit, in about an hour
 #   make soak             30 minutes of faults, backups and membership changes; checks for lost
 #                         writes and leaks (SOAK='--minutes 5')
 #   make apps             Patroni and SolrCloud through a leader kill (APPS='solr --solr PATH')

@@ -11,8 +11,9 @@ _LEADER = "coord.node.gateway.sessions.leader_expiry"
 _EXPIRY = "coord.session.expiry"
 _TRACKER = "coord.session.tracker"
 _BATCHES = "coord.session.heartbeats"
-_GATEWAY = "coord.node.gateway.gateway"
-_READS = "coord.node.gateway.reads.short_reads"
+_DISPATCH = "coord.node.gateway.dispatch"
+_WRITER = "coord.node.gateway.writes.writer"
+_ROUNDS = "coord.node.gateway.base.rounds"
 _ATTACH = "coord.node.gateway.sessions.attach"
 _ADMIN = "coord.node.admin.requests"
 
@@ -29,8 +30,8 @@ EXPIRY: Final = (
             ),
             Edit(
                 _LEADER,
-                "self._driver.accepts_proposals:\n            return\n        most",
-                "self._driver:\n            return\n        most",
+                "self._driver.accepts_proposals:\n            return\n        ends",
+                "self._driver:\n            return\n        ends",
             ),
             Edit(
                 _LEADER,
@@ -82,12 +83,12 @@ EXPIRY: Final = (
                 _LEADER,
                 "self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))",
                 "self._unconfirmed.append(_Unconfirmed(0, peer, batch, refused))\n"
-                "            self.on_round_confirmed(0)",
+                "        self.on_round_confirmed(0)",
             ),
             Edit(
                 _EXPIRY,
-                "self._tracker.overdue(now_ms, self._grace_ms, most)",
-                "self._tracker.overdue(now_ms, 0, most)",
+                "self._tracker.overdue(now_ms, self._grace_ms, EXPIRIES_AT_ONCE)",
+                "self._tracker.overdue(now_ms, 0, EXPIRIES_AT_ONCE)",
             ),
         ),
         "lonely-leaders",
@@ -117,7 +118,7 @@ ORDER: Final = (
         "local-read-as-linearizable",
         (21, 23),
         "a linearizable read asks a majority",
-        _GATEWAY,
+        _DISPATCH,
         "return bool(request.level == _LINEARIZABLE)",
         "return False",
         drill=True,
@@ -127,7 +128,7 @@ ORDER: Final = (
         "read-joins-started-round",
         (22, 23),
         "a read joins a round that has not begun",
-        _READS,
+        _ROUNDS,
         "return self.next_id\n",
         "return self.next_id - 1\n",
     ),
@@ -135,16 +136,16 @@ ORDER: Final = (
         "read-overtakes-write",
         (0,),
         "a session's read sees the session's earlier writes",
-        _GATEWAY,
-        "if conn.in_flight or round_id > self._rounds.confirmed:",
-        "if round_id > self._rounds.confirmed:",
+        _DISPATCH,
+        "return not conn.in_flight and first.round",
+        "return first.round",
         "pipelines",
     ),
     one(
         "write-overtakes-read",
         (0,),
         "a session's read does not see the session's later writes",
-        _GATEWAY,
+        _DISPATCH,
         "if conn.waiting or conn.pause_reasons:",
         "if conn.pause_reasons or (conn.waiting and kind not in WRITES):",
     ),
@@ -152,7 +153,7 @@ ORDER: Final = (
         "answer-to-another-write",
         (47, 49),
         "an answer goes to the write it belongs to",
-        _GATEWAY,
+        _WRITER,
         "        if in_flight[0][0] != applied.seq:\n            return False\n",
         "",
     ),

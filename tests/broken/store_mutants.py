@@ -250,8 +250,8 @@ RECOVERY: Final = (
         (
             Edit(
                 "coord.node.node",
-                "        self.reader.close()\n        self.reader = TreeReader(self.store.tree)",
-                "        self.reader = self.reads.reader",
+                "        self._tree.reopen()\n",
+                "",
             ),
             Edit(
                 "coord.store.recovery.snapshot_store", "        old.close()\n", "        del old\n"

@@ -7,7 +7,7 @@ from typing import Final
 from tests.broken.mutant import Edit, Mutant, one
 
 _MATCHING = "coord.watch.matching"
-_DELIVERY = "coord.node.gateway.watches.delivery"
+_QUEUES = "coord.node.gateway.output.event_queues"
 _STREAMS = "coord.node.gateway.watches.streams"
 _CATCH_UP = "coord.node.gateway.watches.catch_up"
 _REARM = "coord.node.gateway.watches.watch_requests"
@@ -61,7 +61,7 @@ FIRING: Final = (
         "event-after-reply",
         (54,),
         "an event leaves before any reply that reflects it",
-        _DELIVERY,
+        _QUEUES,
         "if queue.replies and (not frame or queue.replies[0][0] < revision):",
         "if queue.replies:",
         "watches",
@@ -120,8 +120,8 @@ RESUMING: Final = (
         (53, 54),
         "a resumed stream begins right after the revision it names",
         _CATCH_UP,
-        "self._past.after(self._reader(), revision, request.path)",
-        "self._past.after("
+        "self._history.after(self._reader(), revision, request.path)",
+        "self._history.after("
         "self._reader(), min(revision + 1, self._reader().revision), request.path)",
         "resumes",
         drill=True,
@@ -131,17 +131,18 @@ RESUMING: Final = (
         (54,),
         "a resumed stream does not repeat what it has told",
         _CATCH_UP,
-        "self._past.after(self._reader(), revision, request.path)",
-        "self._past.after(self._reader(), max(revision - 1, self._reader().floor), request.path)",
+        "self._history.after(self._reader(), revision, request.path)",
+        "self._history.after("
+        "self._reader(), max(revision - 1, self._reader().floor), request.path)",
     ),
     one(
         "resume-without-replay",
         (53,),
         "a resumed stream tells what was missed before what is new",
         _STREAMS,
-        "        if request.resume is None:\n            self.registry.add_stream(",
-        "        if request.resume is None or request.resume[1] < self.reader.revision:\n"
-        "            self.registry.add_stream(",
+        "        if request.resume is None:\n            self._registry.add_stream(",
+        "        if request.resume is None or request.resume[1] < self._tree.reader.revision:\n"
+        "            self._registry.add_stream(",
         drill=True,
     ),
     Mutant(
@@ -150,7 +151,9 @@ RESUMING: Final = (
         "a stream whose past is gone is told so",
         (
             Edit(
-                _STREAMS, "        if revision < self.reader.floor:\n", "        if revision < 0:\n"
+                _STREAMS,
+                "        if revision < self._tree.reader.floor:\n",
+                "        if revision < 0:\n",
             ),
             Edit("coord.store.query.history", "if revision < journal.floor:", "if revision < 0:"),
         ),
@@ -179,8 +182,8 @@ RESUMING: Final = (
         (54,),
         "a stream begins where its listing ends",
         _STREAMS,
-        "self.registry.add_stream(conn, xid, request.path, mode, request.with_values)\n",
-        "self._turns.slices.scheduler.call_later(50, lambda: self.registry.add_stream("
+        "self._registry.add_stream(conn, xid, request.path, mode, request.with_values)\n",
+        "self._scheduler._loop.call_later(50, lambda: self._registry.add_stream("
         "conn, xid, request.path, mode, request.with_values))\n",
     ),
 )

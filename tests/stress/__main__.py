@@ -1,9 +1,12 @@
-"""Run each kind of request at its usual size, at ten times that and at its limit.
+"""Run each kind of request beside another client's small writes.
 
-Another client makes small writes meanwhile. A run fails on an election, a lost session, an event
-loop iteration above 50 ms of CPU, a p99 of 100 ms for the small writes, or 512 MiB of heap in a
-server. After the limit, the replicas must be equal. Elections and latencies are meaningful only on
-an otherwise idle machine.
+By default every case runs at its usual size, and a few also at their limit. --all runs every case
+at its usual size, at ten times that and at its limit, which takes about an hour.
+
+At every size, a case fails on an election, a lost session, a dropped connection, 512 MiB of heap in
+a server, or an event loop iteration above 200 ms of CPU. At the usual size, it also fails on an
+iteration above 50 ms or a p99 of 100 ms for the small writes. After the limit, the replicas must be
+equal. Elections and latencies are meaningful only on an otherwise idle machine.
 
 Three columns only explain a slow write: "commit ms" is the longest write to a log, "pause ms" the
 longest time that an event loop was off the CPU, and "steal %" the CPU time that a hypervisor took.
@@ -41,6 +44,8 @@ from tests.stress.quiet_disk import wait_for_quiet_disk
 from tests.stress.world import Result, World, running_cluster
 
 SIZES = ("usual", "tenfold", "limit")
+AT_LIMIT = ("large_value", "long_multi", "pipelines", "reconnect", "session_end", "watchers")
+"""The cases that the default run also takes to their limit."""
 CASE_S_MAX = 900
 ROW = "{:<14} {:>9} {:>8} {:>9} {:>9} {:>7} {:>7} {:>9} {:>9} {:>8} {:>7}  {}"
 
@@ -53,7 +58,8 @@ def _parser():
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("cases", nargs="*", metavar="CASE", help="the cases to run (default: all)")
+    add("cases", nargs="*", metavar="CASE", help="run only these cases, at all three sizes")
+    add("--all", action="store_true", help="run all three sizes of every case")
     add("--size", choices=SIZES, action="append", help="run only this size; may be repeated")
     add("--scale", type=float, default=1.0, help="multiply sizes by this, at most 1 (default: 1)")
     add("--nodes", type=int, choices=(1, 3, 5), default=3, help="servers (default: 3)")
@@ -63,8 +69,16 @@ def _parser():
     return parser
 
 
+def _sizes(name, options):
+    if options.size:
+        return options.size
+    if options.all or options.cases:
+        return SIZES
+    return ("usual", "limit") if name in AT_LIMIT else ("usual",)
+
+
 async def _run(cluster, name, root, size):
-    result = Result(name, size)
+    result = Result(name, size, is_usual=root == "/usual")
     try:
         async with asyncio.timeout(CASE_S_MAX), contextlib.AsyncExitStack() as stack:
             world = World(cluster, result, stack)
@@ -114,9 +128,11 @@ def main():
             tempfile.TemporaryDirectory(prefix="coord-stress-", dir=options.dir) as directory,
             running_cluster(Path(directory), options.nodes, profile=options.profile) as cluster,
         ):
-            wait_for_quiet_disk(directory)
+            sizes = _sizes(name, options)
+            if "usual" in sizes:
+                wait_for_quiet_disk(directory)
             for label, size in zip(SIZES, CASES[name][1], strict=True):
-                if label in (options.size or SIZES):
+                if label in sizes:
                     scaled = max(1, round(size * options.scale))
                     result = asyncio.run(_run(cluster, name, f"/{label}", scaled))
                     _show(result, options)

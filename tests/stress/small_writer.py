@@ -1,4 +1,4 @@
-"""The client whose small writes must not suffer. It runs in a process of its own.
+"""The client whose small writes are timed. It runs in a process of its own.
 
     python -m tests.stress.small_writer HOSTS
 
@@ -15,7 +15,7 @@ import json
 import sys
 import time
 
-from coord_client import connect
+from coord_client import ConnectionState, connect
 from coord_client.errors import CoordError
 
 INTERVAL_S = 0.02
@@ -35,14 +35,15 @@ async def _write(client):
 async def _run(hosts):
     async with connect(hosts) as client:
         await client.put(PATH, b"")
-        session, writes = client.session_id, []
+        session, writes, states = client.session_id, [], []
+        client.on_state(states.append)
         print(flush=True)
         stopped = asyncio.create_task(asyncio.to_thread(sys.stdin.read))
         while not stopped.done():
             writes.append(asyncio.create_task(_write(client)))
             await asyncio.wait([stopped], timeout=INTERVAL_S)
         latencies_ms = await asyncio.gather(*writes)
-        print(json.dumps([latencies_ms, client.session_id != session]))
+        print(json.dumps([latencies_ms, client.session_id != session, ConnectionState.SUSPENDED in states]))
 
 
 if __name__ == "__main__":

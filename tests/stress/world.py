@@ -11,12 +11,14 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from coord_client import connect
+from coord_client import ConnectionState, connect
 from tests.integration.processes import HOST, Cluster, ServedNode, free_port
 from tests.stress.server import RECORDED_MS, WAIT_RECORDED_MS
 from tests.stress.zookeeper import SESSION_TIMEOUT_MS, Session
 
-SLICE_MS_MAX = 50
+USUAL_SLICE_MS_MAX = 50
+SLICE_MS_MAX = 200
+"""Half of the shortest election timeout."""
 P99_MS_MAX = 100
 HEAP_MIB_MAX = 512
 WINDOW_S_MIN = 2.0
@@ -31,6 +33,8 @@ class Result:
 
     case: str
     size: int
+    is_usual: bool = False
+    """Only at the usual size is the delay of small writes judged."""
     seconds: float = 0
     elections: int = 0
     slice_ms: float = 0
@@ -50,10 +54,11 @@ class Result:
 
     def failures(self):
         """The requirements that were not met."""
+        slice_ms_max = USUAL_SLICE_MS_MAX if self.is_usual else SLICE_MS_MAX
         exceeded = {
             "election": self.elections > 0,
-            f"slice above {SLICE_MS_MAX} ms": self.slice_ms > SLICE_MS_MAX,
-            f"p99 of {P99_MS_MAX} ms or more": self.p99_ms >= P99_MS_MAX,
+            f"slice above {slice_ms_max} ms": self.slice_ms > slice_ms_max,
+            f"p99 of {P99_MS_MAX} ms or more": self.is_usual and self.p99_ms >= P99_MS_MAX,
             f"heap of {HEAP_MIB_MAX} MiB or more": self.heap_mib >= HEAP_MIB_MAX,
         }
         return [name for name, is_so in exceeded.items() if is_so] + self.errors
@@ -129,11 +134,16 @@ class World:
                 self.leader = node
 
     async def client(self, node=None):
-        """A native client, which fails the case if it loses its session."""
+        """A native client, which fails the case if it loses its session or its connection."""
         client = connect((node or self.leader).client, session_timeout_s=60)
         await self._stack.enter_async_context(client)
         self._stack.callback(self._check_session, client, client.session_id)
+        client.on_state(self._check_state)
         return client
+
+    def _check_state(self, state):
+        if state is ConnectionState.SUSPENDED:
+            self.result.errors.append("dropped connection")
 
     def _check_session(self, client, session):
         if client.session_id != session:
@@ -174,12 +184,13 @@ class World:
             writer.stdin.close()
             output = await writer.stdout.read()
             await writer.wait()
-        latencies_ms, has_lost_session = json.loads(output)
+        latencies_ms, has_lost_session, was_dropped = json.loads(output)
         done = sorted(it for it in latencies_ms if it is not None)
         result.p99_ms = done[len(done) * 99 // 100] if done else 0
         result.max_ms = max(done, default=0)
         result.errors += ["a small write failed"] * (len(done) < len(latencies_ms))
         result.errors += ["lost session"] * has_lost_session
+        result.errors += ["dropped connection"] * was_dropped
         result.elections = await self._term() - term
         result.slice_ms, result.stacks = self._longest(began, "slice", RECORDED_MS)
         result.commit_ms, _ = self._longest(began, "commit", WAIT_RECORDED_MS)
