@@ -4,6 +4,8 @@ from __future__ import annotations
 
 REQUIRED = "(required)"
 """Key of a list of names that a caller must supply. The list may shrink but not grow."""
+AT_LEAST = "(at least)"
+"""Key of a limit, which may be raised but not lowered."""
 
 
 def breaks(released, current, where=""):
@@ -16,6 +18,9 @@ def breaks(released, current, where=""):
                 found.append(f"{place}: removed")
             elif key == REQUIRED:
                 found += [f"{where} {n}: now required" for n in current[key] if n not in value]
+            elif key == AT_LEAST:
+                if current[key] < value:
+                    found.append(f"{where}: lowered from {value} to {current[key]}")
             else:
                 found += breaks(value, current[key], place)
         return found

@@ -8,10 +8,16 @@ import pytest
 
 from tests.compat.releases import MissingCommitError, check_out, releases
 
-pytest.register_assert_rewrite("tests.compat.contents")
+pytest.register_assert_rewrite("tests.compat.contents", "tests.compat.contents_level_2")
 
 
-@pytest.fixture(scope="session", params=releases(), ids=lambda each: each.directory.name)
+@pytest.fixture(autouse=True)
+def _patient_wire(monkeypatch):
+    """The largest requests take seconds, and much longer on a busy machine."""
+    monkeypatch.setattr("tests.differential.wire.PATIENCE_S", 120.0)
+
+
+@pytest.fixture(scope="session", params=releases(), ids=lambda each: each.name)
 def release(request):
     """The recorded files of a release."""
     return request.param

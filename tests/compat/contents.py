@@ -16,6 +16,8 @@ READER = "state reader"
 PRIVATE = (Acl(ALL, "digest", digest_id("owner", "secret")), Acl(READ, "ip", "192.0.2.0/24"))
 LOAD = "/load"
 """Changes all the time during a rolling upgrade, so it is not compared."""
+PROGRAM = "/program_0_2"
+"""The cluster deletes this program's unused lock paths at any time. It checks its own state."""
 
 
 async def fill(server, root, batches=6):
@@ -139,7 +141,7 @@ async def read_znodes(server):
         while paths:
             path = paths.pop()
             # The configuration lists the ports, which differ in every run.
-            if path in ("/zookeeper/config", LOAD):
+            if path in ("/zookeeper/config", LOAD, PROGRAM):
                 continue
             acl, stat = await client.get_acl(path)
             data = (await client.get(path)).data

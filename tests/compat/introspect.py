@@ -1,8 +1,8 @@
-"""Prints the Python API and the command lines of the importable coord as JSON.
+"""Prints the Python API, the limits and the command lines of the importable coord as JSON.
 
 Runs as a script against any release, so it imports nothing from the tests and no internal module.
-With the path of a pinned ``surface.json`` it describes the Python names listed there, wherever
-they are defined now. Without one it finds the public names itself.
+With the paths of pinned ``surface.json`` files it describes the Python names listed there, wherever
+they are defined now. Without any it finds the public names itself.
 """
 
 from __future__ import annotations
@@ -23,9 +23,33 @@ from unittest import mock
 import click
 
 REQUIRED = "(required)"
-IMPORTED = ("coord_client", "coord_client.recipes", "coord_client.sync", "coord_client.settings")
-RETURNED = ("coord_client.admin", "coord_client.sync_recipes", "coord_client.values")
+AT_LEAST = "(at least)"
+IMPORTED = (
+    "coord_client",
+    "coord_client.caches",
+    "coord_client.discovery",
+    "coord_client.errors",
+    "coord_client.recipes",
+    "coord_client.settings",
+    "coord_client.sync",
+    "coord.testing",
+)
+RETURNED = (
+    "coord_client.admin",
+    "coord_client.sync_caches",
+    "coord_client.sync_discovery",
+    "coord_client.sync_locks",
+    "coord_client.sync_recipes",
+    "coord_client.sync_work",
+    "coord_client.values",
+)
 """Modules with classes that programs receive but do not construct."""
+LIMIT = re.compile(
+    r"coord\.model\.\w+:(?!LEVEL_\d|REMEMBERED_MAX)"
+    r"(\w+_MAX|\w+_CEILING|RESULTS_AFTER_END_MS|FEATURE_LEVEL)"
+)
+"""Constants that a later release may raise. The bounds of a feature level never change, and the
+record of 0.1.0 has the exact value of ``REMEMBERED_MAX``."""
 
 
 def _public_names():
@@ -34,6 +58,8 @@ def _public_names():
         module = importlib.import_module(name)
         pattern = r"^(?:class|def|async def) ([A-Za-z]\w*)|^([A-Z]\w+)(?:: Final| = )"
         defined = map("".join, re.findall(pattern, inspect.getsource(module), re.MULTILINE))
+        if name == "coord_client.errors":  # It defines nothing itself.
+            defined = (each for each in vars(module) if each.endswith("Error"))
         yield from (f"{name}:{each}" for each in getattr(module, "__all__", defined))
 
 
@@ -93,8 +119,9 @@ def _python(names):
             continue  # The comparison reports the name as removed.
         module = name.partition(":")[0]
         if not inspect.isclass(value):
-            # Limits may be raised, so only their names are pinned.
-            found[name] = {} if module == "coord.model.limits" else _describe(value)
+            # The values of limits have their own section.
+            is_limit = module == "coord.model.limits" or LIMIT.fullmatch(name)
+            found[name] = {} if is_limit else _describe(value)
             continue
         found[name] = {}
         if issubclass(value, BaseException):
@@ -162,15 +189,17 @@ def _argparse(name, parser):
     return found
 
 
-def _main(pinned=None):
-    names = _public_names()
-    if pinned:
-        recorded = json.loads(Path(pinned).read_bytes())["python"]
-        names = [name for name in recorded if "." not in name.partition(":")[2]]
+def _main(*pinned):
+    recorded = {name for path in pinned for name in json.loads(Path(path).read_bytes())["python"]}
+    names = sorted(name for name in recorded if "." not in name.partition(":")[2])
+    python = _python(names or _public_names())
+    limits = {
+        name: {AT_LEAST: pkgutil.resolve_name(name)} for name in python if LIMIT.fullmatch(name)
+    }
     coord = _parser_of("coord", click.Command, "main")
     jepsen = _parser_of("jepsen_lite", argparse.ArgumentParser, "parse_known_args")
     commands = _click("coord", coord) | _argparse("jepsen-lite", jepsen)
-    json.dump({"python": _python(names), "commands": commands}, sys.stdout)
+    json.dump({"python": python, "limits": limits, "commands": commands}, sys.stdout)
 
 
 if __name__ == "__main__":

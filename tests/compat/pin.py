@@ -11,11 +11,11 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from tests.compat import contents, surface
+from tests.compat import contents, contents_level_2, surface
 from tests.compat.releases import PINNED, ROOT, check_out
-from tests.compat.servers import Server
+from tests.compat.servers import LARGE_REQUESTS, Server
 
-FILE_BYTES_MAX = 512 * 1024
+FILE_BYTES_MAX = 1024 * 1024
 
 
 def _compress(path, data):
@@ -27,25 +27,32 @@ def _compress(path, data):
 
 async def _pin_data(source, server, ending, target):
     server.serve(source)
-    writers, sessions = {}, {}
+    writers, sessions, level_2 = {}, {}, {}
     for root in ("/compacted", "/in-snapshot", "/in-log"):
         writers[root] = await contents.fill(server, root)
+        level_2[root] = await contents_level_2.fill(server, root)
         sessions[root] = contents.open_sessions(server, root)
-        if root != "/in-log":
-            async with server.superuser() as client:
-                await client.admin.snapshot()
         if root == "/in-snapshot" and ending == "stopped":
-            _compress(target / "backup.gz", server.http("GET", "/v1/backup").content)
-            expected = {"roots": list(writers), "znodes": await contents.read_znodes(server)}
-            _compress(target / "backup.json.gz", json.dumps(expected).encode())
+            await _pin_copies(source, server, target, {"roots": list(writers), "level 2": level_2})
+        if root != "/in-log":
+            await contents_level_2.snapshot_between_parts(server, f"{root}/interrupted")
     state = await contents.read_state(server, writers)
     if ending == "stopped":
         server.stop()
     else:
         server.kill()
-    expected = {"writers": writers, "sessions": sessions, "state": state}
+    expected = {"writers": writers, "sessions": sessions, "level 2": level_2, "state": state}
     _compress(target / f"{ending}.json.gz", json.dumps(expected).encode())
     _compress(target / f"{ending}.tar.gz", _archive(server.directory))
+
+
+async def _pin_copies(source, server, target, expected):
+    for name, *words in (("backup", "backup"), ("export", "export", "--file")):
+        file = target.parent / name
+        source.output("-m", "coord", *words, file, environment=server.command_environment)
+        _compress(target / f"{name}.gz", file.read_bytes())
+    znodes = await contents.read_znodes(server)
+    _compress(target / "backup.json.gz", json.dumps(expected | {"znodes": znodes}).encode())
 
 
 def _archive(directory):
@@ -69,11 +76,11 @@ def _pin(commit, scratch):
     (scratch / "source").mkdir()
     source = check_out(commit, scratch / "source")
     for ending in ("stopped", "killed"):
-        with Server(scratch / ending) as server:
+        with Server(scratch / ending, settings=LARGE_REQUESTS) as server:
             asyncio.run(_pin_data(source, server, ending, target))
-    with Server(scratch / "surface") as server:
-        server.serve(source)
-        described = surface.describe(source, server, scratch)
+    described = surface.describe(source, scratch)
+    script = "from coord.model.features import FEATURE_LEVEL; print(FEATURE_LEVEL)"
+    (target / "feature-level").write_text(source.output("-c", script))
     (target / "surface.json").write_text(_one_entry_per_line(described) + "\n")
     (target / "commit").write_text(commit + "\n")
     return target
@@ -81,7 +88,7 @@ def _pin(commit, scratch):
 
 def _main():
     parser = argparse.ArgumentParser(prog="python -m tests.compat.pin", description=__doc__)
-    parser.add_argument("name", help="version of the release, such as 0.2.0")
+    parser.add_argument("name", help="version of the release, such as 0.3.0")
     parser.add_argument("commit", help="its commit or tag")
     options = parser.parse_args()
     if (PINNED / options.name).exists():

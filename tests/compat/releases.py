@@ -10,6 +10,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 PINNED = HERE / "pinned"
@@ -31,11 +33,16 @@ class Source:
         paths = (self.root, self.root / "client", self.root / "jepsen-lite")
         return {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONSAFEPATH": "1"}
 
-    def run(self, *arguments, environment=None, cwd=None):
+    @property
+    def process_environment(self):
+        """This process's environment without its coord settings, importing this tree."""
         inherited = {k: v for k, v in os.environ.items() if not k.startswith("COORD_")}
+        return inherited | self.environment
+
+    def run(self, *arguments, environment=None, cwd=None):
         return subprocess.run(
             [sys.executable, *map(str, arguments)],
-            env=inherited | self.environment | (environment or {}),
+            env=self.process_environment | (environment or {}),
             cwd=cwd,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -44,8 +51,8 @@ class Source:
             check=False,
         )
 
-    def output(self, *arguments):
-        done = self.run(*arguments)
+    def output(self, *arguments, **options):
+        done = self.run(*arguments, **options)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -79,9 +86,21 @@ class Release:
     def commit(self):
         return (self.directory / "commit").read_text().strip()
 
+    @property
+    def name(self):
+        return self.directory.name
+
+    @property
+    def feature_level(self):
+        recorded = self.directory / "feature-level"
+        return int(recorded.read_text()) if recorded.exists() else 1
+
     def read(self, name):
         data = (self.directory / name).read_bytes()
         return json.loads(gzip.decompress(data) if name.endswith(".gz") else data)
+
+    def decompress(self, name, file):
+        file.write_bytes(gzip.decompress((self.directory / name).read_bytes()))
 
     def unpack(self, name, directory):
         directory.mkdir()
@@ -93,3 +112,10 @@ def releases():
     found = [Release(path.parent) for path in sorted(PINNED.glob("*/commit"))]
     assert found, f"no release is pinned in {PINNED}"
     return found
+
+
+def for_releases(condition):
+    """A mark that runs a test only for the releases that meet ``condition``."""
+    chosen = [each for each in releases() if condition(each)]
+    assert chosen
+    return pytest.mark.parametrize("release", chosen, ids=lambda each: each.name, indirect=True)

@@ -6,12 +6,12 @@ import json
 import re
 import shlex
 
-from tests.compat.compare import REQUIRED
+from coord_client import sync
+from tests.compat.compare import AT_LEAST, REQUIRED
 from tests.compat.releases import HERE
-from tests.compat.servers import SUPERUSER
+from tests.compat.servers import Server
 from tests.integration.processes import HOST, free_port
 
-SECTIONS = ("python", "commands", "settings", "http", "metrics", "jepsen-lite names", "results")
 JOB_VARIABLES = ("COORD_TOKEN", "COORD_ROLE", "COORD_PATH", "COORD_GUARD", "COORD_HOSTS")
 COMMAND_LINES = (
     "coord create --json /cli value",
@@ -43,8 +43,31 @@ COMMAND_LINES = (
     "jepsen_lite check --format knossos --model register --min-ok 1 invalid.edn",
     "jepsen_lite check --format knossos --model register --min-ok 9 valid.edn",
     "jepsen_lite check --no-such-flag",
+    # Since 0.2.0.
+    "coord role add --json app --write /cli",
+    "coord user add --json ann --role app --no-password",
+    "coord token create --json ann --ttl 30d --description deploy",
+    "coord role list --json",
+    "coord user list --json",
+    "coord token list --json",
+    "coord user whoami --json",
+    "coord certs issue --json --client ann",
+    "coord backup --json backup.snapshot",
+    "coord backup backup.snapshot",
+    "coord verify --json backup.snapshot",
+    "coord verify valid.edn",
+    "coord export --json /cli --file cli.export",
+    "coord import file --json cli.export --id 1 --dir imported --initial 1={closed}/{hosts}",
+    "coord revert --json /cli --to {first_revision} --yes",
+    "coord top --json --count 1 --interval 0.2",
+    "coord create --json -p /services/web/one 192.0.2.1:80",
+    "coord services --json",
+    "coord mirror push --json certs/ann /mirror --once",
+    "coord agent --config valid.edn --check",
 )
 """Run in this order. Later releases may append lines, but must not change these."""
+ENUMERATED_LABELS = ("queue", "check", "certificate", "listener")
+"""Metric labels whose values do not depend on what the server has done."""
 HISTORY = """\
 {:process 0, :type :invoke, :f :write, :value 1}
 {:process 0, :type :ok, :f :write, :value 1}
@@ -53,8 +76,19 @@ HISTORY = """\
 """
 
 
-def describe(source, server, scratch, *pinned):
+def describe(source, scratch, *pinned):
     """Every section of ``surface.json``. See ``introspect.py`` for ``pinned``."""
+    source.output("-m", "coord", "certs", "init", "--server", f"1={HOST}", cwd=scratch)
+    # Some metrics exist only with TLS or an audit log.
+    features = {
+        "COORD_TLS_DIR": str(scratch / "certs" / "server-1"),
+        "COORD_TLS_MODE": "optional",
+        "COORD_AUDIT_FILE": str(scratch / "audit.log"),
+    }
+    with Server(scratch / "surface", settings=features) as server:
+        server.serve(source)
+        results = dict(_results(source, server, scratch))
+        http, metrics = _http(server), server.http("GET", "/metrics").text
     settings = source.output("-m", "coord", "config", "keys", "--json").splitlines()
     names = json.loads(source.output("-m", "jepsen_lite", "list", "--json"))
     return json.loads(source.output(HERE / "introspect.py", *pinned)) | {
@@ -62,27 +96,40 @@ def describe(source, server, scratch, *pinned):
             each["key"]: {"default": each["default"], "variable": each["variable"]}
             for each in map(json.loads, settings)
         },
-        "http": _http(server),
-        "metrics": dict(
-            re.findall(r"# TYPE (coord\w+) (\w+)", server.http("GET", "/metrics").text)
-        ),
+        "http": http,
+        "metrics": dict(re.findall(r"# TYPE (coord\w+) (\w+)", metrics)),
+        "metric labels": _labels(metrics),
         "jepsen-lite names": {kind: dict.fromkeys(each, True) for kind, each in names.items()},
-        "results": dict(_results(source, server, scratch)),
+        "results": results,
     }
+
+
+def _labels(metrics):
+    """The labels of each series that has a sample."""
+    found = {}
+    for series, labels in re.findall(r"^(coord\w+)(\{.*\})?", metrics, re.MULTILINE):
+        found.setdefault(series, {})
+        for label, value in re.findall(r'(\w+)="([^"]*)', labels):
+            values = found[series].setdefault(label, {})
+            if label in ENUMERATED_LABELS:
+                values[value] = True
+    return found
 
 
 def _results(source, server, scratch):
     """The exit code of each command line, and the keys of its JSON output."""
     (scratch / "valid.edn").write_text(HISTORY % 1)
     (scratch / "invalid.edn").write_text(HISTORY % 2)
-    environment = {"COORD_HOSTS": server.client, "COORD_AUTH": ":".join(("digest", *SUPERUSER))}
     values = {"closed": f"{HOST}:{free_port()}", "data": server.directory, "hosts": server.client}
     for line in COMMAND_LINES:
         words = [word.format(**values) for word in shlex.split(line)]
-        done = source.run("-m", *words, environment=environment, cwd=scratch)
+        done = source.run("-m", *words, environment=server.command_environment, cwd=scratch)
         result = {"exit code": done.returncode}
         if "--json" in words and done.stdout:
             result["keys"] = _keys(json.JSONDecoder().raw_decode(done.stdout)[0])
+        if "first_revision" not in values:
+            with sync.connect(server.client) as client:
+                values["first_revision"] = client.get("/cli").stat.czxid
         yield line, result
 
 
@@ -121,6 +168,8 @@ def _schema(schema, *, is_input):
     for key in ("type", "enum"):
         values = schema.get(key, [])
         found |= {f"{key} {v}": True for v in ([values] if isinstance(values, str) else values)}
+    if is_input:
+        found |= {key: {AT_LEAST: schema[key]} for key in schema if key.startswith("max")}
     parts = {f".{name}": each for name, each in schema.get("properties", {}).items()}
     parts |= {f"choice {number}": each for number, each in enumerate(choices)}
     if "items" in schema:

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import gzip
-
 import pytest
 
-from tests.compat import contents
+from tests.compat import contents, contents_level_2
 from tests.compat.compare import assert_compatible
-from tests.compat.releases import CURRENT
+from tests.compat.releases import CURRENT, for_releases
 from tests.compat.servers import Server
+from tests.integration.processes import initial_members
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
 
 
 @pytest.mark.parametrize("ending", ["stopped", "killed"])
 async def test_data_directory_opens(release, ending, tmp_path):
-    """Znodes, stats, ACLs, history and sessions are unchanged, and the server accepts writes.
+    """Znodes, stats, ACLs, history, sessions and accounts are unchanged, and writes succeed.
 
     A server rebuilds the tree of a copied directory from snapshot and log. ``test_upgrade.py``
     covers tree files that are opened in place.
@@ -32,6 +31,8 @@ async def test_data_directory_opens(release, ending, tmp_path):
             contents.resume_sessions(server, root, sessions)
         for root in expected["writers"]:
             await contents.check_behaviour(server, root)
+        for root, recorded in expected.get("level 2", {}).items():
+            await contents_level_2.check(server, root, recorded)
         server.stop()
         CURRENT.output(
             "-m", "coord", "repair", "--check", "--dir", server.directory, "--hosts", server.client
@@ -40,10 +41,10 @@ async def test_data_directory_opens(release, ending, tmp_path):
 
 @pytest.mark.parametrize("kind", ["backup", "directory"])
 async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
-    """A restore ends the sessions and changes nothing else in the tree."""
+    """A restore ends the sessions and changes nothing else in the tree or the accounts."""
     source = tmp_path / "source"
     if kind == "backup":
-        source.write_bytes(gzip.decompress((release.directory / "backup.gz").read_bytes()))
+        release.decompress("backup.gz", source)
         expected = release.read("backup.json.gz")
         roots, before = expected["roots"], expected["znodes"]
     else:
@@ -64,8 +65,42 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
         assert after.keys() == before.keys()
         for root in roots:
             await contents.check_behaviour(server, root)
+        for root, recorded in expected.get("level 2", {}).items():
+            await contents_level_2.check(server, root, recorded)
         async with server.superuser() as client:
             assert (await client.create("/new")).stat.czxid > last_revision
+
+
+@for_releases(lambda release: (release.directory / "export.gz").exists())
+async def test_exported_file_is_imported(release, tmp_path):
+    """Persistent znodes keep their values, ACLs, versions and times."""
+    release.decompress("export.gz", tmp_path / "export")
+    expected = release.read("backup.json.gz")
+    with Server(tmp_path / "data") as server:
+        options = (
+            "--id",
+            server.id,
+            "--dir",
+            server.directory,
+            "--initial",
+            initial_members([server]),
+        )
+        CURRENT.output("-m", "coord", "import", "file", tmp_path / "export", *options)
+        server.serve(CURRENT)
+        imported = await contents.read_znodes(server)
+        for root in expected["roots"]:
+            contents_level_2.check_zookeeper_values(server, root)
+
+    def kept(znodes):
+        fields = ("czxid", "mzxid", "ctime_ms", "mtime_ms", "version", "aversion")
+        return {
+            path: znode | {"stat": {field: znode["stat"][field] for field in fields}}
+            for path, znode in znodes.items()
+            if path.startswith(tuple(expected["roots"])) and not znode["stat"]["ephemeral_owner"]
+        }
+
+    assert kept(expected["znodes"])
+    assert_compatible(kept(expected["znodes"]), kept(imported))
 
 
 def _delete_ephemerals(znodes):

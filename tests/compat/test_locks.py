@@ -16,7 +16,7 @@ from coord.testing import Cluster
 from coord.testing.server import NodeSettings
 from coord_client import Lock, connect
 from tests.compat import contender, paused_contender
-from tests.compat.releases import CURRENT
+from tests.compat.releases import CURRENT, for_releases
 from tests.compat.servers import Server
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
@@ -72,10 +72,11 @@ async def use_until_deleted(client, path):
 
 
 def join_as_released(client, path):
-    """Create a contender with the request that a released client sends."""
+    """Create a contender with the request that a 0.1.0 client sends."""
     return client.create(f"{path}/c-", mode=CreateMode.EPHEMERAL_SEQUENTIAL)
 
 
+@for_releases(lambda release: release.name == "0.1.0")  # Later clients recreate the path.
 @pytest.mark.parametrize("step", ["join", "wait_first"])
 async def test_released_client_acquires_a_lock_that_became_unused(released_source, sweeping, step):
     """Its session expires before or after it joins the queue. The parent is a lock path too."""

@@ -7,34 +7,35 @@ import re
 import pytest
 
 from tests.compat import surface
-from tests.compat.compare import breaks
+from tests.compat.compare import AT_LEAST, breaks
 from tests.compat.introspect import describe_function
-from tests.compat.releases import CURRENT
-from tests.compat.servers import Server
+from tests.compat.releases import CURRENT, releases
 
 EQUIVALENT = (
     # None selects the client's default ACL. program.py checks that this is still OPEN.
     r"coord_client\S+\.create acl default: was .*'anyone'.*, is 'None'",
 )
 """Changed declarations that leave every released call with the same result. Give the reason."""
+SECTIONS = [
+    pytest.param(entries, section, id=f"{release.name}-{section}")
+    for release in releases()
+    for section, entries in release.read("surface.json").items()
+]
 
 
 @pytest.fixture(scope="module")
-def current(release, tmp_path_factory):
+def current(tmp_path_factory):
     """Today's interfaces."""
-    scratch = tmp_path_factory.mktemp("surface")
-    with Server(scratch / "data") as server:
-        server.serve(CURRENT)
-        return surface.describe(CURRENT, server, scratch, release.directory / "surface.json")
+    pinned = [release.directory / "surface.json" for release in releases()]
+    return surface.describe(CURRENT, tmp_path_factory.mktemp("surface"), *pinned)
 
 
 @pytest.mark.integration
 @pytest.mark.slow
 @pytest.mark.xdist_group("compat")
-@pytest.mark.parametrize("section", surface.SECTIONS)
-def test_released_interface_is_kept(release, current, section):
-    """No name, position, default or exit code changed, and no new argument is required."""
-    released = release.read("surface.json")[section]
+@pytest.mark.parametrize(("released", "section"), SECTIONS)
+def test_released_interface_is_kept(current, released, section):
+    """No name, position, default or exit code changed, no argument is required, no limit fell."""
     assert released
     found = [
         line
@@ -61,3 +62,11 @@ def test_comparison_reports_only_breaking_changes(changed, expected):
     """The comparison accepts additions and names each change that would break a caller."""
     released = describe_function(lambda a, b=1: (a, b))
     assert breaks(released, describe_function(changed), "f") == expected
+
+
+@pytest.mark.parametrize(
+    ("now", "expected"), [(9, ["n: lowered from 10 to 9"]), (10, []), (11, [])]
+)
+def test_comparison_reports_only_lowered_limits(now, expected):
+    """A limit may stay or rise."""
+    assert breaks({"n": {AT_LEAST: 10}}, {"n": {AT_LEAST: now}}) == expected

@@ -4,35 +4,45 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import sys
 
 import pytest
 
+from coord.model.features import FEATURE_LEVEL
 from coord_client import Lock, connect, errors
-from tests.compat import contents
+from tests.compat import contents, contents_level_2
 from tests.compat.compare import assert_compatible
 from tests.compat.releases import CURRENT, HERE
-from tests.compat.servers import Server
+from tests.compat.servers import LARGE_REQUESTS, Server
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
 LONG_NAME = "/" + "n" * 1_000
 
 
 @contextlib.asynccontextmanager
-async def running_program(source, hosts):
-    """Run ``program.py`` with the client of ``source``. It holds its lock during the block."""
+async def running_programs(release, source, hosts):
+    """Run the programs that ``release`` supports with the client of ``source``."""
+    names = ["program"] if release.name == "0.1.0" else ["program", "program_0_2"]
+    async with contextlib.AsyncExitStack() as stack:
+        for name in names:
+            await stack.enter_async_context(_running_program(name, source, hosts))
+        yield
+
+
+@contextlib.asynccontextmanager
+async def _running_program(name, source, hosts):
+    """The program holds its lock throughout the block."""
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, HERE / "program.py", hosts),
-        env=os.environ | source.environment,
+        *(sys.executable, HERE / f"{name}.py", hosts),
+        env=source.process_environment,
         stdout=asyncio.subprocess.PIPE,
     )
     try:
         assert await process.stdout.readline() == b"holding\n"
         yield
         async with connect(hosts) as client:
-            assert await Lock(client, "/program/lock").acquire_nowait() is None
-            await client.create("/program/finish")
+            assert await Lock(client, f"/{name}/lock").acquire_nowait() is None
+            await client.create(f"/{name}/finish")
         assert await process.stdout.read() == b"done\n"
         assert await process.wait() == 0
     finally:
@@ -42,31 +52,37 @@ async def running_program(source, hosts):
 
 
 @pytest.mark.parametrize("released", ["client", "server", "program only"])
-async def test_released_program_runs(released_source, released, tmp_path):
-    """The application and a released example run whichever side is upgraded first."""
+async def test_released_program_runs(release, released_source, released, tmp_path):
+    """The applications and a released example run whichever side is upgraded first."""
     client = released_source if released == "client" else CURRENT
     with Server(tmp_path / "data") as server:
         server.serve(released_source if released == "server" else CURRENT)
-        async with running_program(client, server.client):
+        async with running_programs(release, client, server.client):
             example = released_source.root / "examples" / "blocking.py"
             assert client.output(example, server.client).startswith("run 1,")
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-async def test_rolling_upgrade(released_source, tmp_path):
+async def test_rolling_upgrade(release, released_source, tmp_path):
     """Under load, replicas stay equal and sessions stay open under leaders of either version.
 
-    Users and long names are refused until the last old server has gone. It then cannot come back.
+    The cluster keeps the release's feature level until the last old server has gone. That server
+    can come back only if the level has not risen.
     """
+    has_level_2 = release.feature_level >= 2
     with contextlib.ExitStack() as stack:
-        servers = [stack.enter_context(Server(tmp_path / f"data-{n}", n)) for n in (1, 2, 3)]
+        settings = LARGE_REQUESTS if has_level_2 else {}
+        servers = [
+            stack.enter_context(Server(tmp_path / f"data-{n}", n, settings)) for n in (1, 2, 3)
+        ]
         first, second, third = servers
         for server in servers:
             server.launch(released_source, servers)
         for server in servers:
             server.wait_ready()
         writers = {"/before": await contents.fill(first, "/before")}
+        level_2 = {"/before": await contents_level_2.fill(first, "/before")} if has_level_2 else {}
         sessions = contents.open_sessions(first, "/before")
         steps = [
             # (restarted server, how it ends, its next version, leader, server used by the writer)
@@ -77,7 +93,7 @@ async def test_rolling_upgrade(released_source, tmp_path):
             (third, Server.stop, CURRENT, third, first),
         ]
         hosts = ",".join(each.client for each in servers)
-        async with running_program(released_source, hosts), _load(hosts) as pause:
+        async with running_programs(release, released_source, hosts), _load(hosts) as pause:
             for number, (server, end, version, leader, entry) in enumerate(steps):
                 before = await contents.read_state(server, writers)
                 await asyncio.to_thread(end, server)
@@ -88,16 +104,26 @@ async def test_rolling_upgrade(released_source, tmp_path):
                     assert_compatible(older[part], newer[part])
                 contents.resume_sessions(server, "/before", sessions)
                 if leader:
+                    root = f"/step-{number}"
                     await _make_leader(leader)
-                    await contents.fill(entry, f"/step-{number}", batches=1)
+                    await contents.fill(entry, root, batches=1)
+                    if has_level_2:
+                        level_2[root] = await contents_level_2.fill(entry, root)
                 if number < len(steps) - 1:
-                    await _assert_users_are_refused(first)
+                    await _assert_level_is_kept(first, release.feature_level)
                 else:
-                    await _assert_users_work(servers)
+                    await _assert_current_level_works(servers)
                 async with pause:
                     await _assert_equal_digests(servers)
         await contents.check_behaviour(third, "/before")
-        await _assert_no_downgrade(third, released_source, servers)
+        if release.feature_level < FEATURE_LEVEL:
+            await _assert_no_downgrade(third, released_source, servers)
+        else:
+            third.stop()
+            third.serve(released_source, servers)
+            await _assert_equal_digests(servers)
+        for root, recorded in level_2.items():
+            await contents_level_2.check(third, root, recorded)
 
 
 @contextlib.asynccontextmanager
@@ -124,18 +150,20 @@ async def _load(hosts):
         done.set()
 
 
-async def _assert_users_are_refused(server):
+async def _assert_level_is_kept(server, level):
     async with server.superuser() as client:
+        assert (await client.admin.status())["feature_level"] == level
+        if level >= 2:
+            return
         with pytest.raises(errors.UnimplementedError, match=r"need feature level 2.*upgrade"):
             await client.admin.add_role("readers")
         with pytest.raises(errors.BadArgumentsError, match=r"feature level 2.*upgrade"):
             await client.set(LONG_NAME, b"")
-        assert (await client.admin.status())["feature_level"] == 1
 
 
-async def _assert_users_work(servers):
+async def _assert_current_level_works(servers):
     async with asyncio.timeout(60), servers[0].superuser() as client:
-        while (await client.admin.status())["feature_level"] < 2:
+        while (await client.admin.status())["feature_level"] < FEATURE_LEVEL:
             await client.sync()
         assert await client.create(LONG_NAME)
         await client.admin.add_role("readers")
@@ -149,7 +177,7 @@ async def _assert_users_work(servers):
 
 
 async def _assert_no_downgrade(server, released_source, servers):
-    """The release would serve the tree without its roles. It must refuse, and harm nothing."""
+    """The release would misread the records of a later level. It must refuse, and harm nothing."""
     server.stop()
     server.launch(released_source, servers)
     assert server.wait_exit() == 65

@@ -1,0 +1,124 @@
+"""Agent files and templates written against 0.2.0 have the same effect with the current agent."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import shutil
+import sys
+from collections import Counter
+
+import pytest
+
+from coord_client import ServiceView, connect
+from tests.compat.compare import assert_compatible
+from tests.compat.releases import CURRENT, HERE, for_releases
+from tests.compat.servers import Server
+from tests.integration.processes import HOST
+
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.xdist_group("compat"),
+    for_releases(lambda release: release.name != "0.1.0"),
+]
+INSTANCES = {
+    "a": {"address": "192.0.2.1", "weight": 3, "tags": ["blue", "large"]},
+    "b": {"address": "192.0.2.2", "backup": True},
+    "c": {"address": "192.0.2.3", "draining": True, "tags": ["blue"]},
+    "d": {"address": "2001:db8::1", "healthy": False},
+}
+EVENTS = Counter(
+    started=1, registered=1, healthy=1, rendered=13, reloaded=1, elected=1, run_succeeded=1
+)
+"""The events after which every task of ``running.toml`` has done its work."""
+
+
+@pytest.fixture
+def files(tmp_path):
+    """A directory with the agent's files."""
+    return shutil.copytree(HERE / "agent_files", tmp_path / "agent")
+
+
+def test_every_key_is_accepted(released_source, files):
+    """Both agents find the same tasks in a file that uses every key."""
+    (files / "credentials").write_text("digest:agent:secret\n")
+    certificates = ("certs", "init", "--server", f"1={HOST}", "--client", "agent")
+    released_source.output("-m", "coord", *certificates, cwd=files)
+    check = ("-m", "coord", "agent", "--config", files / "every-key.toml", "--check", "--json")
+    released = json.loads(released_source.output(*check))
+    assert released["valid"]
+    assert_compatible(released, json.loads(CURRENT.output(*check)))
+
+
+async def test_current_agent_replaces_the_released_one(released_source, files, tmp_path):
+    """Events, job variables and rendered lines are kept, and the cron history continues."""
+    with Server(tmp_path / "data") as server:
+        server.serve(CURRENT)
+        async with connect(server.client) as client:
+            await client.create("/config", b'{"size": 4}')
+            await client.create("/services/db", b"coord recipe group", make_parents=True)
+            for name, record in INSTANCES.items():
+                data = json.dumps(record | {"port": 5432}).encode()
+                await client.create(f"/services/db/{name}", data)
+            released = await _run_agent(released_source, files, client, server.client)
+            history = json.loads((await client.get("/cron/history")).data)
+            current = await _run_agent(CURRENT, files, client, server.client)
+            continued = json.loads((await client.get("/cron/history")).data)
+        assert_compatible(released, current)
+        assert len(continued["runs"]) > len(history["runs"])
+        assert_compatible(history["runs"][0], continued["runs"][0])
+
+
+async def _run_agent(source, files, client, hosts):
+    """Run ``running.toml`` until each task has worked, and describe the results."""
+    # The renderers' state files stay, so that the current agent reads those of the release.
+    (files / "out").mkdir(exist_ok=True)
+    for file in files.glob("out/[!.]*"):
+        file.unlink()
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "coord", "agent", "--config", "running.toml", "--json"),
+        env=source.process_environment | {"COORD_HOSTS": hosts},
+        cwd=files,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    try:
+        events = await _read_events(process.stdout)
+        async with ServiceView(client, "web", root="/registered") as view:
+            (instance,) = (await anext(s async for s in view.changes() if s.available)).available
+        while not (files / "out" / "elected").exists():
+            await asyncio.sleep(0.01)
+        process.terminate()
+        await process.communicate()
+        assert process.returncode == 0
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.communicate()
+    return {
+        "events": events,
+        "instance": [instance.id, instance.endpoint, instance.weight, instance.tags],
+        "files": {file.name: _lines(file) for file in files.glob("out/[!.]*")},
+        "own template": (files / "out" / "functions").read_text(),
+    }
+
+
+async def _read_events(output):
+    """The keys of each awaited event. A job fails if one of its variables is missing."""
+    missing, keys = EVENTS.copy(), {}
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(120):
+            while +missing and (line := await output.readline()):
+                event = json.loads(line)
+                assert not event["event"].endswith(("failed", "not_rendered")), event
+                if event["event"] in EVENTS:
+                    missing[event["event"]] -= 1
+                    keys[event["event"]] = dict.fromkeys(event, True)
+    assert not +missing, "the agent did not report these events"
+    return keys
+
+
+def _lines(file):
+    """A shipped template may gain lines and change its comments."""
+    lines = (line.partition("#")[0].strip(" ,") for line in file.read_text().splitlines())
+    return dict.fromkeys(lines, True)
