@@ -113,6 +113,7 @@ def _labels(metrics):
             values = found[series].setdefault(label, {})
             if label in ENUMERATED_LABELS:
                 values[value] = True
+    found.pop("coord_slow_operations_total", None)  # Only a busy machine produces a sample.
     return found
 
 
