@@ -7,7 +7,7 @@ accounts are still at the version that they were computed from.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
@@ -25,7 +25,6 @@ from coord.model.accounts import (
 from coord.model.acl import ALL, CREATE, DELETE, READ, WRITE
 from coord.model.errors import BadArgumentsError, LimitError, NodeExistsError, NoNodeError
 from coord.model.paths import ROOT, check_path
-from coord.model.steps import Steps
 
 ACCESS: Final = {"read": READ, "write": READ | WRITE | CREATE | DELETE, "admin": ALL}
 RECORDS_MAX: Final = 10_000
@@ -34,6 +33,8 @@ GRANTS_MAX: Final = 256
 ROLES_PER_USER_MAX: Final = 64
 TEXT_BYTES_MAX: Final = 1_024
 """A password, a granted path, a certificate subject or a description."""
+_RECORDS_PER_WORK: Final = 4
+"""A step yields its size: one for each edit, and one for this many records that it only reads."""
 _TTL_MS_MAX: Final = 100 * 365 * 86_400_000
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
 _ATTRIBUTE: Final = r"(?:CN|C|DC|L|O|OU|ST|STREET|UID|[0-9.]+)=(?! )(?:\\.|[^,+=\\])*(?<![^\\] )"
@@ -55,8 +56,8 @@ class Change(NamedTuple):
         return "Change()"
 
 
-def edits_of(accounts: Accounts, change: Change) -> Steps[list[Edit]]:
-    """The records that a change replaces or deletes.
+def edits_of(accounts: Accounts, change: Change) -> Generator[int, None, list[Edit]]:
+    """Yields the work of each step.
 
     Raises BadArgumentsError, NoNodeError, NodeExistsError or LimitError.
     """
@@ -64,17 +65,21 @@ def edits_of(accounts: Accounts, change: Change) -> Steps[list[Edit]]:
     if action is None:
         raise BadArgumentsError(f"action must be one of {', '.join(_ACTIONS)}")
     rest = iter(action(accounts, change))
-    yield
+    yield _pass_work(accounts)
     edits: list[Edit] = []
     while some := list(islice(rest, EDITS_PER_STEP)):
         edits += some
-        yield
+        yield len(some)
     return edits
 
 
-def require_administrator(accounts: Accounts, edits: list[Edit], change: Change) -> Steps[None]:
+def _pass_work(accounts: Accounts) -> int:
+    return (len(accounts.users) + len(accounts.roles) + len(accounts.tokens)) // _RECORDS_PER_WORK
+
+
+def require_administrator(accounts: Accounts, edits: list[Edit], change: Change) -> Iterator[int]:
     """Raise BadArgumentsError if ``edits`` remove the last administrator, or the last way to log in
-    as one, unless the request is forced."""
+    as one, unless the request is forced. Yields the work of each step."""
     force = change.arguments.get("force")
     if force is not None and type(force) is not bool:
         raise BadArgumentsError("force must be true or false")
@@ -83,7 +88,7 @@ def require_administrator(accounts: Accounts, edits: list[Edit], change: Change)
     before = yield from _administrators(accounts, change.wall_ms)
     if not before:
         return
-    edited = yield from accounts.edited_in_steps(edits)
+    edited = yield from _edited(accounts, edits)
     after = yield from _administrators(edited, change.wall_ms)
     if not after or (any(before.values()) and not any(after.values())):
         raise BadArgumentsError(
@@ -92,17 +97,29 @@ def require_administrator(accounts: Accounts, edits: list[Edit], change: Change)
         )
 
 
-def _administrators(accounts: Accounts, wall_ms: int) -> Steps[dict[str, bool]]:
+def _edited(accounts: Accounts, edits: list[Edit]) -> Generator[int, None, Accounts]:
+    steps = accounts.edited_in_steps(edits)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            edited: Accounts = end.value
+            yield _pass_work(accounts)
+            return edited
+        yield EDITS_PER_STEP
+
+
+def _administrators(accounts: Accounts, wall_ms: int) -> Generator[int, None, dict[str, bool]]:
     """The users with admin access to the root, and whether each can log in."""
     roles = {name for name, grants in accounts.roles.items() if grants.get(ROOT) == ALL}
     with_token = {it.user for it in accounts.tokens.values() if not 0 < it.expires_ms <= wall_ms}
-    yield
+    yield (len(accounts.roles) + len(accounts.tokens)) // _RECORDS_PER_WORK
     found = {
         name: bool(user.password or user.certificate) or name in with_token
         for name, user in accounts.users.items()
         if not roles.isdisjoint(user.roles)
     }
-    yield
+    yield len(accounts.users) // _RECORDS_PER_WORK
     return found
 
 

@@ -87,6 +87,16 @@ def is_anonymous(proven: tuple[Identity, ...]) -> bool:
     return not is_superuser(proven) and not value_of(PROOF, proven)
 
 
+def keys_changed(edits: list[Edit]) -> list[bytes]:
+    """The keys of the records, and one for each certificate subject that a user is given."""
+    keys = [key for key, _ in edits]
+    for key, body in edits:
+        if body is not None and key.startswith(_key("user", "")):
+            user = _decoded("user", msgpack.unpackb(body, use_list=False))
+            keys.append(_key("subject", user.certificate))
+    return keys
+
+
 def _key(kind: str, name: str) -> bytes:
     return KEY_PREFIX + f"{kind}/{name}".encode()
 
@@ -165,6 +175,20 @@ class Accounts:
         revoked = [k for k, it in old.tokens.items() if k not in tokens and it.user not in changed]
         changed.update([f"token:{key}" for key in revoked])
         return changed
+
+    def keys_behind(self, proven: Iterable[Identity]) -> Iterator[bytes]:
+        """A change can alter ``who`` or ``is_current`` only if its ``keys_changed`` has one of
+        these."""
+        for scheme, value in proven:
+            if scheme == USER:
+                yield _key("user", value)
+                yield from (_key("role", it) for it in self.users.get(value, User()).roles)
+            elif scheme == PROOF and value.startswith("token:"):
+                yield _key("token", value.removeprefix("token:"))
+            elif scheme == "digest":
+                yield _key("user", value.partition(":")[0])
+            elif scheme == X509:
+                yield _key("subject", value)
 
     def who(self, proven: tuple[Identity, ...]) -> Who:
         """``proven`` with the user's roles and grants. A revoked credential has no grants."""

@@ -48,6 +48,7 @@ _OPERATION_ENTRIES: Final = 5
 """Encoding an operation field by field costs as much as this many ACL entries."""
 _COPIED_BYTES_MAX: Final = 65_535
 """A longer value has the header ``_BIN32``."""
+_HEAD_BYTES: Final = 32
 _BIN32: Final = struct.Struct(">BI")
 _BIN32_TYPE: Final = 0xC6
 _array_head: Final[Callable[[int], bytes]] = msgpack.Packer(autoreset=True).pack_array_header
@@ -148,6 +149,18 @@ def _fields(operation: Any) -> Any:
     return (operation[0], None, *operation[2:]) if operation[1] is NULL_DATA else operation
 
 
+def writer_of(command: bytes) -> int:
+    """The session of a client's write, or 0 for any other command. Decodes only the start."""
+    unpacker = msgpack.Unpacker(max_buffer_size=_HEAD_BYTES)
+    unpacker.feed(command[:_HEAD_BYTES])
+    try:
+        unpacker.read_array_header()
+        kind, session = unpacker.unpack(), unpacker.unpack()
+    except (ValueError, msgpack.UnpackException):
+        return 0
+    return session if type(kind) is type(session) is int and kind < OPEN_SESSION else 0
+
+
 def entry_count(write: bytes) -> int:
     """The log entries that an encoded write takes: one, or its parts and one that joins them.
 
@@ -204,6 +217,11 @@ def reap_node(path: str, mzxid: int, pzxid: int) -> bytes:
 def raise_feature_level(level: int) -> bytes:
     """Allow the entry types of ``level`` once every member has announced it."""
     return _pack((RAISE_FEATURE_LEVEL, 0, 0, 0, 0, None, level))
+
+
+def count_subtree(path: str) -> bytes:
+    """Announce that the zookeeper_stats znode ``path`` will be created. It changes no record."""
+    return _pack((COUNT_SUBTREE, 0, 0, 0, 0, None, path))
 
 
 def end_all_sessions() -> bytes:

@@ -67,8 +67,8 @@ _NESTED_READS_MAX: Final = 64
 """How many descendants of an unmarked path are read to find out whether they are recipes."""
 NAMES_PER_STEP: Final = 1_000
 
-TakeTurn = Callable[[], Awaitable[None]]
-"""Waits until the event loop has time for the next step."""
+TakeTurn = Callable[[int], Awaitable[None]]
+"""Waits until the event loop has time for a step through this many names."""
 
 
 class Channel(Protocol):
@@ -148,16 +148,16 @@ class RecipeSteps:
                     await self._create_path(mark, parents_max)
                 return
 
-    async def _pace(self) -> None:
+    async def _pace(self, names: list[str]) -> None:
         if self._take_turn is not None:
-            await self._take_turn()
+            await self._take_turn(len(names))
 
     async def _has_only_nested_recipes(self, names: list[str]) -> bool:
         """Whether the unmarked path is merely a parent of recipes, so that a lock may use it."""
         if not _has_queue(self._mark):
             return False
         for some in _chunks(names):
-            await self._pace()
+            await self._pace(some)
             if any(is_reserved(name) or kind_of(name) for name in some):
                 return False
         pending = [join(self.path, name) for name in names[-_NESTED_READS_MAX:]]
@@ -207,7 +207,7 @@ class RecipeSteps:
     async def enqueue(
         self,
         data: bytes,
-        claim: Callable[[], Awaitable[None]],
+        claim: Callable[[int], Awaitable[None]],
         *,
         take_if_free: bool = True,
         prefix: str = CONTENDER,
@@ -253,7 +253,7 @@ class RecipeSteps:
         queue: list[str] = []
         is_sorted = True
         for some in _chunks(names):
-            await self._pace()
+            await self._pace(some)
             part = queue_of(some)
             if queue and part and sequence_of(part[0]) < sequence_of(queue[-1]):
                 is_sorted = False
@@ -289,7 +289,7 @@ class RecipeSteps:
             raise PlaceLostError from None
         suspects: list[str] = []
         for some in _chunks(names):
-            await self._pace()
+            await self._pace(some)
             refuse_beside_line(self.path, self._kind, some)
             suspects += filter(may_be_foreign_contender, some)
         # Nested locks may have such names too, but only a contender is ephemeral.
@@ -310,7 +310,7 @@ class RecipeSteps:
     async def check_members(self) -> None:
         """Raise ForeignPathError if the group's children are contenders of another recipe."""
         for some in _chunks(await self.channel.children(self.path, ReadLevel.LINEARIZABLE)):
-            await self._pace()
+            await self._pace(some)
             refuse_beside_members(self.path, some)
 
     async def add_member(self, name: str, data: bytes) -> Stat:

@@ -7,13 +7,13 @@ they are still at that version. After a conflict it is authorized and validated 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import authorization, commands, passwords
 from coord.model.account_changes import ACCESS, Change, edits_of, require_administrator, text_of
-from coord.model.accounts import Accounts, method_of, value_of
+from coord.model.accounts import Accounts, Edit, method_of, value_of
 from coord.model.acl import USER
 from coord.model.errors import (
     OK,
@@ -163,9 +163,10 @@ class AccountAdmin:
                 continue
             try:
                 self._check(request)
-                edits = yield from edits_of(accounts, request.change)
+                edits = yield from _steps(edits_of(accounts, request.change))
                 if not self._super_digest:
-                    yield from require_administrator(accounts, edits, request.change)
+                    for _ in require_administrator(accounts, edits, request.change):
+                        yield
             except CoordError as error:
                 request.done(error)
                 yield
@@ -206,6 +207,17 @@ class AccountAdmin:
             error = ConnectionLostError("no response from the leader; the outcome is unknown")
             proposal.request.done(error)
         self._propose()
+
+
+def _steps(sized: Generator[int, None, list[Edit]]) -> Steps[list[Edit]]:
+    """Drop the size that each step yields, which the scheduler would take for a delay."""
+    while True:
+        try:
+            next(sized)
+        except StopIteration as end:
+            edits: list[Edit] = end.value
+            return edits
+        yield
 
 
 def _owner(accounts: Accounts, change: Change) -> str:

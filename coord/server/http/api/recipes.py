@@ -299,7 +299,7 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
         raise BadArgumentsError(f"wait_ms must be from 0 to {WAIT_MS_MAX}")
     data, acl = await _value_and_acl(call, body)
     async with call.caller() as caller:
-        line = Line(caller, call.take_turn, path, kind, data, acl)
+        line = Line(caller, lambda _names: call.take_turn(), path, kind, data, acl)
         found = await line.acquire(wait_ms / 1_000, lambda: call.request.transport is None)
     if isinstance(found, Grant):
         return answer({"granted": True, "path": path, "guard": found.guard, "token": found.token})
@@ -310,7 +310,7 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
 async def _release(call: Call, kind: str) -> web.StreamResponse:
     """Give up the hold, or the place in line."""
     async with call.caller() as caller:
-        released = await Line(caller, call.take_turn, call.path, kind, b"").leave()
+        released = await Line(caller, lambda _names: call.take_turn(), call.path, kind, b"").leave()
     return answer({"released": released, "path": call.path})
 
 
@@ -322,7 +322,9 @@ async def join_service(call: Call) -> web.StreamResponse:
     data, acl = await _value_and_acl(call, body)
     check_path(created)
     async with call.caller() as caller:
-        steps = RecipeSteps(CallerChannel(caller), path, "group", acl, call.take_turn)
+        steps = RecipeSteps(
+            CallerChannel(caller), path, "group", acl, lambda _names: call.take_turn()
+        )
         await steps.claim(PARENTS_MAX)
         await steps.check_members()
         stat = await steps.add_member(name, data)
