@@ -128,6 +128,8 @@ class Writer:
         """``header``: its workload, model and meta go into the first line."""
         self._file: TextIO = path.open("w", encoding="ascii", newline="\n")
         self._ops = 0
+        self.newest_revision = 0
+        """The highest revision in the replies so far."""
         self._file.write(header_line(header) + "\n")
 
     def op(self, op: Op) -> None:
@@ -138,6 +140,7 @@ class Writer:
 
     def call(self, call: Call) -> None:
         """Write a request once it is over."""
+        self.newest_revision = max(self.newest_revision, call.revision)
         self._file.write(call_line(call) + "\n")
 
     def fault(self, fault: Fault) -> None:

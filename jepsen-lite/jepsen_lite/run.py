@@ -187,8 +187,8 @@ class Run:
     async def _drive(self, cluster: Cluster, traffic: Traffic, writer: Writer) -> None:
         # Only what the native client did can be compared with the log: others are not recorded.
         has_log = isinstance(cluster, CoordCluster) and self._client(cluster) == "native"
-        follower = LogFollower(lambda: cluster.nodes, writer.log) if has_log else None
-        async with self._following(follower):
+        cluster.follower = LogFollower(cluster.nodes, writer) if has_log else None
+        async with self._following(cluster.follower):
             self._enter("preparing")
             await self._prepare(traffic)
             working = asyncio.create_task(traffic.run())
@@ -198,8 +198,8 @@ class Run:
                 traffic.stop()
                 await working
             await self._settle(cluster, traffic)
-        if isinstance(cluster, CoordCluster) and follower is not None:
-            await self._keep_log(cluster, follower, writer)
+            if isinstance(cluster, CoordCluster) and has_log:
+                await self._keep_log(cluster, writer)
 
     @contextlib.asynccontextmanager
     async def _following(self, follower: LogFollower | None) -> AsyncIterator[None]:
@@ -279,18 +279,14 @@ class Run:
         except ClusterError as error:
             self.seen.add("no-convergence", str(error))
 
-    async def _keep_log(self, cluster: CoordCluster, follower: LogFollower, writer: Writer) -> None:
-        """What the follower has not read yet, then every node's own copy."""
+    async def _keep_log(self, cluster: CoordCluster, writer: Writer) -> None:
+        """Record every server's own copy, so that the order checker can compare them."""
         self._enter("reading the log")
-        for node in cluster.nodes:
-            await follower.read(node)
         try:
             async for run in cluster.log():
                 writer.log(run)
         except ClusterError as error:
             self.seen.cannot_say(str(error))
-        if follower.missed:
-            self.seen.cannot_say(f"{follower.missed} log entries were compacted before being read")
 
     # --- what came of it ------------------------------------------------------------------------
 

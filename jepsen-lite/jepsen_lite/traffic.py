@@ -86,6 +86,7 @@ class Traffic:
             due = max(due, loop.time() - 1.0) + self._interval_s
             if pause_s > 0 and await self._stopped_within(pause_s):
                 return
+            await self._workload.cluster.throttle()
             try:
                 await self._workload.step(worker)
             except StoreError:

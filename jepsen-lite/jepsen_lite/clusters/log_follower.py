@@ -1,68 +1,116 @@
-"""Copies the committed log while it grows: nodes cut theirs when they have a snapshot."""
+"""Copies the committed log while it grows, because servers compact theirs after a snapshot."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+import contextlib
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from coord.model.errors import CompactedError, CoordError
-from coord_client.values import LogRun as TailRun
 from jepsen_lite.clusters.watching import harness
 from jepsen_lite.history import LogRun
 
 if TYPE_CHECKING:
+    from coord_client import Client
     from jepsen_lite.clusters.cluster import Node
+    from jepsen_lite.history_file import Writer
 
 POLL_S: Final = 0.25
-ANSWER_WITHIN_S: Final = 5.0
+ANSWER_WITHIN_S: Final = 30.0
+"""A server may be applying a long command."""
+LAG_MAX: Final = 500
+"""Clients wait while more entries than this are not copied. Together with the writes in flight,
+this must stay below the servers' ``storage.log_entries_kept``."""
+WAIT_S_MAX: Final = 10.0
+"""A faulty cluster may have lost the entries that the clients are waiting for."""
 
 
 class LogFollower:
-    """Reads on from any node that answers, so that every entry is copied once at least."""
+    """Copies each entry to the history once, from the first server that returns it."""
 
-    def __init__(self, nodes: Callable[[], Sequence[Node]], keep: Callable[[LogRun], None]) -> None:
-        """``keep`` takes what was read, in order, without gaps unless ``missed`` says so."""
+    def __init__(self, nodes: Sequence[Node], writer: Writer) -> None:
         self._nodes = nodes
-        self._keep = keep
+        self._writer = writer
         self._next = 1
-        self.missed = 0
-        """Entries that every node asked had cut already."""
+        self._compacted: set[str] = set()
+        """The servers that no longer have the entry ``_next``."""
+        self._wanted = asyncio.Event()
+        self._caught_up = asyncio.Event()
 
     async def run(self) -> None:
-        """Follow until cancelled."""
-        turn = 0
+        """Follow until cancelled. Each server has its own reader, so a dead one delays nothing."""
+        async with asyncio.TaskGroup() as group:
+            for node in self._nodes:
+                group.create_task(self._follow(node))
+
+    async def keep_up(self) -> None:
+        """Wait while further writes could make the servers compact entries that are not copied."""
+        if self._is_behind:
+            self._caught_up.clear()
+            self._wanted.set()
+            await _wait(self._caught_up, WAIT_S_MAX)
+
+    @property
+    def _is_behind(self) -> bool:
+        is_lost = len(self._compacted) == len(self._nodes)
+        return not is_lost and self._writer.newest_revision - self._next >= LAG_MAX
+
+    async def _follow(self, node: Node) -> None:
         while True:
-            nodes = self._nodes()
-            await self.read(nodes[turn % len(nodes)])
-            turn += 1
+            with contextlib.suppress(CoordError, OSError):
+                async with harness(node.direct, ANSWER_WITHIN_S) as client:
+                    while True:
+                        if await self._copy(node, client):
+                            await _wait(self._wanted, POLL_S)
+                        else:
+                            await asyncio.sleep(POLL_S)
             await asyncio.sleep(POLL_S)
 
-    async def read(self, node: Node) -> None:
-        """Copy what this node has and we have not; nothing if it does not answer."""
+    async def _copy(self, node: Node, client: Client) -> bool:
+        """Copy the entries that this server has applied. Returns whether it had new ones."""
+        start, has_more = self._next, False
         try:
-            async with harness(node.direct, ANSWER_WITHIN_S) as client:
-                try:
-                    await self._tail(node, client.admin.log_tail(self._next))
-                except CompactedError:
-                    status = await client.admin.status()
-                    first = int(status["log_first"])
-                    self.missed += max(0, first - self._next)
-                    self._next = max(self._next, first)
-        except (CoordError, OSError):
-            return
+            async for run in client.admin.log_tail(start):
+                has_more = True
+                if not (payloads := list(run.payloads[self._next - run.first :])):
+                    break  # Another reader is ahead.
+                self._writer.log(LogRun(node.name, self._next, run.term, run.kind, payloads))
+                self._next += len(payloads)
+                self._compacted.clear()
+                self._release_clients()
+        except CompactedError:
+            if start == self._next:
+                self._compacted.add(node.name)
+                self._release_clients()
+        return has_more
 
-    async def _tail(self, node: Node, runs: AsyncIterator[TailRun]) -> None:
-        async for run in runs:
-            self._keep(LogRun(node.name, run.first, run.term, run.kind, list(run.payloads)))
-            self._next = run.first + len(run.payloads)
+    def _release_clients(self) -> None:
+        if not self._is_behind:
+            self._wanted.clear()
+            self._caught_up.set()
+
+
+async def _wait(event: asyncio.Event, seconds: float) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()
 
 
 async def whole_log(node: Node) -> list[LogRun]:
-    """Everything that a node's log holds. Raises CoordError, OSError."""
+    """Everything that a server's log holds. Raises CoordError, OSError."""
+    runs: list[LogRun] = []
     async with harness(node.direct, ANSWER_WITHIN_S) as client:
-        first = int((await client.admin.status())["log_first"])
-        return [
-            LogRun(node.name, run.first, run.term, run.kind, list(run.payloads))
-            async for run in client.admin.log_tail(max(1, first))
-        ]
+        start = 1
+        while True:
+            try:
+                async for run in client.admin.log_tail(start):
+                    runs.append(LogRun(node.name, run.first, run.term, run.kind, [*run.payloads]))
+            except CompactedError:
+                # A snapshot can finish, and the log be compacted, between any two requests.
+                first = int((await client.admin.status())["log_first"])
+                if first <= start:
+                    raise
+                start = first
+            else:
+                return runs

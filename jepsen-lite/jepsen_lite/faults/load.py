@@ -70,6 +70,7 @@ class Overload(_Crowd):
 
     async def _flood(self, store: Store, path: str) -> None:
         while True:
+            await self.cluster.throttle()
             try:
                 await store.set(path, b"x" * 100)
                 self.done += 1
