@@ -27,6 +27,7 @@ from jepsen_lite.clusters.cluster import Ability, Cluster, ClusterError
 from jepsen_lite.clusters.coord import CoordCluster, DivergedError
 from jepsen_lite.clusters.log_follower import LogFollower
 from jepsen_lite.faults import catalogue
+from jepsen_lite.faults.fault import Fault
 from jepsen_lite.faults.schedule import Rhythm, Schedule
 from jepsen_lite.history import History
 from jepsen_lite.history_file import Writer
@@ -34,7 +35,7 @@ from jepsen_lite.recorder import Recorder
 from jepsen_lite.settings import Settings
 from jepsen_lite.traffic import Traffic
 from jepsen_lite.verdict import Judgement, Verdict, merged
-from jepsen_lite.workloads import WORKLOADS
+from jepsen_lite.workloads import WORKLOADS, Workload
 
 QUIET_S: Final = 1.0
 """Traffic before the first fault and after the last."""
@@ -103,11 +104,8 @@ class Run:
         needed = frozenset[Ability]().union(*(fault.needs for fault in kinds))
         cluster = starting.make(self.settings, self.directory, needed)
         client = self._client(cluster)
-        if client not in cluster.clients or client not in kind.clients:
-            able = ", ".join(name for name in kind.clients if name in cluster.clients) or "none"
-            raise ClusterError(
-                f"{kind.name} on {cluster.name} cannot use client {client}; supported: {able}"
-            )
+        for user in (kind, *kinds):
+            _require_client(client, cluster, user)
         if lack := cluster.lack_of(kind.needs):
             raise ClusterError(f"{kind.name}: {lack}")
         workload.cluster = cluster
@@ -316,6 +314,15 @@ class Run:
         text = json.dumps(result.to_json(), indent=2)
         (self.directory / RESULT).write_text(text + "\n", encoding="utf-8")
         return result
+
+
+def _require_client(client: str, cluster: Cluster, user: type[Workload | Fault]) -> None:
+    able = [name for name in user.clients if name in cluster.clients]
+    if client not in able:
+        raise ClusterError(
+            f"{user.name} on {cluster.name} cannot use client {client};"
+            f" supported: {', '.join(able) or 'none'}"
+        )
 
 
 def _check(path: Path) -> list[Judgement]:

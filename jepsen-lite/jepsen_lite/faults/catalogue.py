@@ -17,6 +17,7 @@ from jepsen_lite.faults.disks import (
     StuckDisk,
 )
 from jepsen_lite.faults.fault import Fault
+from jepsen_lite.faults.large import LargeSession, LargeTransaction
 from jepsen_lite.faults.load import Overload, Stampede
 from jepsen_lite.faults.network import Bandwidth, Delay, Drop, Duplicate, Loss, Reorder, Reset
 from jepsen_lite.faults.partitions import ClientPartition, Flapping, Isolation, Partition, Swizzle
@@ -53,6 +54,8 @@ _ALL: Final[tuple[type[Fault], ...]] = (
     Corruption,
     Overload,
     Stampede,
+    LargeTransaction,
+    LargeSession,
 )
 FAULTS: Final[dict[str, type[Fault]]] = {each.name: each for each in _ALL}
 

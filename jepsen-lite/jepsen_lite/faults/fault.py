@@ -28,6 +28,8 @@ class Fault(ABC):
     needs: ClassVar[frozenset[Ability]]
     words: ClassVar[tuple[str, ...]] = ()
     """Targets it can be aimed at; empty: it chooses by itself."""
+    clients: ClassVar[tuple[str, ...]] = ("native", "kazoo", "etcd")
+    """The client libraries that it works with."""
     stops_progress: ClassVar[bool] = False
     """While it lasts nobody can expect the service to answer."""
 
