@@ -20,6 +20,8 @@ from jepsen_lite.terminal import warn
 from jepsen_lite.workloads import WORKLOADS
 
 NODES_MAX: Final = 9
+OBSERVERS_MAX: Final = 4
+"""The links between all servers must fit into one block of ports."""
 RUNS_AT_ONCE_MAX: Final = ports.COUNT // ports.BLOCK
 USUAL: Final = Settings("")
 _TLS_PATHS: Final = {
@@ -113,7 +115,7 @@ def add_run(parser: argparse.ArgumentParser) -> None:
     add("--faults", default="", metavar="NAME[:TARGET],…",
         help="faults to inject, such as kill:leader,partition (default: none)")  # fmt: skip
     add("--nodes", type=int, choices=range(1, NODES_MAX + 1), default=USUAL.nodes, metavar="N",
-        help="number of servers (default: %(default)s)")  # fmt: skip
+        help="number of voting servers (default: %(default)s)")  # fmt: skip
     add("--seed", type=int, default=USUAL.seed,
         help="random seed for operations and faults (default: %(default)s)")  # fmt: skip
     _add_common(parser)
@@ -173,6 +175,8 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
     add("--tls", action="store_true", help="use TLS with the system's CAs (remote) [COORD_TLS]")
     add("--compose-file", default=USUAL.compose_file, metavar="FILE",
         help="implies --cluster compose (default: %(default)s)")  # fmt: skip
+    add("--observers", type=lambda text: count(text, 0, OBSERVERS_MAX), default=USUAL.observers,
+        metavar="N", help="additional servers that do not vote (local, netns)")  # fmt: skip
     add("--set", dest="server", action="append", type=_pair, default=[], metavar="KEY=VALUE",
         help="server setting from `coord config keys`; repeatable (local, netns)")  # fmt: skip
     add("--planted", default=USUAL.planted, metavar="BUG",
@@ -211,6 +215,8 @@ def resolve_cluster(options: argparse.Namespace) -> None:
             options.given |= {"--cluster"}
     if options.server and options.cluster not in OURS:
         raise UsageError(f"--set cannot be used with --cluster {options.cluster}")
+    if options.observers and options.cluster not in OURS:
+        raise UsageError(f"--observers cannot be used with --cluster {options.cluster}")
     if size := len([host for host in options.hosts.split(",") if host]):
         nodes = [size] if isinstance(options.nodes, list) else size
         if "--nodes" in options.given and options.nodes != nodes:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from jepsen_lite import arguments, checking, matrix, report
 from jepsen_lite.arguments import UsageError
 from jepsen_lite.clusters.cluster import ClusterError
-from jepsen_lite.clusters.starting import CLUSTERS
+from jepsen_lite.clusters.starting import CLUSTERS, OURS
 from jepsen_lite.faults.catalogue import FAULTS, UnknownFaultError, kind_of
 from jepsen_lite.matrix import Cell, Ledger
 from jepsen_lite.progress import Board, Progress
@@ -23,6 +23,7 @@ from jepsen_lite.scenarios import (
     CAMPAIGN_FAULTS,
     CAMPAIGN_WORKLOADS,
     CI,
+    CI_OBSERVERS,
     MATRIX_FAULTS,
     SCENARIOS,
     SMALL,
@@ -219,15 +220,24 @@ def _told_row(cell: Cell, row: dict[str, Any]) -> str:
 def _cells(options: argparse.Namespace) -> list[Cell]:
     if options.parallel > 1 and options.cluster == "remote":
         raise UsageError("--parallel cannot be used with --cluster remote")
-    nodes, where = options.nodes, options.cluster
+    nodes, where, observers = options.nodes, options.cluster, options.observers
     seeds = range(options.seed, options.seed + options.rounds)
     pairs = SMALL if options.small else CI if options.ci else ()
     if pairs or options.campaign:
         arguments.refuse(options, "with --small, --ci or --campaign", "--workloads", "--faults")
     if pairs:
-        return [Cell(w, f, n, s, where) for s in seeds for n in nodes for w, f in pairs]
+        is_preset = options.ci and where in OURS and "--observers" not in options.given
+        preset = CI_OBSERVERS if is_preset else {}
+        return [
+            Cell(w, f, n, s, where, preset.get(w, observers))
+            for s in seeds
+            for n in nodes
+            for w, f in pairs
+        ]
     if options.campaign:
-        return list(matrix.cells(CAMPAIGN_WORKLOADS, CAMPAIGN_FAULTS, nodes, seeds, where))
+        return list(
+            matrix.cells(CAMPAIGN_WORKLOADS, CAMPAIGN_FAULTS, nodes, seeds, where, observers)
+        )
     workloads = options.workloads.split(",") if options.workloads else list(WORKLOADS)
     faults = options.faults.split(",") if options.faults else list(MATRIX_FAULTS)
     for name in workloads:
@@ -235,7 +245,7 @@ def _cells(options: argparse.Namespace) -> list[Cell]:
             raise UsageError(f"unknown workload {name!r}; choose from {', '.join(WORKLOADS)}")
     for fault in (part for text in faults if text != matrix.NO_FAULT for part in text.split("+")):
         kind_of(fault)
-    return list(matrix.cells(workloads, faults, nodes, seeds, where))
+    return list(matrix.cells(workloads, faults, nodes, seeds, where, observers))
 
 
 # --- the command ----------------------------------------------------------------------------------

@@ -29,7 +29,7 @@ def make(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> S
     kind = settings.client or cluster.clients[0]
     if kind == "native":
         return NativeStore(
-            cluster.hosts,
+            cluster.hosts_of(number),
             writer,
             name=f"jepsen-lite {number}",
             session_timeout_s=settings.session_timeout_s,
@@ -40,7 +40,7 @@ def make(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> S
         from jepsen_lite.clients.wire import KazooStore  # noqa: PLC0415 - optional
 
         return KazooStore(
-            cluster.hosts,
+            cluster.hosts_of(number),
             number,
             barrier="write" if cluster.name == "zookeeper" else "sync",
             session_timeout_s=settings.session_timeout_s,
@@ -49,4 +49,4 @@ def make(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> S
         )
     from jepsen_lite.clients.etcd import EtcdStore  # noqa: PLC0415 - optional
 
-    return EtcdStore(cluster.hosts, number, request_timeout_s=settings.request_timeout_s)
+    return EtcdStore(cluster.hosts_of(number), number, request_timeout_s=settings.request_timeout_s)

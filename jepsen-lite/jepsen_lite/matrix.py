@@ -31,12 +31,14 @@ class Cell(NamedTuple):
     nodes: int
     seed: int
     cluster: str = "local"
+    observers: int = 0
 
     @property
     def name(self) -> str:
         """For people."""
         where = "" if self.cluster == "local" else f" ({self.cluster})"
-        return f"{self.workload} × {self.faults}, {self.nodes} servers{where}, seed {self.seed}"
+        size = f"{self.nodes}+{self.observers}" if self.observers else self.nodes
+        return f"{self.workload} × {self.faults}, {size} servers{where}, seed {self.seed}"
 
 
 def cells(
@@ -45,6 +47,7 @@ def cells(
     nodes: Sequence[int],
     seeds: Iterable[int],
     cluster: str = "local",
+    observers: int = 0,
 ) -> Iterator[Cell]:
     """All combinations, by diagonals: of a campaign that was stopped early every workload has met
     about as many faults. Every pair is run at one size, in turn along the diagonals, before any is
@@ -56,7 +59,7 @@ def cells(
                 count = nodes[(shift + turn) % len(nodes)]
                 for at, workload in enumerate(rows):
                     fault = faults[(at + shift) % len(faults)]
-                    yield Cell(workload, fault, count, seed, cluster)
+                    yield Cell(workload, fault, count, seed, cluster, observers)
 
 
 class Ledger:
@@ -92,6 +95,7 @@ class Ledger:
 
 def cell_of(row: dict[str, Any]) -> Cell:
     """Whose row it is. Raises KeyError."""
+    row = {"observers": 0, **row}  # Rows of earlier releases lack it.
     return Cell(*(row[name] for name in Cell._fields))
 
 
@@ -132,6 +136,7 @@ def settings_of(cell: Cell, base: Settings) -> Settings:
         nodes=cell.nodes,
         seed=cell.seed,
         cluster=cell.cluster,
+        observers=cell.observers,
     )
 
 

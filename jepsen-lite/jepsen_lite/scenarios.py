@@ -33,14 +33,16 @@ SMALL: Final[tuple[tuple[str, str], ...]] = (
 """Twelve pairs for ``make jepsen``."""
 
 CI: Final[tuple[tuple[str, str], ...]] = (
-    ("register", "kill:leader+partition:one"),
+    ("register", "kill:leader+partition:one+large-session"),
     ("append", "partition:leader+reset:all"),
     ("cas-register", "pause:leader+delay:one"),
-    ("set", "kill:all"),
+    ("set", "kill:all+large-transaction"),
     ("lock", "partition:one-way+clock-jump"),
     ("watch", "restart:one+duplicate:all"),
 )
 """Pairs for ``make jepsen-ci``: several faults at once, because there is little time."""
+CI_OBSERVERS: Final = {"cas-register": 1, "watch": 1}
+"""The number of observers in those runs, by workload."""
 
 MATRIX_FAULTS: Final[tuple[str, ...]] = (
     "kill:leader",

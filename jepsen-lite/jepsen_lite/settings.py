@@ -46,6 +46,8 @@ class Settings:
     """Settings of the servers."""
     first_port: int = 23_000
     out: Path = Path("jepsen-runs")
+    observers: int = 0
+    """Servers that do not vote, in addition to ``nodes``."""
 
     @property
     def tls_paths(self) -> tuple[str, str, str, str] | None:
@@ -67,6 +69,7 @@ class Settings:
             "cluster",
             "client",
             "nodes",
+            "observers",
             "rate",
             "workers",
             "ok",

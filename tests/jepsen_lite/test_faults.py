@@ -15,6 +15,7 @@ from jepsen_lite.clusters.weather import CLEAR, CLIENTS, Conditions, Weather
 from jepsen_lite.faults.catalogue import FAULTS, UnknownFaultError, kind_of, make
 from jepsen_lite.faults.fault import Fault, NoEffectError
 from jepsen_lite.faults.schedule import Rhythm, Schedule
+from jepsen_lite.faults.targets import choose
 from jepsen_lite.history import History
 from jepsen_lite.scenarios import (
     CAMPAIGN_FAULTS,
@@ -126,6 +127,32 @@ async def test_partitions_cut_what_their_name_says_and_heal(word: str, count: in
             assert len({frozenset(seen) for seen in reach.values()}) == count
         await fault.stop()
         assert not cut_pairs(cluster)
+
+
+@pytest.mark.parametrize("word", ["halves", "bridge"])
+async def test_observers_do_not_change_how_voters_are_partitioned(word: str) -> None:
+    """The leader is cut off from a voter, and each observer is on the side of some voter."""
+    voters = {"n1", "n2", "n3"}
+    for seed in range(20):
+        cluster = FakeCluster(5)
+        cluster.observers = cluster.nodes[3:]
+        await make(f"partition:{word}", cluster, random.Random(seed)).start()
+        cut = {n.name: {b for a, b in cut_pairs(cluster) if a == n.name} for n in cluster.nodes}
+        assert len(cut["n1"] & voters) == {"halves": 2, "bridge": 1}[word]
+        assert all(cut[observer] in [cut[voter] for voter in voters] for observer in ("n4", "n5"))
+
+
+@pytest.mark.parametrize(
+    ("word", "count", "among"),
+    [("one", 1, 5), ("minority", 1, 3), ("majority", 2, 3), ("all", 5, 5)],
+)
+async def test_majorities_and_minorities_consist_of_voters(word, count, among) -> None:
+    """Only the targets one and all include observers."""
+    cluster = FakeCluster(5)
+    cluster.observers = cluster.nodes[3:]
+    chosen = [await choose(word, cluster, random.Random(seed)) for seed in range(50)]
+    assert {len(nodes) for nodes in chosen} == {count}
+    assert {node for nodes in chosen for node in nodes} == set(cluster.nodes[:among])
 
 
 async def test_a_partition_that_something_crossed_has_no_effect() -> None:

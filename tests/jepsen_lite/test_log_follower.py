@@ -55,12 +55,14 @@ def _fake_clients(monkeypatch):
 
 
 def indexes(runs):
+    """The indexes of the entries, after checking that each has its own payload."""
     assert all(payload == b"%d" % index for index, _, _, payload in entries(runs))
     return [index for index, *_ in entries(runs)]
 
 
 @contextlib.asynccontextmanager
 async def following(*servers):
+    """A running follower, and the fake history that it writes to."""
     runs = []
     writer = SimpleNamespace(newest_revision=0, log=runs.append, runs=runs)
     follower = LogFollower(servers, writer)
@@ -74,7 +76,8 @@ async def following(*servers):
 
 
 async def copied(writer, count):
-    while len(indexes(writer.runs)) < count:  # noqa: ASYNC110
+    """Wait for this many entries, and return their indexes."""
+    while len(indexes(writer.runs)) < count:
         await asyncio.sleep(0.001)
     return indexes(writer.runs)
 
@@ -93,6 +96,7 @@ async def test_a_flood_cannot_outrun_the_reader():
 
 
 async def test_entries_that_one_server_compacted_are_read_from_another():
+    """A server that has installed a snapshot answers first."""
     restored, slow = Server("n1", first=900, last=1_000), Server("n2", last=950)
     slow.answers.clear()
     async with following(restored, slow) as (_, writer):
@@ -102,6 +106,7 @@ async def test_entries_that_one_server_compacted_are_read_from_another():
 
 
 async def test_clients_do_not_wait_for_entries_that_no_server_has():
+    """The order checker reports the gap; the other checkers still need operations."""
     async with following(Server("n1", 5_000, 9_000), Server("n2", 10, 9_000)) as (follower, writer):
         writer.newest_revision = 9_000
         await follower.keep_up()
@@ -109,6 +114,7 @@ async def test_clients_do_not_wait_for_entries_that_no_server_has():
 
 
 async def test_the_final_copy_survives_a_compaction():
+    """The log is compacted between the status request and the read."""
     server = Server("n1", first=100, last=1_000)
     server.compacts_after_status = [400]
     assert indexes(await whole_log(server)) == list(range(400, 1_001))

@@ -163,7 +163,9 @@ def test_real_clusters_side_by_side(tmp_path: Path) -> None:
     assert {row["seed"] for row in rows} == {0, 1, 2}
 
 
-@pytest.mark.parametrize("option", ["--time 90", "--set a=b", "--planted x", "--client kazoo"])
+@pytest.mark.parametrize(
+    "option", ["--time 90", "--set a=b", "--planted x", "--client kazoo", "--observers 1"]
+)
 def test_results_with_other_options_are_not_reused(tmp_path, fakes, option):
     """The first fake run is valid and the second is invalid."""
     words = f"matrix --workloads set --faults none --out {tmp_path} --ledger {tmp_path}/l".split()
@@ -183,6 +185,27 @@ def test_options_take_effect_or_cause_a_warning(tmp_path, fakes, capsys):
     out, err = capsys.readouterr()
     assert [json.loads(line)["workload"] for line in out.splitlines()] == ["set", "lock"]
     assert "--out has no effect with --summary" in err
+
+
+@pytest.mark.parametrize(
+    ("option", "observers"),
+    [("", {0, 1}), ("--observers 2", {2}), ("--observers 0", {0}), ("--cluster etcd", {0})],
+)
+def test_the_ci_preset_has_observers_and_large_commands(tmp_path, fakes, option, observers):
+    """--observers overrides the preset, and other systems get none."""
+    cli.main(f"matrix --ci --out {tmp_path} --ledger {tmp_path}/l {option}".split())
+    assert {each.observers for each in fakes.asked} == observers
+    faults = {fault for each in fakes.asked for fault in each.faults}
+    assert faults >= {"large-transaction", "large-session"}
+
+
+def test_results_of_a_release_without_observers_are_reused(tmp_path):
+    """Their rows have no such field."""
+    row = matrix.row_of(CELLS[0], BASE, "not run")
+    del row["observers"]
+    ledger = Ledger(tmp_path / "ledger")
+    ledger.add(row)
+    assert ledger.done(BASE) == {CELLS[0]}
 
 
 def test_clusters_are_told_apart(tmp_path: Path, fakes: type[FakeRun]) -> None:
@@ -238,6 +261,7 @@ def test_the_command_for_again_asks_for_the_same() -> None:
         "cas-register",
         ("kill:leader", "pause"),
         nodes=5,
+        observers=2,
         time_s=12.5,
         ok=800,
         rate=40.0,
@@ -290,6 +314,8 @@ def test_list_names_everything(capsys: pytest.CaptureFixture[str]) -> None:
         ["run", "--workload", "set", "--hosts", "127.0.0.1:1", "--compose-file", "c.yml"],
         ["run", "--workload", "set", "--cluster", "etcd", "--set", "a=b"],
         ["run", "--workload", "set", "--workers", "-1"],
+        ["run", "--workload", "set", "--observers", "-1"],
+        ["run", "--workload", "set", "--observers", "1", "--cluster", "etcd"],
         ["matrix", "--small", "--faults", "pause"],
         ["matrix", "--campaign", "--workloads", "set"],
         ["matrix", "--rounds", "0"],
@@ -328,6 +354,8 @@ def test_what_cannot_be_started_ends_with_4(
     base = ["run", "--workload", "lock", "--out", str(tmp_path)]
     assert cli.main([*base, "--client", "kazoo"]) == 4
     assert "supported: native" in capsys.readouterr().err
+    assert cli.main([*base, "--workload=set", "--client=kazoo", "--faults=large-session"]) == 4
+    assert "large-session on local cannot use client kazoo" in capsys.readouterr().err
     assert cli.main([*base, "--planted", "lock-without-fence"]) == 4
     assert "is a client bug" in capsys.readouterr().err
     assert cli.main([*base, "--hosts", "127.0.0.1:1"]) == 4

@@ -66,6 +66,17 @@ def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_large_commands_reach_an_observer(tmp_path: Path) -> None:
+    """The observer applies them like the voter, and the order checker replays them."""
+    result = go(tmp_path, "register", "large-transaction", "large-session", observers=1, ok=50)
+    assert result.verdict is Verdict.VALID, why(result)
+    history = history_file.read(result.directory / HISTORY)
+    assert {fault.name for fault in history.faults} == {"large-transaction", "large-session"}
+    assert max(len(payload) for run in history.log for payload in run.payloads) > 900_000
+    assert {run.node for run in history.log} == {"n1", "n2"}
+
+
+@pytest.mark.slow
 def test_members_are_removed_and_come_back(tmp_path: Path) -> None:
     """With an empty disk: a removed node that kept its data would stay out for good."""
     result = go(tmp_path, "membership", nodes=3, time_s=8.0)

@@ -76,6 +76,8 @@ class Cluster(ABC):
     clients: tuple[str, ...]
     """Kinds of client that speak its protocol, the preferred one first."""
     nodes: tuple[Node, ...]
+    observers: tuple[Node, ...] = ()
+    """Those of ``nodes`` that do not vote. They follow the voters in ``nodes``."""
     weather: Weather
     tls: ReloadingContext | None = None
     """How clients connect; None for plaintext."""
@@ -122,6 +124,17 @@ class Cluster(ABC):
         """All client addresses, as a connect string."""
         return ",".join(node.address for node in self.nodes)
 
+    def hosts_of(self, worker: int) -> str:
+        """One client's connect string. Every third client uses only the observers, if any."""
+        if self.observers and worker % 3 == 2:
+            return ",".join(node.address for node in self.observers)
+        return self.hosts
+
+    @property
+    def voters(self) -> tuple[Node, ...]:
+        """The nodes that are not observers."""
+        return tuple(node for node in self.nodes if node not in self.observers)
+
     def node(self, name: str) -> Node:
         """The node called so. Raises KeyError."""
         return {node.name: node for node in self.nodes}[name]
@@ -133,8 +146,8 @@ class Cluster(ABC):
 
     @property
     def majority(self) -> int:
-        """How many nodes are more than half."""
-        return len(self.nodes) // 2 + 1
+        """How many voters are more than half."""
+        return len(self.voters) // 2 + 1
 
 
 class ClusterError(Exception):

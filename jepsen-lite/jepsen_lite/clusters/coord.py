@@ -21,6 +21,10 @@ class DivergedError(ClusterError):
     """Nodes that have applied the same entries hold different data."""
 
 
+def _is_member(status: dict[str, Any]) -> bool:
+    return any(member["id"] == status["node"] for member in status["members"])
+
+
 class CoordCluster(Cluster):
     """Nodes with the ids 1, 2, …, in this order."""
 
@@ -33,7 +37,8 @@ class CoordCluster(Cluster):
         return await watching.all_status(node.direct for node in self.nodes)
 
     async def leader(self) -> Node | None:
-        number = watching.agreed_leader(await self.status(), self.majority)
+        said = await watching.all_status(node.direct for node in self.voters)
+        number = watching.agreed_leader(said, self.majority)
         return self.nodes[number - 1] if number else None
 
     async def wait_healthy(self, within_s: float) -> None:
@@ -58,6 +63,8 @@ class CoordCluster(Cluster):
                 return f"{node.name}: {how} (see {node.process.log_file})"
             if not status["leader"]:
                 return f"{node.name} has no leader: {status['why_no_leader']}"
+            if node in self.observers and not _is_member(status):
+                return f"{node.name} has not joined as an observer"
         answers = [status for status in said if status is not None]
         if len({(status["term"], status["leader"]) for status in answers}) > 1:
             return "the servers report different leaders"

@@ -88,7 +88,9 @@ class LocalNode:
 
 
 class LocalCluster(CoordCluster):
-    """``count`` nodes under ``home``. ``planted``: a bug of ``tests.broken`` to start them with.
+    """``count`` voters and ``observers`` further nodes under ``home``.
+
+    ``planted``: a bug of ``tests.broken`` to start them with.
     ``with_disks``: their disks can be made bad, which costs them a little even while they are well.
     """
 
@@ -112,6 +114,7 @@ class LocalCluster(CoordCluster):
         home: Path,
         count: int,
         *,
+        observers: int = 0,
         seed: int = 0,
         settings: Mapping[str, str] | None = None,
         planted: str | None = None,
@@ -130,8 +133,8 @@ class LocalCluster(CoordCluster):
         self._life: tuple[int, int] | None = None
         """A pipe whose end tells the nodes that the harness is gone, however it went."""
         self._sockets: tempfile.TemporaryDirectory[str] | None = None
-        self.local_nodes = tuple(self.place(number) for number in range(1, count + 1))
-        self.nodes = self.local_nodes
+        self.local_nodes = tuple(map(self.place, range(1, count + observers + 1)))
+        self.nodes, self.observers = self.local_nodes, self.local_nodes[count:]
         for node in self.local_nodes:
             self.configure(node)
 
@@ -152,7 +155,9 @@ class LocalCluster(CoordCluster):
     def configure(self, node: LocalNode) -> None:
         """Set its command and its settings."""
         members = ",".join(
-            "{}={}:{}/{}:{}".format(each.id, *each.peer, *each.client) for each in self.local_nodes
+            "{}={}:{}/{}:{}".format(each.id, *each.peer, *each.client)
+            for each in self.local_nodes
+            if each not in self.observers
         )
         dial = self.connect(node)
         node.settings = {
@@ -161,6 +166,7 @@ class LocalCluster(CoordCluster):
             "node.client": node.listens,
             "node.peer": "{}:{}".format(*node.peer),
             "cluster.initial": members,
+            "cluster.observer": "true" if node in self.observers else "false",
             "peers.dial": ",".join(f"{number}={address}" for number, address in dial.items()),
             **self._settings,
         }

@@ -99,18 +99,17 @@ async def _wait(event: asyncio.Event, seconds: float) -> None:
 
 async def whole_log(node: Node) -> list[LogRun]:
     """Everything that a server's log holds. Raises CoordError, OSError."""
-    runs: list[LogRun] = []
     async with harness(node.direct, ANSWER_WITHIN_S) as client:
         start = 1
         while True:
             try:
-                async for run in client.admin.log_tail(start):
-                    runs.append(LogRun(node.name, run.first, run.term, run.kind, [*run.payloads]))
+                return [
+                    LogRun(node.name, run.first, run.term, run.kind, list(run.payloads))
+                    async for run in client.admin.log_tail(start)
+                ]
             except CompactedError:
                 # A snapshot can finish, and the log be compacted, between any two requests.
                 first = int((await client.admin.status())["log_first"])
                 if first <= start:
                     raise
                 start = first
-            else:
-                return runs

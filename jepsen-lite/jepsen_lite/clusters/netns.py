@@ -23,10 +23,10 @@ class NetnsCluster(LocalCluster):
     name = "netns"
     can = LocalCluster.can - {Ability.FRAMES, Ability.SLOWNESS} | {Ability.PACKETS}
 
-    def __init__(self, home: Path, count: int, **more: Any) -> None:
+    def __init__(self, home: Path, count: int, *, observers: int = 0, **more: Any) -> None:
         namespaces.check_able()
-        self._spaces = Namespaces(count)
-        super().__init__(home, count, **more)
+        self._spaces = Namespaces(count + observers)
+        super().__init__(home, count, observers=observers, **more)
         self._filter = PacketFilter(self._spaces, PEER_PORT, CLIENT_PORT)
         self.weather = self._filter
 

@@ -46,8 +46,8 @@ def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset(
     Raises ClusterError if there is no such cluster here."""
     count, seed, first_port = settings.nodes, settings.seed, settings.first_port
     kind = OURS.get(settings.cluster)
-    if (settings.planted or settings.server) and kind is None:
-        raise ClusterError("--planted and --set require --cluster local or netns")
+    if (settings.planted or settings.server or settings.observers) and kind is None:
+        raise ClusterError("--planted, --set and --observers require --cluster local or netns")
     if settings.hosts and settings.cluster != "remote":
         raise ClusterError("--hosts requires --cluster remote")
     if settings.planted:
@@ -61,6 +61,7 @@ def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset(
         return kind(
             home.resolve(),
             count,
+            observers=settings.observers,
             seed=seed,
             settings=settings.server,
             planted=settings.planted or None,

@@ -69,7 +69,7 @@ class Transfer(_Again):
         asked = self.dice.choice(self.cluster.nodes)
         async with harness(asked.direct, ANSWER_WITHIN_S) as client:
             before = (await client.admin.status())["leader"]
-            others = [n for n in range(1, len(self.cluster.nodes) + 1) if n != before]
+            others = [n for n in range(1, len(self.cluster.voters) + 1) if n != before]
             target = await client.admin.transfer(self.dice.choice(others))
             async with asyncio.timeout(ANSWER_WITHIN_S):
                 while (await client.admin.status())["leader"] != target:
@@ -145,10 +145,12 @@ async def incarnation_of(cluster: Cluster, node: Any) -> str:
 
 
 async def has_rejoined(cluster: Cluster, node: Any, lost: str) -> bool:
-    """Whether another node counts this one among the voters, as somebody else than ``lost``, and it
-    follows a leader. Until then its vote is missing: one more loss might be one too many."""
+    """Whether another node lists this one in its original role, as somebody else than ``lost``,
+    and it follows a leader. Until then a voter is missing: one more loss might be one too many.
+    """
     listed = await _entry_of(cluster, node)
-    if listed is None or listed["role"] != "voter" or listed["incarnation"] == lost:
+    role = "learner" if node in cluster.observers else "voter"
+    if listed is None or listed["role"] != role or listed["incarnation"] == lost:
         return False
     status = await status_of(node.direct)
     return status is not None and bool(status["leader"])
@@ -226,6 +228,7 @@ class Membership(Wipe):
     async def stop(self) -> None:
         for node in self.struck:
             await self.bring_back(node)
-            for action in ("add", "promote"):
-                await self._change(action, node)
+            if node not in self.cluster.observers:  # An observer joins by itself.
+                for action in ("add", "promote"):
+                    await self._change(action, node)
         await super().stop()

@@ -95,14 +95,20 @@ class Partition(_Cut):
             from_it = {(leader.name, other) for other in others}
             return from_it if self.dice.random() < 0.5 else {(b, a) for a, b in from_it}
         # The leader is never in the middle: followers hardly speak to each other.
-        names = [leader.name, *others]
-        if word == "halves":
-            at = len(names) // 2
-            return between(names[:at], names[at:])
-        if word == "ring" and len(names) >= 5:
-            return _ring(names)
-        at = len(names) // 2
-        return between(names[:at], names[at + 1 :])
+        voters = [node.name for node in self.cluster.voters]
+        pairs = _split(word, [leader.name, *(name for name in others if name in voters)])
+        # Each observer is on the same side as one of the voters.
+        sides = {name: name if name in voters else self.dice.choice(voters) for name in self.names}
+        return {(a, b) for a in sides for b in sides if (sides[a], sides[b]) in pairs}
+
+
+def _split(word: str, names: list[str]) -> set[Pair]:
+    at = len(names) // 2
+    if word == "halves":
+        return between(names[:at], names[at:])
+    if word == "ring" and len(names) >= 5:
+        return _ring(names)
+    return between(names[:at], names[at + 1 :])
 
 
 def _ring(names: list[str]) -> set[Pair]:
@@ -186,7 +192,7 @@ class Swizzle(_Changing):
     async def change(self) -> None:
         while True:
             gone: list[str] = []
-            victims = self.dice.sample(self.names, self.cluster.majority)
+            victims = names(await choose("majority", self.cluster, self.dice))
             for name in victims:
                 await self._become([*gone, name])
                 gone.append(name)

@@ -12,8 +12,11 @@ WORDS: Final = ("one", "leader", "minority", "majority", "all")
 
 
 async def choose(word: str, cluster: Cluster, dice: random.Random) -> list[Node]:
-    """Nodes that the word stands for now. A cluster without a leader has one chosen by lot."""
-    nodes = list(cluster.nodes)
+    """Nodes that the word stands for now. A cluster without a leader has one chosen by lot.
+
+    Only ``one`` and ``all`` include observers.
+    """
+    nodes = list(cluster.nodes if word in {"one", "all"} else cluster.voters)
     if word == "leader":
         leader = await cluster.leader()
         return [leader if leader is not None else dice.choice(nodes)]

@@ -101,7 +101,8 @@ def _what(history: History) -> str:
     if not isinstance(settings, dict) or not isinstance(settings.get("faults"), list):
         return name
     faults = " + ".join(map(str, settings["faults"])) or "no fault"
-    where = f"{settings.get('nodes')} servers ({settings.get('cluster')})"
+    observers = f"+{settings['observers']}" if settings.get("observers") else ""
+    where = f"{settings.get('nodes')}{observers} servers ({settings.get('cluster')})"
     planted = f", planted: {settings['planted']}" if settings.get("planted") else ""
     times = f"{settings.get('time_s')} s, seed {settings.get('seed')}"
     return f"{name} × {faults} on {where}, {times}{planted}"
