@@ -54,6 +54,22 @@ async def test_a_cut_way_holds_what_is_sent_until_it_is_healed() -> None:
         await until(lambda: it.server.everything == b"before during after")
 
 
+async def test_healing_delivers_data_and_its_end_to_a_peer_that_is_gone() -> None:
+    """The data provokes a reset, after which the socket cannot be shut down any more."""
+    async with world() as it:
+        _, writer = await it.dial()
+        writer.write(b"x")
+        await until(lambda: it.server.everything == b"x")
+        it.weather.lay("test", {THERE: CUT, BACK: CUT})
+        writer.close()
+        it.server.writers[0].write(b"too late")
+        it.server.writers[0].close()
+        back = it.weather.path(*BACK)
+        await until(lambda: back.held_frames == 2 and it.weather.path(*THERE).held_frames)
+        it.weather.clear()
+        await until(lambda: not back.connections)
+
+
 async def test_one_way_is_cut_and_the_other_is_not() -> None:
     """Answers arrive over a connection whose requests do not."""
     async with world() as it:

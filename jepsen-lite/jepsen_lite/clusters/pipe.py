@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import struct
 from collections import deque
@@ -218,7 +219,8 @@ class Pipe:
             sink.write(data)
         else:
             self._is_ended = True
-            sink.write_eof()
+            with contextlib.suppress(OSError):  # The peer has reset the connection.
+                sink.write_eof()
             self._on_ended()
 
 
