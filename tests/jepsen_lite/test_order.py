@@ -229,6 +229,29 @@ def test_unanswered_writes_may_be_either() -> None:
     assert _rules(service.history()) == {"valid"}
 
 
+@pytest.mark.parametrize("at", [0, 99])
+@pytest.mark.parametrize("successor", [Outcome.OK, Outcome.INFO])
+def test_the_number_of_an_abandoned_write_may_be_used_again(at: int, successor: Outcome) -> None:
+    """A client does that once it knows that the write had no effect. Either is recorded first."""
+    service = _served()
+    service.calls[2].outcome = successor
+    abandoned = replace(service.calls[2], args=["/a", "q", -1], outcome=Outcome.INFO)
+    service.calls.insert(at, abandoned)
+    assert _rules(service.history()) == {"valid"}
+
+    abandoned.outcome = Outcome.OK
+    assert _rules(service.history()) == {"lost" if successor is Outcome.OK else "garbled"}
+
+
+def test_a_later_page_is_not_compared_with_the_whole_listing() -> None:
+    """The last page is the only one that does not say that more follow."""
+    service = _served()
+    page = service.calls[7]
+    page.args, page.revision = ["/a", "e"], UNKNOWN_REVISION
+    page.body = [page.body[0][1:], page.body[1], False]
+    assert _rules(service.history()) == {"valid"}
+
+
 def test_local_reads_may_lag() -> None:
     """A read at a local level may be old, but not older than its session has seen."""
     service = _served()

@@ -11,6 +11,7 @@ order has been exhibited. Rules are named ``log``, ``agreement``, ``lost``, ``ph
 
 from __future__ import annotations
 
+import itertools
 import struct
 from typing import Any, Final
 
@@ -74,7 +75,7 @@ def _is_uncheckable(call: Call) -> bool:
     """Error replies, closes and pages of a child list may have no position in the log."""
     if call.kind not in WRITES and call.kind not in READS:
         return True
-    is_page = call.kind == "children" and any(call.body[2:3])
+    is_page = call.kind == "children" and any(call.body[2:3] + call.args[1:])
     if call.outcome is not Outcome.OK or call.code or is_page or call.kind == "close":
         return False
     return call.revision == UNKNOWN_REVISION or (call.kind in WRITES and not call.seq)
@@ -118,7 +119,8 @@ class _Replay:
         self._judgement = judgement
         self._model = Model(check_acls=False)  # Calls do not record their credentials.
         self._sessions = {call.session for call in calls}
-        self._asked: dict[tuple[int, int], Call] = {}
+        self._asked: dict[tuple[int, int], list[Call]] = {}
+        """A number is used again if its write was abandoned and turned out to have no effect."""
         self._reads: dict[int, list[Call]] = {}
         for call in calls:
             if call.kind not in WRITES:
@@ -126,7 +128,7 @@ class _Replay:
                 if is_told and call.kind in READS and call.args[:1] != [MEMBERS]:
                     self._reads.setdefault(call.revision, []).append(call)
             elif call.seq and (call.outcome is not Outcome.FAIL):
-                self._asked[call.session, call.seq] = call
+                self._asked.setdefault((call.session, call.seq), []).append(call)
         self._failed = {
             (call.session, call.seq): call
             for call in calls
@@ -146,7 +148,7 @@ class _Replay:
         for calls in self._reads.values():
             for call in calls:
                 self._found("read", call, f"has revision {call.revision}, past the end of the log")
-        for call in self._asked.values():
+        for call in itertools.chain.from_iterable(self._asked.values()):
             if call.outcome is Outcome.OK:
                 self._found("lost", call, "was acknowledged but is not in the log")
 
@@ -167,11 +169,13 @@ class _Replay:
 
     def _compare_write(self, answer: Answer) -> None:
         key = (answer.session, answer.seq)
-        call = self._asked.pop(key, None)
-        if call is None:
+        if not (calls := self._asked.get(key)):
             self._unasked(answer, self._failed.get(key))
             return
-        if not _is_request(call, answer):
+        ranks = [(call.outcome is Outcome.OK, _is_request(call, answer)) for call in calls]
+        _, is_same = best = max(ranks)
+        call = calls.pop(ranks.index(best))
+        if not is_same:
             self._found("garbled", call, f"differs from its log entry, {answer.index}")
         if call.outcome is not Outcome.OK:
             return
@@ -231,7 +235,7 @@ def is_same_transaction(sent: Any, logged: Any) -> bool:
 def _is_same_operation(sent: list[Any], logged: list[Any]) -> bool:
     # A server resolves an ``inherit`` ACL before logging, or logs a refusal if it has no such
     # parent. The workloads' locks have open parents.
-    if sent[0] == CREATE and sent[3] == [[1, "inherit", "caller"]]:
+    if sent[0] == CREATE and [entry[1:] for entry in sent[3]] == [["inherit", "caller"]]:
         resolved = [*sent[:3], [[31, "world", "anyone"]], *sent[4:]]
         return logged == resolved or logged[:2] == [REFUSE, NO_NODE]
     return sent == logged

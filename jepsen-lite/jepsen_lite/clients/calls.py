@@ -68,6 +68,8 @@ def arguments(request: rq.Request) -> tuple[list[Json], int]:
         return [[PARTS[type(each)], *plain(each)] for each in request.operations], 0
     if isinstance(request, rq.Close):
         return [], 0
+    if isinstance(request, rq.Children) and request.after:
+        return [request.path, request.after], int(request.level)
     if isinstance(request, rq.Get | rq.Exists | rq.Children):
         return [request.path], int(request.level)
     return list(plain(request)), 0
@@ -120,7 +122,7 @@ class _Waiting:
         self._session.was_closed |= call.kind == "close"
         if call.kind == "delete":
             self._session.last_delete = call
-        if call.kind == "children" and reply.body[2]:
+        if call.kind == "children" and (reply.body[2] or call.args[1:]):
             call.revision = UNKNOWN_REVISION  # a page: a model only lists all of them
         self._session.ended(self, Outcome.INFO if closed_anyway else Outcome.OK)
         self._behind.set_result(reply)
