@@ -148,6 +148,11 @@ class History:
         self.ops.append(op)
         return op
 
+    @property
+    def has_clock_faults(self) -> bool:
+        """Whether a clock was changed, so that a client may have misjudged its session."""
+        return any(fault.name.startswith("clock") for fault in self.faults)
+
     def by_key(self) -> dict[str | int | None, list[Op]]:
         """The operations of each key, in the order of the history."""
         found: dict[str | int | None, list[Op]] = {}

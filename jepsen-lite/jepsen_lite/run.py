@@ -140,7 +140,10 @@ class Run:
                     self.seen.cannot_say,
                     lambda: counts.ok,
                 )
-                await self._drive(cluster, traffic, writer)
+                try:
+                    await self._drive(cluster, traffic, writer)
+                finally:
+                    await workload.close()
         self._enter("checking")
         judgements = await asyncio.to_thread(_check, path)
         return self._result([self._own(max(kind.ok_min, self.settings.ok)), *judgements])

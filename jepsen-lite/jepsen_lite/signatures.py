@@ -86,6 +86,15 @@ _LOCK: Final = {
     "claim": (_TOKEN, _BOOL),
     "total": (_UNUSED, _NUMBER),
 }
+_HOLDS: Final = {
+    "acquire": (_UNUSED, _optional(_INT)),
+    "write": (_INT, _BOOL),
+    "claim": (_INT, _BOOL),
+    "release": (_INT, _UNUSED),
+}
+_AVAILABLE: Final = {"available": (_INT, _INT)}
+_DELIVERY: Final = _object(item=_TEXT, token=_INT)
+_TREE: Final = _object(version=_INT, tree=_map(_TEXT))
 SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
     "append": {"txn": (_optional(_STEPS), _STEPS)},
     "bank": {"read": (_UNUSED, _map(_NUMBER)), "transfer": _BARE},
@@ -99,8 +108,15 @@ SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
         **dict.fromkeys(("add", "promote", "remove"), (_TOKEN, _UNUSED)),
     },
     "once": {"submit": (_PRESENT, _ANY), "effects": (_UNUSED, _map(_NUMBER))},
+    "partitioner": {**_HOLDS, "shares": (_list(_TEXT), _map(_list(_TEXT)))},
     "queue": {"enqueue": (_PRESENT, _UNUSED), "dequeue": (_UNUSED, _ANY)},
+    "read-write-lock": {
+        **_HOLDS,
+        **_AVAILABLE,
+        "acquire": (_one_of("read", "write"), _optional(_INT)),
+    },
     "register": _REGISTER,
+    "semaphore": {**_HOLDS, **_AVAILABLE},
     "sequence": {"create": (_UNUSED, _INT)},
     "session": {
         "open": (_UNUSED, _object(session=_INT, timeout_ms=_NUMBER)),
@@ -108,6 +124,7 @@ SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
         **dict.fromkeys(("contact", "ephemeral", "close", "expired", "gone"), _BARE),
     },
     "set": {"read": (_UNUSED, _Type("list", lambda v: type(v) is list)), "add": (_ANY, _UNUSED)},
+    "tree-cache": {"write": (_TREE, _BOOL), "read": (_UNUSED, _TREE), "sync": (_UNUSED, _TREE)},
     "unique-ids": {"generate": (_UNUSED, _ANY)},
     "versions": {
         "read": (_UNUSED, _optional(_VERSION)),
@@ -121,6 +138,14 @@ SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
         "event": (_object(watch=_TOKEN), _object(revision=_INT, changes=_CHANGES)),
         **dict.fromkeys(("create", "set", "delete", "get", "look", "read"), _BARE),
     },
+    "work-queue": {
+        "put": (_TEXT, _UNUSED),
+        "get": (_UNUSED, _optional(_DELIVERY)),
+        "claim": (_DELIVERY, _BOOL),
+        "ack": (_DELIVERY, _BOOL),
+        "release": (_DELIVERY, _UNUSED),
+        "effects": (_UNUSED, _object(left=_INT, counts=_map(_INT))),
+    },
 }
 """Model → operation → (type of ``value``, type of ``result``)."""
 
@@ -133,9 +158,10 @@ _META: Final = {
     "kv": _NO_INITIAL,
     "lock": _LOCK_META,
     "register": _NO_INITIAL,
+    "semaphore": {"permits": _Type("positive integer", lambda v: type(v) is int and v > 0)},
     "session": {"late_ms": _NUMBER},
 }
-_SINGLE_OBJECT: Final = frozenset({"append", "bank", "membership", "once"})
+_SINGLE_OBJECT: Final = frozenset({"append", "bank", "membership", "once", "work-queue"})
 """Models whose checkers do not separate operations by key."""
 
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from tests.broken.catalogue import BY_NAME
+from tests.jepsen_lite.recipe_bugs import BUGS
 
 LEDGER: Final = Path(__file__).parents[2] / "jepsen-runs/planted.jsonl"
 RUNS_MAX: Final = 3
@@ -56,6 +57,7 @@ DRILLS: Final = (
     Drill("resumed-from-now", "watch", "reset:all"),
     Drill("lock-without-fence", "guarded"),
     Drill("other-holder-removed", "guarded", "pause:leader"),
+    *(Drill(name, bug.workload, "kill:leader") for name, bug in BUGS.items()),
 )
 
 
@@ -73,6 +75,8 @@ def command(drill: Drill, seed: int, time_s: float, *, planted: bool) -> list[st
     words = ["-m", "jepsen_lite", *arguments(drill, seed, time_s)]
     if not planted:
         return words
+    if drill.bug in BUGS:
+        return ["-m", "tests.jepsen_lite.recipe_bugs", drill.bug, *words[2:]]
     if BY_NAME[drill.bug].side == "client":
         return ["-m", "tests.broken", drill.bug, *words]
     return [*words, "--planted", drill.bug]
@@ -104,7 +108,7 @@ def search(drill: Drill, options: argparse.Namespace) -> dict[str, Any]:
     sound = _sound(tuple(command(drill, seed, options.time_s, planted=False)), options)
     return {
         "bug": drill.bug,
-        "rule": BY_NAME[drill.bug].rule,
+        "rule": (BUGS.get(drill.bug) or BY_NAME[drill.bug]).rule,
         "command": shlex.join(["python", *words]),
         "runs": len(attempts),
         "verdict": result["verdict"],

@@ -6,9 +6,12 @@ its histories hold a log.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from jepsen_lite.checkers import CHECKERS, validate
+from jepsen_lite.history import Fault
 from jepsen_lite.verdict import Judgement, Verdict
 from tests.jepsen_lite.notation import FOLDER, Line, lines_of
 
@@ -34,6 +37,16 @@ def test_checker_names_what_is_wrong(name: str, line: Line) -> None:
     assert all(finding.sentence for finding in judgement.findings)
     ids = {op.id for op in line.history.ops}
     assert all(set(finding.ops) <= ids for finding in judgement.findings)
+
+
+@pytest.mark.parametrize(("name", "rule"), [("holders", "too-many"), ("jobs", "two-consumers")])
+def test_clock_faults_excuse_claims_but_not_writes(name: str, rule: str) -> None:
+    """A holder whose session expired early cannot know it, but its guard must fail."""
+    verdicts = set()
+    for line in (line for own, line in LINES if own == name and line.expected == {rule}):
+        history = replace(line.history, faults=[Fault("clock-jump", ["n1"], 0)])
+        verdicts.add((bool(history.named("claim")), CHECKERS[name].check(history).verdict))
+    assert verdicts == {(True, Verdict.VALID), (False, Verdict.INVALID)}
 
 
 def test_tables_are_long_enough() -> None:

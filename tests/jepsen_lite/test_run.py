@@ -13,11 +13,14 @@ from coord_client import connect
 from jepsen_lite import history_file
 from jepsen_lite.clusters import starting
 from jepsen_lite.clusters.cluster import ClusterError
+from jepsen_lite.faults import large
 from jepsen_lite.history import Outcome
 from jepsen_lite.run import HISTORY, RESULT, Result, Run
 from jepsen_lite.settings import Settings
 from jepsen_lite.verdict import Verdict
 from jepsen_lite.workloads import WORKLOADS
+from jepsen_lite.workloads.recipes import RecipeWorkload
+from tests.jepsen_lite.recipe_bugs import BUGS
 
 pytestmark = [
     pytest.mark.long,
@@ -25,6 +28,9 @@ pytestmark = [
     pytest.mark.timeout(120),
     pytest.mark.xdist_group("jepsen"),  # two runs at once would look for ports at the same place
 ]
+
+BRIEF = {"workers": 4, "time_s": 2.0}
+"""With so few workers no client crashes, so the run does not wait for a session to expire."""
 
 
 def go(out: Path, workload: str, *faults: str, **more: Any) -> Result:
@@ -41,7 +47,8 @@ def why(result: Result) -> str:
 @pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "session"])
 def test_every_workload_passes_on_one_healthy_node(workload: str, tmp_path: Path) -> None:
     """Before any fault: most bugs of an interface need none. Every judge has something to say."""
-    result = go(tmp_path, workload, ok=WORKLOADS[workload].ok_min)
+    more = BRIEF if issubclass(WORKLOADS[workload], RecipeWorkload) else {}
+    result = go(tmp_path, workload, ok=WORKLOADS[workload].ok_min, **more)
     assert result.verdict is Verdict.VALID, why(result)
     assert {judgement.checker for judgement in result.judgements} >= {"run", "order"}
     stored = json.loads((result.directory / RESULT).read_text())
@@ -66,8 +73,9 @@ def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_large_commands_reach_an_observer(tmp_path: Path) -> None:
+def test_large_commands_reach_an_observer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The observer applies them like the voter, and the order checker replays them."""
+    monkeypatch.setattr(large, "EPHEMERALS", (2_000,))  # The CI matrix has the full sizes.
     result = go(tmp_path, "register", "large-transaction", "large-session", observers=1, ok=50)
     assert result.verdict is Verdict.VALID, why(result)
     history = history_file.read(result.directory / HISTORY)
@@ -100,6 +108,17 @@ def test_a_planted_bug_is_found(tmp_path: Path) -> None:
     assert result.verdict is Verdict.INVALID, why(result)
     found = {judgement.checker for judgement in result.judgements if judgement.findings}
     assert "versions" in found
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_bug_in_a_recipe_is_found(name: str, tmp_path: Path) -> None:
+    """The servers are sound, so only the recipe's own checker can see it."""
+    bug = BUGS[name]
+    with bug.plant():
+        result = go(tmp_path, bug.workload, ok=400, **BRIEF)
+    found = {finding.rule for judgement in result.judgements for finding in judgement.findings}
+    assert result.verdict is Verdict.INVALID, why(result)
+    assert bug.finding in found, why(result)
 
 
 @pytest.mark.needs("kazoo")

@@ -14,8 +14,11 @@ from jepsen_lite import collection, models, signatures
 from jepsen_lite.checkers import (
     append,
     bank,
+    caches,
     counter,
     fencing,
+    holders,
+    jobs,
     linearizability,
     members,
     once,
@@ -43,12 +46,15 @@ class Checker(NamedTuple):
 CHECKERS: Final[dict[str, Checker]] = {
     "append": Checker("the transactions are strictly serializable", append.check),
     "bank": Checker("every read of the accounts has the expected total", bank.check),
+    "caches": Checker("each cache equalled the tree at one revision, and caught up", caches.check),
     "counter": Checker(
         "every read is consistent with each increment being applied once", counter.check
     ),
     "fencing": Checker(
         "fencing tokens increase, and writes with stale tokens are rejected", fencing.check
     ),
+    "holders": Checker("there were never more holders than the recipe allows", holders.check),
+    "jobs": Checker("each item had one consumer at a time, and took effect once", jobs.check),
     "linearizability": Checker(
         "the operations on each key are linearizable", linearizability.check
     ),
@@ -87,14 +93,19 @@ MODELS: Final[dict[str, tuple[str, ...]]] = {
     "membership": ("members",),
     "once": ("once",),
     "order": (),
+    "partitioner": ("holders",),
     "queue": ("queue",),
+    "read-write-lock": ("holders",),
     "register": ("zones", "linearizability"),
+    "semaphore": ("holders",),
     "sequence": ("sequence",),
     "session": ("sessions",),
     "set": ("set",),
+    "tree-cache": ("caches",),
     "unique-ids": ("unique-ids",),
     "versions": ("versions",),
     "watch": ("watches",),
+    "work-queue": ("jobs",),
 }
 """Model of a history → who judges it; ``order`` joins them where the history holds a log."""
 

@@ -19,14 +19,13 @@ def check(history: History) -> Judgement:
     """Whether each lock's tokens and guarded writes are in order."""
     judgement = Judgement("fencing")
     checked = 0
-    clocks_were_right = not any(fault.name.startswith("clock") for fault in history.faults)
     for key, ops in history.by_key().items():
         grants = [op for op in ops if op.f == "acquire" and op.is_ok and op.result is not None]
         accepted = [op for op in ops if op.f == "write" and op.is_ok and op.result is True]
         checked += len(grants) + len(accepted)
-        _check_grants(judgement, key, grants)
+        check_tokens(judgement, key, grants)
         _check_accepted(judgement, key, ops, grants, accepted)
-        if clocks_were_right:
+        if not history.has_clock_faults:
             _check_claims(judgement, key, ops, grants)
         _check_totals(judgement, key, ops, len(accepted))
         if history.meta.get("guard") == "current":
@@ -37,7 +36,8 @@ def check(history: History) -> Judgement:
     return judgement
 
 
-def _check_grants(judgement: Judgement, key: str | int | None, grants: list[Op]) -> None:
+def check_tokens(judgement: Judgement, key: str | int | None, grants: list[Op]) -> None:
+    """Tokens are unique, and increase in real time."""
     owners: dict[int, Op] = {}
     for op in grants:
         other = owners.setdefault(op.result, op)

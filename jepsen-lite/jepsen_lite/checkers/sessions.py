@@ -52,7 +52,7 @@ def check(history: History) -> Judgement:
     judgement = Judgement("sessions")
     sessions = _collect(history)
     whole = _Whole(history)
-    clocks_were_right = not any(fault.name.startswith("clock") for fault in history.faults)
+    clocks_were_right = not history.has_clock_faults
     for session in sessions.values():
         if clocks_were_right:
             _check_told(judgement, session)

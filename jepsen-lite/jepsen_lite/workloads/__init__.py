@@ -8,10 +8,14 @@ from jepsen_lite.workloads.collections import Counter, Once, Queue, Sequence, Se
 from jepsen_lite.workloads.guarded import Guarded
 from jepsen_lite.workloads.holds import Leadership, LockHolds
 from jepsen_lite.workloads.membership import Membership
+from jepsen_lite.workloads.partitioner import Partitions
 from jepsen_lite.workloads.registers import CasRegister, Register, VersionedRegister
 from jepsen_lite.workloads.sessions import Sessions
+from jepsen_lite.workloads.shared_locks import ReadWriteLocks, Semaphores
 from jepsen_lite.workloads.transactions import Append, Bank
+from jepsen_lite.workloads.tree_cache import TreeCaches
 from jepsen_lite.workloads.watching import Watch
+from jepsen_lite.workloads.work_queue import Jobs
 from jepsen_lite.workloads.workload import Worker, Workload
 
 _ALL: Final[tuple[type[Workload], ...]] = (
@@ -28,7 +32,12 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     LockHolds,
     Leadership,
     Guarded,
+    Semaphores,
+    ReadWriteLocks,
+    Jobs,
+    Partitions,
     Watch,
+    TreeCaches,
     Sessions,
     Membership,
 )

@@ -92,3 +92,6 @@ class Workload(ABC):
 
     async def leave(self, worker: Worker) -> None:  # noqa: B027 - most hold nothing
         """What each worker does after its last step, before it closes."""
+
+    async def close(self) -> None:  # noqa: B027 - most have none
+        """Stop the workload's background tasks. Also called when the run is interrupted."""

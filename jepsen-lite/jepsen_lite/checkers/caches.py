@@ -1,0 +1,67 @@
+"""Tree caches: a cache shows a state that the tree had, never goes back, and catches up.
+
+A state is ``{"version": n, "tree": {path: data}}``. Each ``write`` is a compare-and-set from
+version n - 1, so the versions number all states of the tree. Version 0 is empty. ``read`` is what
+the cache named by the key showed, and ``sync`` is a read that must reflect every earlier write.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+
+from jepsen_lite.checkers.intervals import Placed, backwards, newest_before
+from jepsen_lite.history import UNKNOWN_REVISION, History, Op
+from jepsen_lite.verdict import Judgement
+
+
+def check(history: History) -> Judgement:
+    """Whether everything that the caches showed was the tree at one revision."""
+    judgement = Judgement("caches")
+    writes = [op for op in history.named("write") if op.result or not op.is_ok]
+    committed = [Placed(op.value["version"], op) for op in writes if op.is_ok]
+    reads = [op for op in history.named("read", "sync") if op.is_ok]
+    _check_contents(judgement, writes, reads)
+    _check_revisions(judgement, committed, reads)
+    by_cache: dict[str | int | None, list[Placed]] = defaultdict(list)
+    for op in reads:
+        by_cache[op.key].append(Placed(op.result["version"], op))
+    for placed in by_cache.values():
+        for later, earlier in backwards(placed):
+            sentence = f"{later.op} shows an older tree than the earlier {earlier.op}"
+            judgement.add("backwards", sentence, later.op.id, earlier.op.id)
+    for op, write in newest_before(committed, [op for op in reads if op.f == "sync"]):
+        if write is not None and op.result["version"] < write.place:
+            judgement.add("stale", f"{op} does not reflect {write.op}", op.id, write.op.id)
+    judgement.figures = {"operations": len(reads), "versions": len(committed)}
+    return judgement
+
+
+def _check_contents(judgement: Judgement, writes: list[Op], reads: list[Op]) -> None:
+    by_version: dict[int, list[Op]] = defaultdict(list)
+    for op in writes:
+        by_version[op.value["version"]].append(op)
+    for op in reads:
+        version, tree = op.result["version"], op.result["tree"]
+        # Only one write creates a version. If it is known, those in doubt did not happen.
+        known = [write for write in by_version[version] if write.is_ok] or by_version[version]
+        begun = [write for write in known if write.invoke_ns <= op.end_ns]
+        trees = [write.value["tree"] for write in begun] if version else [{}]
+        if not trees:
+            judgement.add("unwritten", f"{op} shows a version that nobody had written", op.id)
+        elif tree not in trees:
+            paths = sorted({path for path, _ in tree.items() ^ trees[0].items()})
+            sentence = f"{op} differs from version {version} of the tree in {', '.join(paths)}"
+            judgement.add("contents", sentence, op.id, *(write.id for write in begun))
+
+
+def _check_revisions(judgement: Judgement, committed: list[Placed], reads: list[Op]) -> None:
+    """A cache at some revision reflects the writes up to that revision, and no others."""
+    writes = [op for _, op in committed if op.revision != UNKNOWN_REVISION]
+    writes.sort(key=lambda op: op.revision)
+    for op in (op for op in reads if op.revision != UNKNOWN_REVISION):
+        at = bisect_right(writes, op.revision, key=lambda write: write.revision)
+        for write in writes[max(0, at - 1) : at + 1]:
+            if (write.value["version"] <= op.result["version"]) != (write.revision <= op.revision):
+                sentence = f"{op} has revision {op.revision}, but {write} has {write.revision}"
+                judgement.add("revision", sentence, op.id, write.id)

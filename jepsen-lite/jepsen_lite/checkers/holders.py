@@ -1,0 +1,93 @@
+"""Semaphores, read-write locks and partitions: no more holders at a time than are allowed.
+
+A hold certainly lasted from the end of its ``acquire`` to the start of its last accepted ``write``,
+or of its last true ``claim`` if no clock was changed. Tokens give the order of the wait queue. So
+when a hold is granted, few enough conflicting holds with smaller tokens may still be in force. This
+one rule finds both overlapping holders and a waiter that was overtaken.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+
+from jepsen_lite.checkers.fencing import check_tokens
+from jepsen_lite.history import History, Op
+from jepsen_lite.verdict import Judgement, under
+
+_Proof = tuple[int, int, Op]
+"""The last time at which a hold was certainly in force, and the id and operation that show it."""
+
+
+def check(history: History) -> Judgement:
+    """Whether each key had at most ``meta.permits`` holders, or only readers, at any time."""
+    judgement = Judgement("holders")
+    permits = history.meta.get("permits") or 1
+    proving = {"write"} if history.has_clock_faults else {"write", "claim"}
+    checked = 0
+    for key, ops in history.by_key().items():
+        done = [op for op in ops if op.is_ok]
+        grants = [op for op in done if op.f == "acquire" and op.result is not None]
+        proofs: dict[int, _Proof] = {}
+        for op in sorted(done, key=lambda op: op.invoke_ns):
+            if op.f in proving and op.result is True:
+                proofs[op.value] = (op.invoke_ns, op.id, op)
+        checked += len(proofs)
+        check_tokens(judgement, key, grants)
+        _check_conflicts(judgement, key, grants, proofs, permits)
+        _check_released(judgement, key, done)
+    for op in (op for op in history.ops if op.f in {"available", "shares"}):
+        if not op.is_ok:
+            judgement.cannot_say(f"the final operation {op} did not complete")
+        elif op.f == "shares":
+            _check_shares(judgement, op)
+        elif op.result < op.value:
+            sentence = f"{under(op.key)}{op} could not acquire although nobody held or waited"
+            judgement.add("unavailable", sentence, op.id)
+    judgement.figures = {"operations": checked}
+    return judgement
+
+
+def _check_conflicts(
+    judgement: Judgement,
+    key: str | int | None,
+    grants: list[Op],
+    proofs: dict[int, _Proof],
+    permits: int,
+) -> None:
+    # Heaps of the ``permits`` longest-lasting holds among the smaller tokens.
+    everybody: list[_Proof] = []
+    writers: list[_Proof] = []
+    for token, grant in sorted({op.result: op for op in grants}.items()):
+        is_reader = grant.value == "read"
+        rivals = writers if is_reader else everybody
+        if len(rivals) == permits and rivals[0][0] > grant.end_ns:
+            shown = ", ".join(str(op) for *_, op in rivals)
+            sentence = f"{under(key)}{grant} was granted before earlier holds ended: {shown}"
+            judgement.add("too-many", sentence, grant.id, *(op.id for *_, op in rivals))
+        if token in proofs:
+            for heap in (everybody,) if is_reader else (everybody, writers):
+                heapq.heappush(heap, proofs[token])
+                if len(heap) > permits:
+                    heapq.heappop(heap)
+
+
+def _check_released(judgement: Judgement, key: str | int | None, done: list[Op]) -> None:
+    released = {op.value: op for op in done if op.f == "release"}
+    for op in done:
+        release = released.get(op.value) if op.f in {"write", "claim"} and op.result else None
+        if release is not None and release.end_ns < op.invoke_ns:
+            sentence = f"{under(key)}{op} succeeded after {release}"
+            judgement.add("released", sentence, op.id, release.id)
+
+
+def _check_shares(judgement: Judgement, op: Op) -> None:
+    """Once the group is stable, each partition has one owner, and the shares are even."""
+    owners = Counter(name for share in op.result.values() for name in share)
+    if unowned := [name for name in op.value if not owners[name]]:
+        judgement.add("unowned", f"in {op}, nobody owns {', '.join(unowned)}", op.id)
+    if shared := [name for name, count in owners.items() if count > 1]:
+        judgement.add("shared", f"in {op}, several members own {', '.join(shared)}", op.id)
+    sizes = sorted(map(len, op.result.values()))
+    if not unowned and not shared and sizes and sizes[-1] - sizes[0] > 1:
+        judgement.add("uneven", f"in {op}, the shares have the sizes {sizes}", op.id)

@@ -1,0 +1,119 @@
+"""What the workloads of the client's recipes share."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+from coord.model.errors import CoordError, TransactionError
+from coord_client import Client, Hold
+from jepsen_lite.clients.native import NativeStore, ask, translated
+from jepsen_lite.clients.store import Store
+from jepsen_lite.history import Json
+from jepsen_lite.recorder import Answer
+from jepsen_lite.workloads.workload import ROOT, Worker, Workload
+
+SETTLE_WITHIN_S: Final = 60.0
+"""How long a recipe may take to recover once the cluster is healthy and all sessions of crashed
+clients have expired."""
+POLL_S: Final = 0.05
+RELEASE_MARGIN_S: Final = 0.1
+"""A hold with less time left may be lost before ``release`` looks at it."""
+
+
+class RecipeWorkload(Workload):
+    """Keeps its znodes below ``home``. Guarded writes go to ``home`` itself."""
+
+    clients = ("native",)
+
+    @property
+    def home(self) -> str:
+        return f"{ROOT}/{self.name}"
+
+    async def prepare(self, store: Store) -> None:
+        await store.ensure(ROOT)
+        await store.ensure(self.home)
+
+    async def guarded_write(self, store: Store, hold: Hold) -> Answer:
+        """Write with the hold's guard. The result is whether the cluster accepted it."""
+        try:
+            await client_of(store).transaction().add(hold.guard()).set(self.home, b"").commit()
+        except TransactionError:
+            return Answer(False)
+        except CoordError as error:
+            raise translated(error) from error
+        return Answer(True)
+
+    @staticmethod
+    async def settle(store: Store, is_done: Callable[[], bool]) -> None:
+        """Wait for a condition, or give up and leave it to the checker to say what is missing."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(settle_s(store)):
+                while not is_done():
+                    await asyncio.sleep(POLL_S)
+
+
+def client_of(store: Store) -> Client:
+    """The library's client behind a native store."""
+    assert isinstance(store, NativeStore)
+    return store.client
+
+
+def settle_s(store: Store) -> float:
+    """How long the final operations may wait."""
+    assert isinstance(store, NativeStore)
+    return store.session_timeout_s + SETTLE_WITHIN_S
+
+
+def crashes(worker: Worker) -> bool:
+    """Whether this is the fifth worker, which plays clients that crash.
+
+    If more did, all the others would spend their time waiting for sessions to expire.
+    """
+    return worker.process % worker.workers == 4
+
+
+@contextlib.asynccontextmanager
+async def doomed_store(worker: Worker) -> AsyncIterator[NativeStore]:
+    """A further client, whose session is left to expire. Raises StoreError."""
+    store = await worker.open_store()
+    assert isinstance(store, NativeStore)
+    try:
+        yield store
+    finally:
+        store.vanish()
+        await store.close()
+
+
+async def claim(worker: Worker, key: str | None, value: Json, hold: Hold) -> None:
+    """Record whether the client believes that it has the hold."""
+
+    async def believes() -> Answer:
+        return Answer(hold.is_held)
+
+    await worker.perform("claim", key, value, believes)
+
+
+async def outlive_session(
+    worker: Worker, store: NativeStore, key: str | None, value: Json, hold: Hold
+) -> None:
+    """Cut a holder off, and keep asking it until after its session has expired."""
+    store.vanish()
+    for _ in range(8):
+        await asyncio.sleep(store.session_timeout_s / 4)
+        await claim(worker, key, value, hold)
+
+
+async def release(worker: Worker, key: str | None, value: Json, hold: Hold) -> None:
+    """Release a hold. A lost one is released in the background, so that is not recorded."""
+
+    async def give_back() -> Answer:
+        await ask(hold.release())
+        return Answer()
+
+    if hold.remaining_s > RELEASE_MARGIN_S:
+        await worker.perform("release", key, value, give_back)
+    else:
+        await ask(hold.release())

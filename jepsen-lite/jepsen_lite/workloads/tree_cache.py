@@ -1,0 +1,151 @@
+"""TreeCache: what caches and their listeners show, against what writers committed.
+
+Every transaction also stores the whole new state in the root, conditional on the root's version.
+So a writer learns the tree with one read, and the root's version numbers the states.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import random
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from coord.model.errors import CoordError, TransactionError
+from coord_client import Stat
+from coord_client.caches import CachedNode, CacheUpdate, TreeCache
+from jepsen_lite.clients.native import ask, translated
+from jepsen_lite.clients.store import Store
+from jepsen_lite.history import Json, Op, Outcome
+from jepsen_lite.recorder import Answer, now_ns
+from jepsen_lite.workloads.recipes import RecipeWorkload, client_of
+from jepsen_lite.workloads.workload import ROOT, Worker
+
+HOME: Final = f"{ROOT}/tree-cache"
+PATHS: Final = tuple(
+    "/" + "/".join(names) for depth in (1, 2, 3) for names in itertools.product("ab", repeat=depth)
+)
+"""Relative to ``HOME``. Parents come before their children."""
+SYNCS: Final = 0.1
+RESTARTS: Final = 0.005
+"""The shares of a reader's steps that wait for the cache, and that replace it with a new one."""
+
+
+def _state(nodes: Mapping[str, CachedNode]) -> Json:
+    root = nodes.get(HOME)
+    tree = {p.removeprefix(HOME): node.data.decode() for p, node in nodes.items() if p != HOME}
+    return {"version": -1 if root is None else root.version, "tree": tree}
+
+
+class _Reader:
+    """A cache, and a copy of the tree that is built only from the cache's updates."""
+
+    def __init__(self, worker: Worker, name: str) -> None:
+        self.name = name
+        self.cache = TreeCache(client_of(worker.store), HOME)
+        self.copy: dict[str, CachedNode] = {}
+        self._recorder = worker.recorder
+        self.cache.on_change(self._updated)
+
+    def _updated(self, update: CacheUpdate) -> None:
+        for change in update.changes:
+            if change.new is None:
+                self.copy.pop(change.path, None)
+            else:
+                self.copy[change.path] = change.new
+        name, at_ns = f"listener of {self.name}", now_ns()
+        op = Op(name, "read", name, None, at_ns, at_ns, Outcome.OK, _state(self.copy))
+        op.revision = update.revision
+        self._recorder.note(op)
+
+    async def read(self) -> Answer:
+        snapshot = self.cache.snapshot()
+        return Answer(_state(snapshot), snapshot.revision)
+
+    async def sync(self) -> Answer:
+        await ask(self.cache.wait_for())
+        return await self.read()
+
+
+class TreeCaches(RecipeWorkload):
+    """Every second worker writes, and each of the others reads from a cache of its own."""
+
+    name = model = "tree-cache"
+    summary = "tree caches, which must equal the tree at one revision"
+    workers = 6
+
+    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(dice, nodes=nodes, workers=workers)
+        self._numbers = itertools.count(1)
+        self._readers: dict[Store, _Reader] = {}
+
+    async def step(self, worker: Worker) -> None:
+        if worker.process % worker.workers % 2:
+            await self._write(worker)
+            return
+        reader, turn = self._readers.get(worker.store), worker.dice.random()
+        if reader is None:
+            reader = _Reader(worker, f"cache {next(self._numbers)}")
+            await ask(reader.cache.start())
+            self._readers[worker.store] = reader
+        if turn < RESTARTS:
+            await self._readers.pop(worker.store).cache.close()
+        elif turn < SYNCS:
+            await worker.perform("sync", reader.name, None, reader.sync)
+        else:
+            await worker.perform("read", reader.name, None, reader.read)
+            await asyncio.sleep(0)  # A local read does not yield to the event loop.
+
+    async def _write(self, worker: Worker) -> None:
+        root = await worker.store.get(HOME)
+        old: dict[str, str] = json.loads(root.data or b"{}")
+        new = self._changed(old, worker.dice)
+        txn = client_of(worker.store).transaction()
+        txn.set(HOME, json.dumps(new).encode(), version=root.version)
+        for path in reversed(PATHS):
+            if path in old and path not in new:
+                txn.delete(HOME + path)
+        for path in PATHS:
+            if path in new and new[path] != old.get(path):
+                (txn.set if path in old else txn.create)(HOME + path, new[path].encode())
+
+        async def commit() -> Answer:
+            try:
+                stat, *_ = await txn.commit()
+            except TransactionError:
+                return Answer(False)
+            except CoordError as error:
+                raise translated(error) from error
+            assert isinstance(stat, Stat)
+            return Answer(True, stat.mzxid)
+
+        await worker.perform("write", None, {"version": root.version + 1, "tree": new}, commit)
+
+    def _changed(self, old: dict[str, str], dice: random.Random) -> dict[str, str]:
+        """Delete a few subtrees, or write a few znodes and create their ancestors."""
+        new = dict(old)
+        for path in dice.sample(PATHS, dice.randint(1, 3)):
+            if dice.random() < 0.3:
+                new = {each: data for each, data in new.items() if not each.startswith(path)}
+            else:
+                data = str(next(self._numbers))
+                new = {each: data for each in PATHS if path.startswith(each)} | new | {path: data}
+        return new
+
+    async def finish(self, worker: Worker) -> None:
+        """Every cache and listener must catch up without being asked to."""
+        for reader in self._readers.values():
+            caught_up = partial(self._caught_up, worker.store, reader)
+            await worker.perform("sync", reader.name, None, caught_up)
+
+    async def close(self) -> None:
+        for reader in self._readers.values():
+            await reader.cache.close()
+
+    async def _caught_up(self, store: Store, reader: _Reader) -> Answer:
+        version = (await store.get(HOME)).version
+        await self.settle(store, lambda: _state(reader.copy)["version"] >= version)
+        return Answer(_state(reader.copy))
