@@ -104,8 +104,9 @@ class Run:
         needed = frozenset[Ability]().union(*(fault.needs for fault in kinds))
         cluster = starting.make(self.settings, self.directory, needed)
         client = self._client(cluster)
-        for user in (kind, *kinds):
-            _require_client(client, cluster, user)
+        _require_client(client, cluster, kind)
+        for fault in kinds:
+            _require_client(client, cluster, fault)
         if lack := cluster.lack_of(kind.needs):
             raise ClusterError(f"{kind.name}: {lack}")
         workload.cluster = cluster
@@ -188,8 +189,9 @@ class Run:
     async def _drive(self, cluster: Cluster, traffic: Traffic, writer: Writer) -> None:
         # Only what the native client did can be compared with the log: others are not recorded.
         has_log = isinstance(cluster, CoordCluster) and self._client(cluster) == "native"
-        cluster.follower = LogFollower(cluster.nodes, writer) if has_log else None
-        async with self._following(cluster.follower):
+        follower = LogFollower(cluster.nodes, writer) if has_log else None
+        cluster.wait_for_log = follower.keep_up if follower else None
+        async with self._following(follower):
             self._enter("preparing")
             await self._prepare(traffic)
             working = asyncio.create_task(traffic.run())

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
 
     from coord_client.tls import ReloadingContext
     from jepsen_lite.clients.store import Store
-    from jepsen_lite.clusters.log_follower import LogFollower
     from jepsen_lite.clusters.process import ServerProcess
     from jepsen_lite.clusters.weather import Weather
 
@@ -107,13 +106,13 @@ class Cluster(ABC):
 
     open_store: OpenStore | None = None
     """Opens a further client, whose requests are recorded. Set by the run."""
-    follower: LogFollower | None = None
-    """Copies the committed log, if the run checks it. Set by the run."""
+    wait_for_log: Callable[[], Awaitable[None]] | None = None
+    """Waits until the copy of the log has caught up. Set by a run that checks the log."""
 
     async def throttle(self) -> None:
         """Wait until more writes may be sent without losing a part of the log to compaction."""
-        if self.follower is not None:
-            await self.follower.keep_up()
+        if self.wait_for_log is not None:
+            await self.wait_for_log()
 
     async def versions(self) -> dict[str, Any]:
         """What runs here: for the report."""
