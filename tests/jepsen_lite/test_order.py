@@ -11,6 +11,7 @@ from typing import Any
 import msgpack
 import pytest
 
+from coord.raft.types import Member, MemberRole, Membership
 from jepsen_lite.checkers import order
 from jepsen_lite.checkers.order import plain
 from jepsen_lite.history import NEVER, UNKNOWN_REVISION, Call, History, LogRun, Outcome
@@ -29,6 +30,7 @@ from jepsen_lite.replay.codes import (
     SET_ACL,
 )
 from jepsen_lite.replay.log import Model
+from jepsen_lite.replay.reserved import published
 
 ACL = [[31, "world", "anyone"]]
 NAMES = {CREATE: "create", DELETE: "delete", SET: "set", SET_ACL: "set_acl", MULTI: "multi"}
@@ -250,6 +252,20 @@ def test_a_later_page_is_not_compared_with_the_whole_listing() -> None:
     page.args, page.revision = ["/a", "e"], UNKNOWN_REVISION
     page.body = [page.body[0][1:], page.body[1], False]
     assert _rules(service.history()) == {"valid"}
+
+
+@pytest.mark.parametrize("publishes", [True, False])
+@pytest.mark.parametrize("election_port", [0, 3888])
+def test_both_membership_formats_are_replayed(publishes: bool, election_port: int) -> None:
+    """Servers that listen on a wildcard address, as in a namespace or container, use the second."""
+    first = Member(1, 7, MemberRole.VOTER, "n1:7000", "n1:1", "")
+    first = replace(first, publish_client=publishes, election_port=election_port)
+    observer = Member(2, 8, MemberRole.LEARNER, "n2:7000", "n2:1", "")
+    lines = [
+        f"server.1=n1:7000:{election_port or 7001}:participant" + ";n1:1" * publishes,
+        "server.2=n2:7000:7001:observer" + ";n2:1" * publishes,
+    ]
+    assert published(Membership((first, observer)).encode()).decode().splitlines() == lines
 
 
 def test_local_reads_may_lag() -> None:

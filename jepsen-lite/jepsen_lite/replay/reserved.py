@@ -15,6 +15,8 @@ ALWAYS: Final = ("/", SYSTEM, CONFIG, QUOTA)
 """Nobody has created them."""
 READABLE: Final = ((1, "world", "anyone"),)
 """The ACL of CONFIG."""
+_EXTENDED_MEMBERSHIP: Final = 2
+"""The format in which a member also has an election port and can withhold client addresses."""
 _LIMITS: Final = "zookeeper_limits"
 _STATS: Final = "zookeeper_stats"
 _UNITS: Final = (("count", "countHardLimit"), ("bytes", "byteHardLimit"))
@@ -102,8 +104,8 @@ def _measured(tree: Tree, root: str) -> tuple[int, int]:
 def published(payload: bytes) -> bytes:
     """The lines of /zookeeper/config for an entry with the membership, without the last; empty if
     a member says no address that others could dial."""
-    _, count, _ = struct.unpack_from(">BHH", payload)
-    at, lines = 5, []
+    form, count, _ = struct.unpack_from(">BHH", payload)
+    at, servers, with_clients = 5, [], True
     for _ in range(count):
         node, _, role = struct.unpack_from(">QQB", payload, at)
         at += 17
@@ -113,9 +115,18 @@ def published(payload: bytes) -> bytes:
             texts.append(payload[at + 2 : at + 2 + length].decode())
             at += 2 + length
         peer, client, _ = texts
+        election_port = 0
+        if form == _EXTENDED_MEMBERSHIP:
+            allows_clients, election_port = struct.unpack_from(">?H", payload, at)
+            with_clients &= allows_clients
+            at += 3
         host, _, port = peer.partition(":")
-        if not port or ":" not in client or client.startswith("0.0.0.0:"):
+        if not election_port and (not port or ":" not in client or client.startswith("0.0.0.0:")):
             return b""
         part = "participant" if role == 0 else "observer"
-        lines.append(f"server.{node}={host}:{port}:{int(port) + 1}:{part};{client}\n")
+        server = f"server.{node}={host}:{port}:{election_port or int(port) + 1}:{part}"
+        servers.append((server, client))
+    lines = (
+        f"{server};{client}\n" if with_clients else f"{server}\n" for server, client in servers
+    )
     return "".join(lines).encode()
