@@ -86,7 +86,7 @@ class Partitions(RecipeWorkload):
                 try:
                     await asyncio.sleep(stays_s)
                     store.vanish()
-                    await asyncio.sleep(2 * store.session_timeout_s)
+                    await asyncio.sleep(store.session_timeout_s + recipes.EXPIRED_AFTER_S)
                 finally:
                     await member.stop()
             return

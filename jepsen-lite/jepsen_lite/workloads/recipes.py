@@ -19,6 +19,9 @@ SETTLE_WITHIN_S: Final = 60.0
 """How long a recipe may take to recover once the cluster is healthy and all sessions of crashed
 clients have expired."""
 POLL_S: Final = 0.05
+EXPIRED_AFTER_S: Final = 4.0
+"""This long after its timeout, a session has normally expired and its holds have new owners."""
+CLAIMS: Final = 16
 RELEASE_MARGIN_S: Final = 0.1
 """A hold with less time left may be lost before ``release`` looks at it."""
 
@@ -101,8 +104,8 @@ async def outlive_session(
 ) -> None:
     """Cut a holder off, and keep asking it until after its session has expired."""
     store.vanish()
-    for _ in range(8):
-        await asyncio.sleep(store.session_timeout_s / 4)
+    for _ in range(CLAIMS):
+        await asyncio.sleep((store.session_timeout_s + EXPIRED_AFTER_S) / CLAIMS)
         await claim(worker, key, value, hold)
 
 
