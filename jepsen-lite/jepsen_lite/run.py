@@ -27,6 +27,7 @@ from jepsen_lite.clusters.cluster import Ability, Cluster, ClusterError
 from jepsen_lite.clusters.coord import CoordCluster, DivergedError
 from jepsen_lite.clusters.log_follower import LogFollower
 from jepsen_lite.faults import catalogue
+from jepsen_lite.faults.fault import Fault
 from jepsen_lite.faults.schedule import Rhythm, Schedule
 from jepsen_lite.history import History
 from jepsen_lite.history_file import Writer
@@ -34,7 +35,7 @@ from jepsen_lite.recorder import Recorder
 from jepsen_lite.settings import Settings
 from jepsen_lite.traffic import Traffic
 from jepsen_lite.verdict import Judgement, Verdict, merged
-from jepsen_lite.workloads import WORKLOADS
+from jepsen_lite.workloads import WORKLOADS, Workload
 
 QUIET_S: Final = 1.0
 """Traffic before the first fault and after the last."""
@@ -103,11 +104,9 @@ class Run:
         needed = frozenset[Ability]().union(*(fault.needs for fault in kinds))
         cluster = starting.make(self.settings, self.directory, needed)
         client = self._client(cluster)
-        if client not in cluster.clients or client not in kind.clients:
-            able = ", ".join(name for name in kind.clients if name in cluster.clients) or "none"
-            raise ClusterError(
-                f"{kind.name} on {cluster.name} cannot use client {client}; supported: {able}"
-            )
+        _require_client(client, cluster, kind)
+        for fault in kinds:
+            _require_client(client, cluster, fault)
         if lack := cluster.lack_of(kind.needs):
             raise ClusterError(f"{kind.name}: {lack}")
         workload.cluster = cluster
@@ -142,7 +141,10 @@ class Run:
                     self.seen.cannot_say,
                     lambda: counts.ok,
                 )
-                await self._drive(cluster, traffic, writer)
+                try:
+                    await self._drive(cluster, traffic, writer)
+                finally:
+                    await workload.close()
         self._enter("checking")
         judgements = await asyncio.to_thread(_check, path)
         return self._result([self._own(max(kind.ok_min, self.settings.ok)), *judgements])
@@ -187,7 +189,8 @@ class Run:
     async def _drive(self, cluster: Cluster, traffic: Traffic, writer: Writer) -> None:
         # Only what the native client did can be compared with the log: others are not recorded.
         has_log = isinstance(cluster, CoordCluster) and self._client(cluster) == "native"
-        follower = LogFollower(lambda: cluster.nodes, writer.log) if has_log else None
+        follower = LogFollower(cluster.nodes, writer) if has_log else None
+        cluster.wait_for_log = follower.keep_up if follower else None
         async with self._following(follower):
             self._enter("preparing")
             await self._prepare(traffic)
@@ -198,8 +201,8 @@ class Run:
                 traffic.stop()
                 await working
             await self._settle(cluster, traffic)
-        if isinstance(cluster, CoordCluster) and follower is not None:
-            await self._keep_log(cluster, follower, writer)
+            if isinstance(cluster, CoordCluster) and has_log:
+                await self._keep_log(cluster, writer)
 
     @contextlib.asynccontextmanager
     async def _following(self, follower: LogFollower | None) -> AsyncIterator[None]:
@@ -279,18 +282,14 @@ class Run:
         except ClusterError as error:
             self.seen.add("no-convergence", str(error))
 
-    async def _keep_log(self, cluster: CoordCluster, follower: LogFollower, writer: Writer) -> None:
-        """What the follower has not read yet, then every node's own copy."""
+    async def _keep_log(self, cluster: CoordCluster, writer: Writer) -> None:
+        """Record every server's own copy, so that the order checker can compare them."""
         self._enter("reading the log")
-        for node in cluster.nodes:
-            await follower.read(node)
         try:
             async for run in cluster.log():
                 writer.log(run)
         except ClusterError as error:
             self.seen.cannot_say(str(error))
-        if follower.missed:
-            self.seen.cannot_say(f"{follower.missed} log entries were compacted before being read")
 
     # --- what came of it ------------------------------------------------------------------------
 
@@ -320,6 +319,15 @@ class Run:
         text = json.dumps(result.to_json(), indent=2)
         (self.directory / RESULT).write_text(text + "\n", encoding="utf-8")
         return result
+
+
+def _require_client(client: str, cluster: Cluster, user: type[Workload | Fault]) -> None:
+    able = [name for name in user.clients if name in cluster.clients]
+    if client not in able:
+        raise ClusterError(
+            f"{user.name} on {cluster.name} cannot use client {client};"
+            f" supported: {', '.join(able) or 'none'}"
+        )
 
 
 def _check(path: Path) -> list[Judgement]:

@@ -75,6 +75,8 @@ class Cluster(ABC):
     clients: tuple[str, ...]
     """Kinds of client that speak its protocol, the preferred one first."""
     nodes: tuple[Node, ...]
+    observers: tuple[Node, ...] = ()
+    """Those of ``nodes`` that do not vote. They follow the voters in ``nodes``."""
     weather: Weather
     tls: ReloadingContext | None = None
     """How clients connect; None for plaintext."""
@@ -104,6 +106,13 @@ class Cluster(ABC):
 
     open_store: OpenStore | None = None
     """Opens a further client, whose requests are recorded. Set by the run."""
+    wait_for_log: Callable[[], Awaitable[None]] | None = None
+    """Waits until the copy of the log has caught up. Set by a run that checks the log."""
+
+    async def throttle(self) -> None:
+        """Wait until more writes may be sent without losing a part of the log to compaction."""
+        if self.wait_for_log is not None:
+            await self.wait_for_log()
 
     async def versions(self) -> dict[str, Any]:
         """What runs here: for the report."""
@@ -113,6 +122,17 @@ class Cluster(ABC):
     def hosts(self) -> str:
         """All client addresses, as a connect string."""
         return ",".join(node.address for node in self.nodes)
+
+    def hosts_of(self, worker: int) -> str:
+        """One client's connect string. Every third client uses only the observers, if any."""
+        if self.observers and worker % 3 == 2:
+            return ",".join(node.address for node in self.observers)
+        return self.hosts
+
+    @property
+    def voters(self) -> tuple[Node, ...]:
+        """The nodes that are not observers."""
+        return tuple(node for node in self.nodes if node not in self.observers)
 
     def node(self, name: str) -> Node:
         """The node called so. Raises KeyError."""
@@ -125,8 +145,8 @@ class Cluster(ABC):
 
     @property
     def majority(self) -> int:
-        """How many nodes are more than half."""
-        return len(self.nodes) // 2 + 1
+        """How many voters are more than half."""
+        return len(self.voters) // 2 + 1
 
 
 class ClusterError(Exception):
