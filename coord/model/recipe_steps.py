@@ -207,7 +207,7 @@ class RecipeSteps:
     async def enqueue(
         self,
         data: bytes,
-        claim: Callable[[int], Awaitable[None]],
+        claim: Callable[[], Awaitable[None]],
         *,
         take_if_free: bool = True,
         prefix: str = CONTENDER,

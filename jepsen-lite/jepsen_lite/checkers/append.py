@@ -24,7 +24,6 @@ WW: Final = 0
 WR: Final = 1
 RW: Final = 2
 RT: Final = 3
-EDGE_NAMES: Final = ("ww", "wr", "rw", "rt")
 _WORDS: Final = (
     "appended before",
     "was read by",

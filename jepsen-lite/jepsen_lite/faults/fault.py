@@ -30,8 +30,6 @@ class Fault(ABC):
     """Targets it can be aimed at; empty: it chooses by itself."""
     clients: ClassVar[tuple[str, ...]] = ("native", "kazoo", "etcd")
     """The client libraries that it works with."""
-    stops_progress: ClassVar[bool] = False
-    """While it lasts nobody can expect the service to answer."""
 
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
         """``word``: whom it strikes; None: another of ``words`` each time."""

@@ -64,7 +64,6 @@ class Workload(ABC):
     """Fewer successful operations prove nothing."""
     summary: ClassVar[str]
     workers: ClassVar[int] = 10
-    tolerates_pause: ClassVar[bool] = True
     needs: ClassVar[frozenset[Ability]] = frozenset()
     """What it does to the cluster besides using it."""
     cluster: Cluster
