@@ -23,6 +23,7 @@ from coord_client.opening import connect
 from coord_client.recipes import (
     Barrier,
     Counter,
+    DeadLetter,
     DoubleBarrier,
     ForeignPathError,
     Group,
@@ -104,6 +105,7 @@ __all__ = [
     "Counter",
     "CreateMode",
     "Created",
+    "DeadLetter",
     "DecodeError",
     "DoubleBarrier",
     "ForeignPathError",

@@ -4,25 +4,57 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import queue
+import contextvars
 import threading
+from _queue import SimpleQueue  # gevent and eventlet replace the one in queue.
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, Generic, TypeVar
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 from coord.model.errors import MisuseError
-from coord_client.forks import fork_count
+from coord_client.arguments import check_function
+from coord_client.forks import check_not_forked, fork_count
+from coord_client.green import Mailbox, own_hub
+from coord_client.threads import (
+    green_library,
+    in_application,
+    native_lock,
+    original,
+    prepare_call,
+    relays,
+    start_native,
+)
 
 T = TypeVar("T")
+
+
+class _Outcome(Generic[T]):
+    """One value that the loop hands to a waiting caller. With a mailbox, waiting yields."""
+
+    def __init__(self, mailbox: Mailbox | None) -> None:
+        self.put: Callable[[T], object]
+        self.get: Callable[[], T]
+        if mailbox is not None and mailbox.can_yield:
+            green = mailbox.new_queue()
+            self.put, self.get = lambda value: mailbox.post(partial(green.put, value)), green.get
+        else:
+            native: SimpleQueue[T] = SimpleQueue()
+            self.put, self.get = native.put, native.get
 
 
 class _Call(Generic[T]):
     """A coroutine that a caller on another thread waits for. Its methods run on the loop."""
 
-    def __init__(self, work: Coroutine[Any, Any, T], undo: Callable[[T], object] | None) -> None:
+    def __init__(
+        self,
+        work: Coroutine[Any, Any, T],
+        undo: Callable[[T], object] | None,
+        mailbox: Mailbox | None,
+    ) -> None:
         self._work = work
         self._undo = undo
         self._task: asyncio.Task[T] | None = None
-        self.outcome: Final[queue.SimpleQueue[asyncio.Task[T]]] = queue.SimpleQueue()
+        self.outcome: _Outcome[asyncio.Task[T]] = _Outcome(mailbox)
 
     def begin(self) -> None:
         """Start the coroutine; ``outcome`` gets its task once that is done."""
@@ -49,10 +81,10 @@ class _Call(Generic[T]):
 class _Request(Generic[T]):
     """A _Call without a task, which saves two event loop iterations."""
 
-    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+    def __init__(self, work: Coroutine[Any, Any, T], mailbox: Mailbox | None) -> None:
         self._work = work
         self._reply: asyncio.Future[Any] | None = None
-        self.outcome: Final[queue.SimpleQueue[tuple[T] | BaseException]] = queue.SimpleQueue()
+        self.outcome: _Outcome[tuple[T] | BaseException] = _Outcome(mailbox)
 
     def begin(self, _: object = None) -> None:
         """Run the coroutine until it waits for a reply or ends."""
@@ -84,59 +116,95 @@ async def _called(function: Callable[[], T]) -> T:
     return function()
 
 
+def on_new_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
+    """Run a function of the application, which may block, on a thread or greenlet of its kind.
+
+    An executor would refuse work once the main thread has ended, and its threads would be joined
+    at exit before the client is closed.
+    """
+    call, future = prepare_call(partial(contextvars.copy_context().run, function))
+    in_application(lambda: threading.Thread(target=call, name=name, daemon=True).start())
+    return future
+
+
+def relayed(callback: Callable[[T], object]) -> Callable[[T], None]:
+    """Wrap a callback of the application for the client's loop. Raises MisuseError."""
+    check_function("callback", callback)
+    return lambda value: in_application(partial(callback, value))
+
+
 class Background:
-    """Runs coroutines of any thread's callers on one thread of its own."""
+    """Runs the coroutines of any thread or greenlet on one operating system thread of its own."""
 
     def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._run, name="coord-client", daemon=True)
+        self._library = green_library()
+        self._mailbox = None if self._library is None else Mailbox(self._library)
         self._forks = fork_count()
-        self._submitting = threading.RLock()
+        self._submitting = native_lock()
         """Reentrant: a signal handler may use the client that it has interrupted."""
         self._is_stopped = False
         """Invariant: nothing is submitted once it is True, so that nothing is left waiting."""
-        self._thread.start()
+        self._current_thread: Callable[[], int] = original("_thread", "get_ident")
+        # A patched selector belongs to the thread that creates it, so the thread makes the loop.
+        started: SimpleQueue[tuple[asyncio.AbstractEventLoop, int] | Exception] = SimpleQueue()
+        self._join = start_native(partial(self._run, started.put), "coord-client", daemon=True)
+        if isinstance(outcome := started.get(), Exception):
+            raise outcome
+        self._loop, self._thread = outcome
 
-    def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.get_loop().run_forever()
-        # Leaving the runner has cancelled what was left: nobody waits for ever.
+    def _run(self, report: Callable[[Any], None]) -> None:
+        with contextlib.ExitStack() as stack:
+            if self._mailbox is not None:
+                stack.callback(self._mailbox.post, None)
+            stack.enter_context(own_hub(self._library))
+            try:
+                loop = asyncio.new_event_loop()
+            except Exception as error:  # noqa: BLE001
+                report(error)
+                return
+            if self._mailbox is not None:
+                relays[loop] = self._mailbox.post
+                stack.callback(relays.pop, loop)
+            report((loop, self._current_thread()))
+            with asyncio.Runner(loop_factory=lambda: loop):
+                loop.run_forever()
+            # Leaving the runner has cancelled what was left: nobody waits for ever.
 
     def run(self, work: Coroutine[Any, Any, T], undo: Callable[[T], object] | None = None) -> T:
         """The result of ``work``; if the caller is interrupted, ``work`` is cancelled, and a result
         that it had already is given to ``undo``, on the thread.
 
-        Raises MisuseError after a fork, after :meth:`stop`, and on the thread itself.
+        Raises MisuseError after a fork, after :meth:`stop`, and in a callback.
         """
-        return self._wait(work, _Call(work, undo))
+        self._check_caller(work)
+        return self._wait(work, _Call(work, undo, self._mailbox))
 
     def request(self, work: Coroutine[Any, Any, T]) -> T:
         """A faster :meth:`run` for ``work`` that awaits nothing but the client's replies.
 
         It has no task, so it cannot use ``asyncio.timeout`` and only closing the client ends it.
         """
-        return self._wait(work, _Request(work))
+        self._check_caller(work)
+        return self._wait(work, _Request(work, self._mailbox))
 
     def _wait(self, work: Coroutine[Any, Any, T], call: _Call[T] | _Request[T]) -> T:
         try:
-            self._check_caller()
-        except MisuseError:
-            work.close()
-            raise
-        try:
-            if self._submit(call.begin):
+            if self.submit(call.begin):
                 return call.wait()
         except asyncio.CancelledError:
             raise MisuseError("the client was closed during the call") from None
         except BaseException:
-            self._submit(call.abandon)
+            self.submit(call.abandon)
             raise
         work.close()
         raise MisuseError("the client is closed")
 
     def finish(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run what ends a block: once the client is closed, nothing is left to do."""
-        self.run_or(work, None)
+        """Run what ends a block: nothing is left to do after a close, or in a forked child."""
+        if self.is_forked:
+            work.close()
+        else:
+            self.run_or(work, None)
 
     def run_or(
         self, work: Coroutine[Any, Any, T], closed: T, undo: Callable[[T], object] | None = None
@@ -149,8 +217,10 @@ class Background:
                 raise
             return closed
 
-    def _submit(self, step: Callable[[], None]) -> bool:
-        """Have the thread do ``step``; False if it has been stopped."""
+    def submit(self, step: Callable[[], object]) -> bool:
+        """Have the thread do ``step``, without waiting; False if it is stopped or the parent's."""
+        if self.is_forked:
+            return False
         with self._submitting:
             if not self._is_stopped:
                 with contextlib.suppress(RuntimeError):  # A signal handler may close the loop here.
@@ -158,12 +228,21 @@ class Background:
             return not self._is_stopped
 
     def read(self, function: Callable[[], T], undo: Callable[[T], object] | None = None) -> T:
-        """What ``function`` returns on the thread; ``undo`` as for :meth:`run`."""
-        return self.run(_called(function), undo)
+        """What ``function`` returns on the thread, also in a callback. ``undo``: see ``run``."""
+        self.check_process()
+        if self._is_on_thread:
+            return function()
+        work = _called(function)
+        return self._wait(work, _Call(work, undo, self._mailbox))
 
     def read_or(self, function: Callable[[], T], closed: T) -> T:
         """Like :meth:`read`, but return ``closed`` if the client is closed."""
-        return self.run_or(_called(function), closed)
+        try:
+            return self.read(function)
+        except MisuseError:
+            if not self._is_stopped:
+                raise
+            return closed
 
     def stop(self) -> None:
         """End the thread, unless that was done; what still runs there is cancelled."""
@@ -171,14 +250,33 @@ class Background:
             if not self._is_stopped:
                 self._is_stopped = True
                 self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
+        self._join()
 
-    def _check_caller(self) -> None:
-        if self._forks != fork_count():
-            raise MisuseError("this client was created before a fork; create a new one")
-        self.refuse_callbacks()
+    @property
+    def is_forked(self) -> bool:
+        """Whether the thread belongs to a parent process."""
+        return self._forks != fork_count()
+
+    @property
+    def _is_on_thread(self) -> bool:
+        return not self._is_stopped and self._current_thread() == self._thread
+
+    def check_process(self) -> None:
+        """Raises MisuseError in a forked child."""
+        check_not_forked(self._forks)
+
+    def _check_caller(self, work: Coroutine[Any, Any, Any]) -> None:
+        try:
+            self.check_process()
+            self.refuse_callbacks()
+        except MisuseError:
+            work.close()
+            raise
 
     def refuse_callbacks(self) -> None:
-        """Raises MisuseError on the thread itself, which cannot wait for its own work."""
-        if threading.current_thread() is self._thread:
-            raise MisuseError("a callback of the client must not call the blocking client")
+        """Raises MisuseError in a callback, which would wait for a reply that it holds up."""
+        if self._is_on_thread or (self._mailbox is not None and self._mailbox.is_current):
+            raise MisuseError(
+                "a callback of the client must not wait for the cluster; "
+                "make this call on another thread"
+            )

@@ -26,7 +26,7 @@ from coord_client.admin import Admin
 from coord_client.arguments import checked_acl, checked_data, checked_path, milliseconds, ttl_ms_of
 from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread
 from coord_client.credentials import checked_credential, checked_credentials
-from coord_client.forks import fork_count
+from coord_client.forks import check_not_forked, fork_count
 from coord_client.hosts import Rotation, join_hosts, parse_connect_string, shuffled
 from coord_client.log import log
 from coord_client.operations import NEVER_MS, Kind, Operation
@@ -41,6 +41,7 @@ from coord_client.subtree import (
     list_in_pages,
     set_or_create,
 )
+from coord_client.telemetry import Telemetry, find_telemetry
 from coord_client.transaction import Transaction
 from coord_client.updating import Modify, compare_and_set
 from coord_client.values import Created, Listing, Node
@@ -109,6 +110,11 @@ class Client:
         self.default_acl: Final = checked_acl(default_acl)
         """The ACL of znodes that are created without ``acl``; None if no default was given."""
         self.admin: Final = Admin(self._ask_admin, self._full)
+        self.telemetry: Final[Telemetry | None] = find_telemetry()
+        """Records spans and metrics if the program uses OpenTelemetry.
+
+        :meta private:
+        """
         self._reset()
 
     def _reset(self) -> None:
@@ -148,6 +154,8 @@ class Client:
             raise MisuseError("the client is already started")
         self._loop = asyncio.get_running_loop()
         self._connector.start()
+        if self.telemetry is not None:
+            self.telemetry.state(self.state.value)
         proofs = [self._prove(credential) for credential in self._auth]
         if self._connects_in_background:
             self._background_proofs = proofs
@@ -419,7 +427,7 @@ class Client:
         data: bytes = b"",
         *,
         mode: CreateMode = CreateMode.PERSISTENT,
-        acl: tuple[Acl, ...] | None = None,
+        acl: Sequence[Acl] | None = None,
         make_parents: bool = False,
         ttl_s: float | None = None,
         timeout_s: float | None = None,
@@ -432,7 +440,7 @@ class Client:
         """
         checked_path(path, sequential=mode.is_sequential)
         default = self.default_acl or OPEN
-        acl = default if acl is None else acl
+        acl = default if acl is None else tuple(acl)
         request = rq.Create(self._full(path), checked_data(data), acl, mode, ttl_ms_of(mode, ttl_s))
         for attempt in range(RACES_MAX):
             try:
@@ -489,13 +497,13 @@ class Client:
     async def set_acl(
         self,
         path: str,
-        acl: tuple[Acl, ...],
+        acl: Sequence[Acl],
         *,
         version: int = -1,
         timeout_s: float | None = None,
     ) -> Stat:
         """Replace a znode's ACL if its ``aversion`` is ``version`` (-1 matches any)."""
-        request = rq.SetAcl(self._full(checked_path(path)), acl, version)
+        request = rq.SetAcl(self._full(checked_path(path)), tuple(acl), version)
         reply = await self._call(request, Kind.WRITE, timeout_s)
         return Stat.unpack(reply.body[0])
 
@@ -605,6 +613,10 @@ class Client:
         self._watches.add(feed)
         return feed
 
+    def check_process(self) -> None:
+        """Raise MisuseError in a forked child, where the client's state no longer changes."""
+        check_not_forked(self._forks)
+
     def server_path(self, path: str) -> str:
         """``path`` with the chroot in front. Raises BadArgumentsError."""
         return self._full(checked_path(path))
@@ -696,6 +708,8 @@ class Client:
         deadline_ms = NEVER_MS if limit_ms >= NEVER_MS else self._clock_ms() + limit_ms
         self._connector.flush_soon()
         self._session.submit(Operation(request, waiter, kind, deadline_ms), bounded=bounded)
+        if self.telemetry is not None:
+            self.telemetry.request(request, waiter)
         return waiter
 
     def _ask_admin(
@@ -714,8 +728,7 @@ class Client:
         return self._session.info.get("history_id"), self._session.last_revision
 
     def _check_usable(self) -> None:
-        if self._forks != fork_count():
-            raise MisuseError("this client was created before a fork; create a new one")
+        check_not_forked(self._forks)
         if self._loop is None:
             raise MisuseError("the client has not been started: use `async with connect(…)`")
         if self._session.state is ConnectionState.CLOSED:
@@ -761,6 +774,8 @@ class Client:
         is_expected = state is ConnectionState.SUSPENDED and self._closing is not None
         if state is not self._reported_state and not is_expected:
             self._reported_state = state
+            if self.telemetry is not None:
+                self.telemetry.state(state.value)
             callbacks += self._callbacks
         for callback in callbacks:
             assert self._loop is not None

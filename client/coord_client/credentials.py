@@ -7,7 +7,6 @@ is kept while its caller waits, and permanently once a server accepts it.
 from __future__ import annotations
 
 import base64
-import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
@@ -54,6 +53,8 @@ def digest_id(user: str, password: str) -> str:
     """Return the id for this user and password in a ``digest`` ACL entry."""
     if ":" in user:
         raise BadArgumentsError("a user name must not contain a colon")
+    import hashlib  # noqa: PLC0415  # Slow to import, and few programs need it.
+
     # SHA-1 is ZooKeeper's choice, part of the format; a good password is what protects it.
     proof = hashlib.sha1(f"{user}:{password}".encode(), usedforsecurity=False).digest()
     return f"{user}:{base64.b64encode(proof).decode()}"

@@ -1,6 +1,8 @@
 """The client's exceptions: ``from coord_client.errors import NoNodeError``."""
 
+# ruff: noqa: PLC0414
 from __future__ import annotations
 
 from coord.model.errors import *  # noqa: F403 - a list here could fall behind
-from coord_client.recipes import ForeignPathError as ForeignPathError  # noqa: PLC0414
+from coord_client.operations import OperationCancelledError as OperationCancelledError
+from coord_client.recipes import ForeignPathError as ForeignPathError

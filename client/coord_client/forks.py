@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 
+from coord.model.errors import MisuseError
+
 
 class _Forks:
     count = 0
@@ -12,6 +14,15 @@ class _Forks:
 def fork_count() -> int:
     """The number of forks since this module was imported."""
     return _Forks.count
+
+
+def check_not_forked(created_at: int) -> None:
+    """Raise MisuseError unless ``created_at`` is still the :func:`fork_count`."""
+    if created_at != _Forks.count:
+        raise MisuseError(
+            "this client was created before a fork and does not run in this process; "
+            "create a new one, for example with coord_client.sync.per_process"
+        )
 
 
 def _forked() -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Final
 
 from coord.model.text import printable
+from coord_client.threads import application_relay
 
 
 def _escape(record: logging.LogRecord) -> bool:
@@ -15,5 +17,13 @@ def _escape(record: logging.LogRecord) -> bool:
     return True
 
 
+def _keep_on_this_thread(record: logging.LogRecord) -> bool:
+    """Under gevent and eventlet, the locks of log handlers belong to the application's thread."""
+    if (relay := application_relay()) is not None:
+        relay(partial(log.handle, record))
+    return relay is None
+
+
 log: Final = logging.getLogger("coord_client")
+log.addFilter(_keep_on_this_thread)
 log.addFilter(_escape)

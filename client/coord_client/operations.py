@@ -19,6 +19,12 @@ NEVER_MS: Final = 1 << 62
 """The deadline of an operation without a timeout."""
 
 
+class OperationCancelledError(CoordError):
+    """A blocking call was ended by ``cancel()``. It has released what it had taken."""
+
+    definite = True
+
+
 class Waiter(Protocol):
     """Who hears of the outcome: an asyncio future, or whatever a simulation puts in its place.
 

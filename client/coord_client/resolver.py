@@ -8,40 +8,64 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import threading
 import time
-from concurrent.futures import Future
+from functools import partial
 from typing import Final
 
 from coord_client.hosts import Host
+from coord_client.threads import offload, original
 
 KEPT_S: Final = 60.0
 """For how long after a lookup began its answer may serve a later dial."""
+PATIENCE_S: Final = 0.25
+"""How long a dial waits for a lookup if it can fall back on the previous answer."""
 
 
 class Resolver:
     """At most one lookup for each host at a time: what a dial did not wait for serves the next."""
 
     def __init__(self) -> None:
-        self._lookups: dict[Host, tuple[float, Future[list[str]]]] = {}
+        self._lookups: dict[Host, tuple[float, asyncio.Future[list[str]]]] = {}
         """When they began, and what nobody has read yet."""
+        self._known: dict[Host, list[str]] = {}
+        """The latest answers."""
 
     async def addresses(self, host: Host, timeout_s: float) -> list[str]:
-        """Addresses of ``host``, asked for anew each time. Raises OSError."""
+        """Look up ``host``. If DNS is slow or down, return its last answer. Raises OSError."""
         if _is_address(host.name):
             return [host.name]
+        lookup = self._lookup_of(host)
+        await asyncio.wait([lookup], timeout=PATIENCE_S if host in self._known else timeout_s)
+        if lookup.done():
+            self._lookups.pop(host, None)
+            if lookup.exception() is None or host not in self._known:
+                return lookup.result()
+        if (known := self._known.get(host)) is None:
+            raise TimeoutError(f"the name was not resolved within {timeout_s:g} s")
+        return known
+
+    def _lookup_of(self, host: Host) -> asyncio.Future[list[str]]:
         began_s, lookup = self._lookups.get(host, (0.0, None))
-        if lookup is None or (lookup.done() and time.monotonic() - began_s > KEPT_S):
-            lookup = _look_up(host)
+        if (
+            lookup is None
+            or lookup.get_loop() is not asyncio.get_running_loop()
+            or (lookup.done() and time.monotonic() - began_s > KEPT_S)
+        ):
+            lookup = offload(partial(self._look_up, host), "coord-client-names", daemon=True)
             self._lookups[host] = time.monotonic(), lookup
+        return lookup
+
+    def _look_up(self, host: Host) -> list[str]:
         try:
-            async with asyncio.timeout(timeout_s):
-                return await asyncio.wrap_future(lookup)
-        except TimeoutError:
-            raise TimeoutError(f"the name was not resolved within {timeout_s:g} s") from None
-        finally:
-            if lookup.done():
-                self._lookups.pop(host, None)
+            found = original("socket", "getaddrinfo")(host.name, host.port, type=socket.SOCK_STREAM)
+            if not found:
+                raise OSError("the name has no address")
+        except OSError as error:
+            if error.errno != socket.EAI_AGAIN:  # The name is gone, not the name server.
+                self._known.pop(host, None)
+            raise
+        addresses = self._known[host] = list(dict.fromkeys(str(entry[4][0]) for entry in found))
+        return addresses
 
 
 def _is_address(name: str) -> bool:
@@ -52,23 +76,3 @@ def _is_address(name: str) -> bool:
             continue
         return True
     return False
-
-
-def _look_up(host: Host) -> Future[list[str]]:
-    lookup: Future[list[str]] = Future()
-    lookup.set_running_or_notify_cancel()  # A dial that gives up does not cancel it.
-
-    def work() -> None:
-        try:
-            found = socket.getaddrinfo(host.name, host.port, type=socket.SOCK_STREAM)
-            if not found:
-                raise OSError("the name has no address")
-            lookup.set_result(list(dict.fromkeys(str(entry[4][0]) for entry in found)))
-        except (OSError, UnicodeError) as error:
-            lookup.set_exception(error)
-
-    try:
-        threading.Thread(target=work, name="coord-client-names", daemon=True).start()
-    except RuntimeError:  # no threads any more: the interpreter is exiting
-        work()
-    return lookup

@@ -5,22 +5,21 @@ Example::
     with coord_client.sync.connect("h1:2181,h2:2181") as client:
         client.put("/a", b"x")
 
-A background thread runs the asyncio client. Methods may be called from any thread, inside a running
-event loop (which they block), and during interpreter exit. A forked child must create its own
-client: using the parent's raises MisuseError.
+A background thread runs the asyncio client. Methods may be called from any thread, from greenlets
+of gevent or eventlet, inside a running event loop (which they block), and during interpreter exit.
+A forked child must create its own client, for which :func:`per_process` is the usual way.
 """
 
 from __future__ import annotations
 
 import asyncio
-import atexit
 import os
 import ssl
 import threading
-import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from functools import partial
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from coord.model.acl import Acl
 from coord.model.errors import MisuseError, OperationTimeoutError
@@ -28,16 +27,36 @@ from coord.model.limits import SESSION_TIMEOUT_MS
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord_client import opening
-from coord_client.background import Background
-from coord_client.caches import ChildrenCache, LiveConfig, NodeCache, TreeCache
+from coord_client.background import Background, on_new_thread, relayed
+from coord_client.caches import (
+    CachedNode,
+    CacheUpdate,
+    ChildrenCache,
+    LiveConfig,
+    NodeCache,
+    Snapshot,
+    TreeCache,
+)
 from coord_client.caches.config import NO_DEFAULT, Format
+from coord_client.caches.listeners import Callbacks
 from coord_client.client import REQUEST_TIMEOUT_S, Client
-from coord_client.discovery import SERVICES_ROOT, Catalog, Service, ServiceView
+from coord_client.discovery import (
+    SERVICES_ROOT,
+    Catalog,
+    Instance,
+    Service,
+    ServiceState,
+    ServiceView,
+)
+from coord_client.operations import OperationCancelledError
+from coord_client.processes import PerProcess, close_at_exit, forget, per_process
 from coord_client.recipes import (
     Barrier,
     Counter,
+    DeadLetter,
     DoubleBarrier,
     Group,
+    Holder,
     LeaderElection,
     Lock,
     MultiLock,
@@ -46,15 +65,33 @@ from coord_client.recipes import (
     Semaphore,
     WorkQueue,
 )
+from coord_client.recipes.work_queue import BACKOFF_S
 from coord_client.session import ConnectionState
-from coord_client.sync_caches import SyncChildrenCache, SyncLiveConfig, SyncNodeCache, SyncTreeCache
+from coord_client.sync_caches import (
+    SyncChanges,
+    SyncChildrenCache,
+    SyncLiveConfig,
+    SyncNodeCache,
+    SyncTreeCache,
+)
 from coord_client.sync_discovery import SyncCatalog, SyncService, SyncServiceView
 from coord_client.sync_locks import SyncMultiHold, SyncReadWriteLock
-from coord_client.sync_recipes import SyncBaseLock, SyncElection, SyncGroup, SyncHold, SyncLock
+from coord_client.sync_recipes import (
+    SyncBaseLock,
+    SyncElection,
+    SyncGroup,
+    SyncGroupView,
+    SyncHold,
+    SyncLeaders,
+    SyncLock,
+    SyncMembership,
+)
 from coord_client.sync_work import (
     SyncBarrier,
     SyncCounter,
     SyncDoubleBarrier,
+    SyncJob,
+    SyncPartition,
     SyncPartitioner,
     SyncWorkQueue,
 )
@@ -62,16 +99,55 @@ from coord_client.transaction import Operations, Result
 from coord_client.values import Created, Listing, Node, WatchBatch
 from coord_client.watches import WatchStream
 
+__all__ = [
+    "CacheUpdate",
+    "CachedNode",
+    "ConnectionState",
+    "Created",
+    "DeadLetter",
+    "Holder",
+    "Instance",
+    "Listing",
+    "Node",
+    "OperationCancelledError",
+    "PerProcess",
+    "ServiceState",
+    "Snapshot",
+    "Stat",
+    "SyncBarrier",
+    "SyncBaseLock",
+    "SyncCatalog",
+    "SyncChanges",
+    "SyncChildrenCache",
+    "SyncClient",
+    "SyncCounter",
+    "SyncDoubleBarrier",
+    "SyncElection",
+    "SyncGroup",
+    "SyncGroupView",
+    "SyncHold",
+    "SyncJob",
+    "SyncLeaders",
+    "SyncLiveConfig",
+    "SyncLock",
+    "SyncMembership",
+    "SyncMultiHold",
+    "SyncNodeCache",
+    "SyncPartition",
+    "SyncPartitioner",
+    "SyncReadWriteLock",
+    "SyncService",
+    "SyncServiceView",
+    "SyncStream",
+    "SyncTransaction",
+    "SyncTreeCache",
+    "SyncWorkQueue",
+    "WatchBatch",
+    "connect",
+    "per_process",
+]
+
 T = TypeVar("T")
-
-_open_clients: Final[weakref.WeakSet[SyncClient]] = weakref.WeakSet()
-
-
-@atexit.register
-def _close_all() -> None:
-    """Handlers that were registered after this import run before it, with clients still open."""
-    for client in tuple(_open_clients):
-        client.close()
 
 
 def connect(
@@ -114,6 +190,8 @@ class SyncClient:
         self._background: Background | None = None
         self._inner: Client | None = None
         self._starting = threading.RLock()  # Reentrant for signal handlers.
+        self._state_callbacks: dict[Callable[[ConnectionState], None], Callable[[], None]] = {}
+        self._states: Callbacks[ConnectionState] = Callbacks("the session state")
 
     # --- life ----------------------------------------------------------------------------------
 
@@ -126,13 +204,14 @@ class SyncClient:
             background = Background()
             try:
                 inner = self._inner = background.read(self._make)
+                background.read(lambda: inner.on_state(self._states.call))
                 self._background = background  # Before the wait, so that close() can end it.
                 background.run(inner.start(timeout_s))
             except BaseException:
                 self._background = None
                 background.stop()
                 raise
-            _open_clients.add(self)
+            close_at_exit(self)
         return self
 
     def close(self) -> None:
@@ -140,18 +219,17 @@ class SyncClient:
 
         In a client callback, raises MisuseError and leaves the client open.
         """
+        if (background := self._background) is not None:
+            if background.is_forked:
+                return  # The session is the parent's, and so is the thread.
+            background.refuse_callbacks()
         with self._starting:
             background, inner = self._background, self._inner
-            if background is not None:
-                background.refuse_callbacks()
-            _open_clients.discard(self)
+            forget(self)
             self._background = None
         if background is None or inner is None:
             return
-        try:
-            background.run(inner.close())
-        except MisuseError:
-            return  # after a fork: the session is the parent's, and so is the thread
+        background.run(inner.close())
         background.stop()
 
     def __enter__(self) -> Self:
@@ -181,20 +259,29 @@ class SyncClient:
         background, inner = self._started()
         return background.read(lambda: function(inner))
 
+    def _peek(self, function: Callable[[Client], T], before_start: T) -> T:
+        """Read an attribute of the session, which needs no turn of the loop, at any time."""
+        if (inner := self._inner) is None:
+            return before_start
+        inner.check_process()
+        return function(inner)
+
     @property
     def state(self) -> ConnectionState:
         """See Client.state."""
-        return self.read(lambda inner: inner.state)
+        return self._peek(lambda inner: inner.state, ConnectionState.SUSPENDED)
 
     @property
     def session_id(self) -> int:
         """See Client.session_id."""
-        return self.read(lambda inner: inner.session_id)
+        return self._peek(lambda inner: inner.session_id, 0)
 
     @property
     def hold_remaining_s(self) -> float:
         """See Client.hold_remaining_s."""
-        return self.read(lambda inner: inner.hold_remaining_s)
+        if (background := self._background) is None or (inner := self._inner) is None:
+            return 0.0
+        return background.read_or(lambda: inner.hold_remaining_s, 0.0)
 
     @property
     def default_acl(self) -> tuple[Acl, ...] | None:
@@ -206,9 +293,20 @@ class SyncClient:
         self.call(lambda inner: inner.wait_connected(timeout_s))
 
     def on_state(self, callback: Callable[[ConnectionState], None]) -> Callable[[], None]:
-        """Like Client.on_state; ``callback`` runs on the background thread and must not block."""
-        stop = self.read(lambda inner: inner.on_state(callback))
-        return lambda: self.read(lambda _: stop())
+        """Like Client.on_state, also before :meth:`start`. ``callback`` must not block.
+
+        It can read local state, such as ``session_id`` and ``is_held``, but cannot make requests.
+        """
+        if self._background is not None:
+            self._background.check_process()
+        if callback not in self._state_callbacks:
+            self._state_callbacks[callback] = self._states.add(relayed(callback))
+
+        def remove() -> None:
+            if (unregister := self._state_callbacks.pop(callback, None)) is not None:
+                unregister()
+
+        return remove
 
     # --- operations ----------------------------------------------------------------------------
 
@@ -274,7 +372,7 @@ class SyncClient:
         data: bytes = b"",
         *,
         mode: CreateMode = CreateMode.PERSISTENT,
-        acl: tuple[Acl, ...] | None = None,
+        acl: Sequence[Acl] | None = None,
         make_parents: bool = False,
         ttl_s: float | None = None,
         timeout_s: float | None = None,
@@ -321,16 +419,18 @@ class SyncClient:
         timeout_s: float | None = None,
     ) -> Node:
         """See Client.update. ``fn`` runs on a worker thread, so it may block and use the client."""
+
+        def modify(data: bytes) -> asyncio.Future[bytes]:
+            return on_new_thread(partial(fn, data), "coord-update")
+
         return self.call(
-            lambda inner: inner.update(
-                path, lambda data: asyncio.to_thread(fn, data), default=default, timeout_s=timeout_s
-            )
+            lambda inner: inner.update(path, modify, default=default, timeout_s=timeout_s)
         )
 
     def set_acl(
         self,
         path: str,
-        acl: tuple[Acl, ...],
+        acl: Sequence[Acl],
         *,
         version: int = -1,
         timeout_s: float | None = None,
@@ -524,10 +624,18 @@ class SyncClient:
         background, inner = self._started()
         return SyncCounter(background, Counter(inner, path, acl=acl))
 
-    def work_queue(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncWorkQueue:
+    def work_queue(
+        self,
+        path: str,
+        *,
+        acl: Iterable[Acl] | None = None,
+        max_attempts: int | None = None,
+        backoff_s: float = BACKOFF_S,
+    ) -> SyncWorkQueue:
         """See coord_client.WorkQueue."""
         background, inner = self._started()
-        return SyncWorkQueue(background, inner, WorkQueue(inner, path, acl=acl))
+        queue = WorkQueue(inner, path, acl=acl, max_attempts=max_attempts, backoff_s=backoff_s)
+        return SyncWorkQueue(background, inner, queue)
 
     def partitioner(
         self,

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Final, Generic, Protocol, Self, TypeVar
 
-from coord_client.background import Background
+from coord_client.background import Background, relayed
 from coord_client.caches import (
     Cache,
     CachedNode,
@@ -42,7 +42,7 @@ class SyncChanges(Generic[T]):
     def next(self, timeout_s: float | None = None) -> T:
         """Return the next item. Raises OperationTimeoutError, or StopIteration once closed."""
         if not self._unread:
-            self._background.finish(self._fetch(timeout_s))
+            self._background.run_or(self._fetch(timeout_s), None)
         if not self._unread:
             raise StopIteration
         return self._unread.pop(0)
@@ -117,7 +117,7 @@ class SyncFollower(Generic[T, R]):
 
     def on_change(self, callback: Callable[[T], object]) -> Callable[[], None]:
         """See ``on_change`` of the asyncio class."""
-        return self._inner.on_change(callback)
+        return self._inner.on_change(relayed(callback))
 
     @property
     def revision(self) -> int:
@@ -213,4 +213,4 @@ class SyncLiveConfig(SyncFollower[T, T]):
 
     def on_error(self, callback: Callable[[Exception], object]) -> Callable[[], None]:
         """See LiveConfig.on_error."""
-        return self._inner.on_error(callback)
+        return self._inner.on_error(relayed(callback))

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
-import threading
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
@@ -12,10 +10,12 @@ from typing import Final, Self
 
 from coord.model.errors import CoordError
 from coord_client.arguments import check_function
-from coord_client.background import Background
+from coord_client.background import Background, on_new_thread
+from coord_client.cancellation import Cancellable
 from coord_client.client import Client
 from coord_client.recipes.barrier import Barrier, DoubleBarrier
 from coord_client.recipes.counter import Counter
+from coord_client.recipes.deliveries import DeadLetter
 from coord_client.recipes.partitioner import Partition, Partitioner
 from coord_client.recipes.sequence import first_of
 from coord_client.recipes.work_queue import PRIORITY, Job, WorkQueue
@@ -24,11 +24,11 @@ from coord_client.sync_recipes import SyncHold
 from coord_client.transaction import Operations
 
 
-class SyncBarrier:
+class SyncBarrier(Cancellable):
     """See coord_client.Barrier."""
 
     def __init__(self, background: Background, inner: Barrier) -> None:
-        self._background = background
+        super().__init__(background)
         self._inner = inner
 
     def create(self, timeout_s: float | None = None) -> bool:
@@ -41,24 +41,24 @@ class SyncBarrier:
 
     def wait(self, timeout_s: float | None = None) -> None:
         """See Barrier.wait."""
-        self._background.run(self._inner.wait(timeout_s))
+        self._wait(lambda: self._inner.wait(timeout_s))
 
 
-class SyncDoubleBarrier:
+class SyncDoubleBarrier(Cancellable):
     """See coord_client.DoubleBarrier."""
 
     def __init__(self, background: Background, inner: DoubleBarrier) -> None:
-        self._background = background
+        super().__init__(background)
         self._inner = inner
 
     def enter(self, timeout_s: float | None = None) -> SyncHold:
         """See DoubleBarrier.enter."""
-        hold = self._background.run(self._inner.enter(timeout_s), lambda _: self._inner.abort())
+        hold = self._wait(lambda: self._inner.enter(timeout_s), lambda _: self._inner.abort())
         return SyncHold(self._background, hold)
 
     def leave(self, timeout_s: float | None = None) -> None:
         """See DoubleBarrier.leave."""
-        self._background.run(self._inner.leave(timeout_s))
+        self._wait(lambda: self._inner.leave(timeout_s))
 
     def abort(self) -> None:
         """See DoubleBarrier.abort."""
@@ -73,9 +73,10 @@ class SyncDoubleBarrier:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        # A closed client must not pass for a finished round.
-        run = self._background.run if kind is None else self._background.finish
-        run(self._inner.__aexit__(kind, error, trace))
+        if kind is None:  # A closed client must not pass for a finished round.
+            self.leave()
+        else:
+            self._background.finish(self._inner.__aexit__(kind, error, trace))
 
 
 class SyncCounter:
@@ -108,6 +109,7 @@ class SyncJob(SyncHold):
         self.id: Final = inner.id
         self.priority: Final = inner.priority
         self.data: Final = inner.data
+        self.attempt: Final = inner.attempt
 
     def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
         """See Job.ack."""
@@ -131,11 +133,11 @@ class SyncJob(SyncHold):
         run(self._inner.__aexit__(kind, error, trace))
 
 
-class SyncWorkQueue:
+class SyncWorkQueue(Cancellable):
     """See coord_client.WorkQueue."""
 
     def __init__(self, background: Background, client: Client, inner: WorkQueue) -> None:
-        self._background = background
+        super().__init__(background)
         self._client = client
         self._inner = inner
 
@@ -153,7 +155,7 @@ class SyncWorkQueue:
 
     def get(self, timeout_s: float | None = None) -> SyncJob:
         """See WorkQueue.get."""
-        job = self._background.run(self._inner.get(timeout_s), self._release)
+        job = self._wait(lambda: self._inner.get(timeout_s), self._release)
         return SyncJob(self._background, job)
 
     def get_nowait(self, timeout_s: float | None = None) -> SyncJob | None:
@@ -164,6 +166,20 @@ class SyncWorkQueue:
     def size(self, timeout_s: float | None = None) -> int:
         """See WorkQueue.size."""
         return self._background.run(self._inner.size(timeout_s))
+
+    def dead_letters(
+        self, limit: int | None = None, *, timeout_s: float | None = None
+    ) -> list[DeadLetter]:
+        """See WorkQueue.dead_letters."""
+        return self._background.run(self._inner.dead_letters(limit, timeout_s=timeout_s))
+
+    def requeue(self, letter: DeadLetter, *, timeout_s: float | None = None) -> str:
+        """See WorkQueue.requeue."""
+        return self._background.run(self._inner.requeue(letter, timeout_s=timeout_s))
+
+    def discard(self, letter: DeadLetter, *, timeout_s: float | None = None) -> None:
+        """See WorkQueue.discard."""
+        self._background.run(self._inner.discard(letter, timeout_s=timeout_s))
 
     def _release(self, job: Job | None) -> None:
         if job is not None:
@@ -211,31 +227,20 @@ class SyncPartitioner:
                     raise
 
         try:
-            self._background.finish(run())
+            self._background.run_or(run(), None)
         finally:
             if started:  # After Ctrl-C, the threads must finish before the session is closed.
                 self._background.run_or(asyncio.wait(started), None)
 
     def stop(self) -> None:
         """Make :meth:`run` return once its threads have finished. This is permanent."""
-        self._background.read_or(self._stopped.set, None)
+        self._background.submit(self._stopped.set)
 
     async def _on_thread(
         self, work: Callable[[SyncPartition], object], partition: Partition
     ) -> None:
-        outcome: concurrent.futures.Future[object] = concurrent.futures.Future()
-
-        def call() -> None:
-            try:
-                outcome.set_result(work(SyncPartition(self._background, partition)))
-            except Exception as error:  # noqa: BLE001
-                outcome.set_exception(error)
-            finally:
-                outcome.cancel()  # For SystemExit, which ends only this thread.
-
-        # An executor's threads would be joined at exit, before the client is closed.
-        threading.Thread(target=call, name=f"coord-partition-{partition.name}", daemon=True).start()
-        finished = asyncio.wrap_future(outcome)
+        call = partial(work, SyncPartition(self._background, partition))
+        finished = on_new_thread(call, f"coord-partition-{partition.name}")
         try:
             await asyncio.shield(finished)
         except asyncio.CancelledError:

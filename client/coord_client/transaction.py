@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 from typing import Any, Self
 
@@ -79,12 +79,12 @@ class Operations:
         data: bytes = b"",
         *,
         mode: CreateMode = CreateMode.PERSISTENT,
-        acl: tuple[Acl, ...] | None = None,
+        acl: Sequence[Acl] | None = None,
         ttl_s: float | None = None,
     ) -> Self:
         """Create a znode. The result is a Created."""
         checked_path(path, sequential=mode.is_sequential)
-        acl = self.default_acl if acl is None else acl
+        acl = self.default_acl if acl is None else tuple(acl)
         create = Create(path, checked_data(data), acl, mode, ttl_ms_of(mode, ttl_s))
         return self.add(create)
 
@@ -92,9 +92,9 @@ class Operations:
         """Replace a znode's data. The result is a Stat."""
         return self.add(Set(checked_path(path), checked_data(data), version))
 
-    def set_acl(self, path: str, acl: tuple[Acl, ...], *, version: int = -1) -> Self:
+    def set_acl(self, path: str, acl: Sequence[Acl], *, version: int = -1) -> Self:
         """Replace a znode's ACL. The result is a Stat."""
-        return self.add(SetAcl(checked_path(path), acl, version))
+        return self.add(SetAcl(checked_path(path), tuple(acl), version))
 
     def delete(self, path: str, *, version: int = -1) -> Self:
         """Delete a znode that has no children. The result is None."""

@@ -158,6 +158,29 @@ async def test_a_lookup_that_was_given_up_serves_the_next_dial(
     assert names.asked == 2
 
 
+async def test_the_last_answer_serves_while_dns_is_slow_or_down(monkeypatch):
+    """A name that no longer exists is forgotten."""
+    names, resolver, host = SilentNames(monkeypatch), Resolver(), Host("coord.test", 2181)
+    names.answers.set()
+    known = await resolver.addresses(host, timeout_s=60)
+    names.answers.clear()
+    assert await resolver.addresses(host, timeout_s=600) == known
+    names.answers.set()
+    await resolver.addresses(host, timeout_s=60)
+
+    def fail(*_, **__):
+        raise socket.gaierror(code, "no answer")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    monkeypatch.setattr("coord_client.resolver.PATIENCE_S", 60)
+    code = socket.EAI_AGAIN
+    for _ in range(2):
+        assert await resolver.addresses(host, timeout_s=60) == known
+    code = socket.EAI_NONAME
+    with pytest.raises(socket.gaierror):
+        await resolver.addresses(host, timeout_s=60)
+
+
 async def test_a_silent_name_server_takes_no_thread_of_the_program(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -343,7 +343,7 @@ async def test_every_znode_gets_the_acl(hosts, client, explicit):
         task = asyncio.create_task(partitioner.run(idle))
         await until(lambda: partitioner.owned)
         found = [set((await client.get_acl(n.path))[0]) for n in (await znodes(client, "/s"))[1:]]
-        assert found == [set(acl)] * 17
+        assert found == [set(acl)] * 18
         await cancel(task)
     async with connect(hosts) as stranger:
         with pytest.raises(errors.NoAuthError):

@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import itertools
 import math
-import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -44,6 +43,7 @@ from coord_client.forks import fork_count
 from coord_client.log import log
 from coord_client.retry import TRANSIENT
 from coord_client.session import ConnectionState
+from coord_client.threads import native_lock
 from coord_client.values import WatchBatch
 from coord_client.watches import ChangeFeed
 
@@ -54,7 +54,8 @@ _RETRIED: Final = (CompactedError, ConnectionLostError, ListingExpiredError)
 class Cache:
     """The base of NodeCache, ChildrenCache and TreeCache. Use ``async with``.
 
-    Reads are local and thread-safe. They keep working while the cache is stale or closed.
+    Reads are local and thread-safe. They keep working while the cache is stale or closed, but raise
+    MisuseError in a forked child.
     """
 
     _SCOPE: ClassVar[Scope]
@@ -64,7 +65,7 @@ class Cache:
         self._client = client
         self.path: Final = checked_path(path)
         self._forks = fork_count()
-        self._lock = threading.RLock()
+        self._lock = native_lock()
         """Hides a partly applied revision from other threads."""
         self._contents = Contents(path)
         self._frozen: Contents | None = None
@@ -115,12 +116,14 @@ class Cache:
 
     def _check_started(self) -> None:
         """Otherwise a forgotten ``start`` would look like an empty tree."""
+        self._client.check_process()
         if self._task is None:
             raise MisuseError(f"the cache of {self.path} has not been started; call start() first")
 
     @property
     def revision(self) -> int:
         """The revision at which the contents equal the tree; 0 before the first load."""
+        self._client.check_process()
         with self._lock:
             return self._revision
 

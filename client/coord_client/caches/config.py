@@ -8,6 +8,7 @@ import json
 import math
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
@@ -25,6 +26,7 @@ from coord_client.caches.listeners import Callbacks
 from coord_client.client import Client
 from coord_client.files import replace_file
 from coord_client.log import log
+from coord_client.threads import offload
 
 T = TypeVar("T")
 Source = Literal["cluster", "file", "default"]
@@ -49,6 +51,11 @@ def _toml(data: bytes) -> Any:
     if not text.strip():  # Valid TOML, but a failed export must not reset every setting.
         raise ValueError("the value is empty; write a comment for a document without settings")
     return tomllib.loads(text)
+
+
+def _write(file: Path, data: bytes) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    replace_file(file, data, mode=0o600)
 
 
 _DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {"json": json.loads, "toml": _toml}
@@ -146,7 +153,11 @@ class LiveConfig(Generic[T]):
 
     @property
     def value(self) -> T:
-        """The last good value. All readers share the object, so do not modify it."""
+        """The last good value. All readers share the object, so do not modify it.
+
+        Raises MisuseError in a forked child, which would never see another value.
+        """
+        self._client.check_process()
         if not self._has_value():
             raise MisuseError(f"the configuration at {self.path} has no value yet; start it first")
         return self._value
@@ -223,7 +234,7 @@ class LiveConfig(Generic[T]):
 
     async def _read_file(self, file: Path) -> None:
         try:
-            data = await asyncio.to_thread(file.read_bytes)
+            data = await offload(file.read_bytes, "coord-config-file")
             self._value = self._decode(data, str(file))
         except FileNotFoundError:
             return
@@ -235,8 +246,7 @@ class LiveConfig(Generic[T]):
     async def _save(self, file: Path) -> None:
         while (data := self._data) is not None and data != self._saved:
             try:
-                await asyncio.to_thread(file.parent.mkdir, parents=True, exist_ok=True)
-                await asyncio.to_thread(replace_file, file, data, mode=0o600)
+                await offload(partial(_write, file, data), "coord-config-file")
             except OSError as error:
                 self._report(error)
                 return

@@ -10,6 +10,7 @@ from __future__ import annotations
 from coord.model.recipes import ForeignPathError
 from coord_client.recipes.barrier import Barrier, DoubleBarrier
 from coord_client.recipes.counter import Counter
+from coord_client.recipes.deliveries import DeadLetter
 from coord_client.recipes.election import LeaderElection
 from coord_client.recipes.group import Group, GroupView, Membership
 from coord_client.recipes.hold import Hold
@@ -23,6 +24,7 @@ __all__ = [
     "Barrier",
     "BaseLock",
     "Counter",
+    "DeadLetter",
     "DoubleBarrier",
     "ForeignPathError",
     "Group",

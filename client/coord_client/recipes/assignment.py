@@ -6,7 +6,6 @@ be left without an owner during a rolling upgrade.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator, Mapping
 
 
@@ -15,20 +14,21 @@ def assign(members: Mapping[str, frozenset[str]]) -> Iterator[tuple[str, str]]:
 
     If all members accept the same partitions, their shares differ by at most one.
     """
+    from hashlib import blake2s  # noqa: PLC0415  # Slow to import, and few programs need it.
+
+    def score(member: str, partition: str) -> bytes:
+        return blake2s(f"{member}/{partition}".encode(), digest_size=8).digest()
+
     partitions = sorted(set[str]().union(*set(members.values())))
     share, spare = divmod(len(partitions), len(members) or 1)
     load = dict.fromkeys(members, 0)
     for partition in partitions:
         limit = share + (spare > 0)
         *_, owner = min(
-            (max(load[name] + 1, limit), _score(name, partition), name)
+            (max(load[name] + 1, limit), score(name, partition), name)
             for name, accepted in members.items()
             if partition in accepted
         )
         load[owner] += 1
         spare -= load[owner] > share
         yield partition, owner
-
-
-def _score(member: str, partition: str) -> bytes:
-    return hashlib.blake2s(f"{member}/{partition}".encode(), digest_size=8).digest()

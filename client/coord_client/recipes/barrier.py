@@ -19,12 +19,16 @@ from coord.model.errors import (
     NoNodeError,
     SessionExpiredError,
 )
+from coord.model.paths import name_of
 from coord.model.recipes import sequence_of, wrong_content
 from coord.model.znode import CreateMode
 from coord_client.client import Client
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.hold import Hold
-from coord_client.values import Created
+from coord_client.recipes.repair import report_stray
+from coord_client.session import ConnectionState
+from coord_client.values import Created, WatchBatch
+from coord_client.watches import WatchStream
 
 _CLOSED: Final = "closed"
 _ROUND: Final = "round"
@@ -66,8 +70,13 @@ class Barrier:
     async def wait(self, timeout_s: float | None = None) -> None:
         """Wait until the barrier is removed, even if it is set again immediately.
 
-        Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
+        Raises OperationTimeoutError after ``timeout_s`` (None: no limit). With ``timeout_s=0``, a
+        connected client passes a barrier that is not set.
         """
+        if timeout_s == 0 and self._client.state is ConnectionState.CONNECTED:
+            async with self._dir.timeout("wait for", None):
+                if await self._dir.run(lambda: self._dir.stat(_CLOSED)) is None:
+                    return
         async with self._dir.timeout("wait for", timeout_s, waits=True):
             await self._dir.run(self._wait)
 
@@ -77,6 +86,46 @@ class Barrier:
             while first and current and current.czxid == first.czxid:
                 await changed()
                 current = await self._dir.stat(_CLOSED)
+
+
+class _Witness:
+    """Remembers the participants that have been present since this one entered.
+
+    A revert can bring back the ``round`` of an earlier path, whose numbers are being issued again.
+    A real round consists of participants that were all present after this one had arrived.
+    """
+
+    def __init__(self, stream: WatchStream, parties: int) -> None:
+        self._stream = stream
+        self._parties = parties
+        self._seen: set[int] = set()
+        self._is_complete = True
+        self._has_news = False
+
+    def confirms(self, last: int, present: Iterable[int]) -> bool:
+        """Whether a round that ends with the number ``last`` can have taken place."""
+        self._seen.update(present)
+        self._catch_up()
+        count = sum(1 for number in self._seen if number <= last)
+        return not self._is_complete or (last in self._seen and count >= self._parties)
+
+    async def wait(self) -> None:
+        """Wait for a change that the caller's last reads may not have included."""
+        if not self._has_news:
+            self._note(await anext(self._stream))
+        self._catch_up()
+        self._has_news = False
+
+    def _catch_up(self) -> None:
+        for batch in iter(self._stream.next_nowait, None):
+            self._note(batch)
+
+    def _note(self, batch: WatchBatch) -> None:
+        self._has_news = True
+        self._is_complete &= batch.listing is None
+        for change in batch.changes:
+            if match := _PARTICIPANT.fullmatch(name_of(change.path)):
+                self._seen.add(int(match[2]))
 
 
 class DoubleBarrier:
@@ -122,21 +171,23 @@ class DoubleBarrier:
 
     async def _enter(self) -> tuple[Hold, int] | None:
         prefix, mode = f"p{self._parties}-", CreateMode.EPHEMERAL_SEQUENTIAL
-        async with self._dir.ephemeral(prefix, mode=mode) as own:
-            with self._dir.watch(self._dir.path) as changed:
+        with contextlib.closing(self._client.watch(self._dir.path, recursive=True)) as stream:
+            witness = _Witness(stream, self._parties)
+            async with self._dir.ephemeral(prefix, mode=mode) as own:
                 number = sequence_of(own.path)
                 while True:
                     last, revision = await self._round()
                     present = await self._participants()
-                    if number not in present or own.stat.ephemeral_owner != self._client.session_id:
+                    if number not in present or not await self._is_ours(own):
                         break
-                    if number <= last:
+                    if number <= last and witness.confirms(last, present):
                         return Hold(self._client, own, own.path), last
-                    await self._start_round(own, present, last, revision)
-                    await changed()
-            if number > (await self._round())[0]:
-                raise NoNodeError(own.path)  # Not counted yet, so Directory.run enters again.
-            return None
+                    await self._start_round(own, present, last if last < number else -1, revision)
+                    await witness.wait()
+                last, _ = await self._round()
+                if number > last or not witness.confirms(last, ()):
+                    raise NoNodeError(own.path)  # Not counted yet, so Directory.run enters again.
+                return None
 
     async def _start_round(
         self, own: Created, present: dict[int, int], last: int, revision: int
@@ -157,6 +208,12 @@ class DoubleBarrier:
         with contextlib.suppress(CompareError, GuardError, NodeExistsError, SessionExpiredError):
             await self._dir.create(_ROUND, b"%d" % admitted[-1], before=before)
 
+    async def _is_ours(self, own: Created) -> bool:
+        """If the path was deleted and created again, the name may be another participant's."""
+        stat = await self._client.exists(own.path, timeout_s=math.inf)
+        is_same = stat is not None and stat.czxid == own.stat.czxid
+        return is_same and own.stat.ephemeral_owner == self._client.session_id
+
     async def _round(self) -> tuple[int, int]:
         """The last admitted sequence number, and the revision that admitted it."""
         try:
@@ -174,7 +231,7 @@ class DoubleBarrier:
             if match := _PARTICIPANT.fullmatch(name):
                 found[int(match[2])] = int(match[1])
             elif name != _ROUND:
-                raise wrong_content(self._dir.path, self.KIND, b"", [name])
+                report_stray(self._client, self._dir / name)
         return found
 
     async def leave(self, timeout_s: float | None = None) -> None:

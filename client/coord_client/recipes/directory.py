@@ -27,6 +27,7 @@ from coord.model.znode import CreateMode, Stat
 from coord_client.arguments import check_async_client, checked_acl, checked_path
 from coord_client.client import Client
 from coord_client.recipes.hold import outcome_of
+from coord_client.recipes.repair import pause_before_repair
 from coord_client.recipes.sequence import claim, first_of, steps_of
 from coord_client.values import Created
 
@@ -89,7 +90,10 @@ class Directory:
             try:
                 await self._prepare()
                 return await step()
-            except (NoNodeError, SessionExpiredError):
+            except NoNodeError:
+                self._is_prepared = False
+                await pause_before_repair(self.client)
+            except SessionExpiredError:
                 self._is_prepared = False
             attempt += 1
             await self.client.back_off(attempt)
@@ -120,8 +124,8 @@ class Directory:
     ) -> Created:
         """Create a znode, in one transaction with the operations ``before``.
 
-        An inherited ACL gains the permissions that the caller ``needs``. Raises the error of the
-        operation that failed.
+        An inherited ACL gains the permissions that the caller ``needs``. Znodes that ``before``
+        creates get the same ACL. Raises the error of the operation that failed.
         """
         client = self.client
         steps = steps_of(client, self.path, self._kind, self.acl)
@@ -130,7 +134,11 @@ class Directory:
         target = client.server_path(self / name)
 
         def send(acl: tuple[Acl, ...]) -> Awaitable[tuple[Any, ...]]:
-            return steps.channel.write(rq.Multi((*first, rq.Create(target, data, acl, mode, 0))))
+            operations = (*first, rq.Create(target, data, acl, mode, 0))
+            filled = (
+                op._replace(acl=acl) if isinstance(op, rq.Create) else op for op in operations
+            )
+            return steps.channel.write(rq.Multi(tuple(filled)))
 
         try:
             results = await steps.with_acl(send, parent_of(target), rule)
@@ -147,23 +155,30 @@ class Directory:
         mode: CreateMode = CreateMode.EPHEMERAL,
         *,
         before: Iterable[rq.Operation] = (),
+        undo: Callable[[Created], Awaitable[None]] | None = None,
     ) -> AsyncIterator[Created]:
         """Create an ephemeral znode that is kept only if the block succeeds.
 
-        After a cancellation, a background task waits for the create's outcome and undoes it.
+        After a cancellation, a background task waits for the create's outcome and deletes the
+        znode. ``undo`` is called first, to take back the operations ``before``.
         """
         create = self.create(name, data, mode, before=before)
         creating = self.client.spawn(create, "coord-create-ephemeral")
         try:
             yield await outcome_of(creating)
         except BaseException:
-            self.client.clean_up(self._undo(creating))
+            self.client.clean_up(self._undo(creating, undo))
             raise
 
-    async def _undo(self, creating: asyncio.Task[Created]) -> None:
+    async def _undo(
+        self, creating: asyncio.Task[Created], undo: Callable[[Created], Awaitable[None]] | None
+    ) -> None:
         with contextlib.suppress(CoordError):
-            path, stat = await creating
+            path, stat = created = await creating
             if stat.ephemeral_owner == self.client.session_id:
+                if undo is not None:
+                    with contextlib.suppress(CoordError):
+                        await undo(created)
                 await self.client.returning().guard(path, stat.mzxid).delete(path).commit(math.inf)
 
     @contextlib.contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 
 from coord.model.acl import Acl
@@ -46,13 +47,19 @@ class LeaderElection(Lock):
     local clock, may have expired.
     """
 
-    KIND = "election"
+    KIND = _RECIPE = "election"
 
     def __init__(
         self, client: Client, path: str, identity: str, *, acl: Iterable[Acl] | None = None
     ) -> None:
         """``identity`` is the name that other clients see. ``acl``: as for :class:`Lock`."""
         super().__init__(client, path, identity.encode(), acl=acl)
+
+    async def _take(self, *, wait: bool) -> Hold | None:
+        leadership = await super()._take(wait=wait)
+        if leadership is not None and (telemetry := self._client.telemetry) is not None:
+            leadership.on_end(telemetry.leadership(self._path, leadership.token))
+        return leadership
 
     async def campaign(self, timeout_s: float | None = None) -> Hold:
         """Wait to be elected; see :meth:`Lock.acquire`."""
@@ -62,6 +69,10 @@ class LeaderElection(Lock):
         """Return the leader's identity, or None if there is no leader."""
         holder = await self.holder()
         return None if holder is None else holder.data.decode()
+
+    async def contenders(self) -> list[str]:  # type: ignore[override]
+        """Return the identities of the leader and then of the waiting candidates, in order."""
+        return [data.decode(errors="replace") for data in await super().contenders()]
 
     async def run(self, work: Callable[[Hold], Awaitable[None]]) -> None:
         """Wait to be elected, then run ``work`` until it returns.
@@ -97,13 +108,15 @@ class LeaderElection(Lock):
         Raises ForeignPathError if another library's candidates use the path.
         """
         await claim(self._client, self._path, self.KIND, self._acl)
-        refuse_beside_line(self._path, self.KIND, await self._client.children(self._path))
+        with contextlib.suppress(NoNodeError):
+            names = await self._client.children(self._path, timeout_s=math.inf)
+            refuse_beside_line(self._path, self.KIND, names)
         with contextlib.closing(self._client.watch(join(self._path, HOLDER))) as stream:
             await stream.wait_established()
-            last = await self.holder()
+            last = await self._holder(math.inf)
             yield last
             async for _ in stream:
-                holder = await self.holder()
+                holder = await self._holder(math.inf)
                 if holder != last:
                     last = holder
                     yield holder

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from types import MappingProxyType, TracebackType
 from typing import Self
 
@@ -21,16 +22,17 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
-from coord.model.recipe_steps import checked_member_name
+from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import ForeignPathError, is_drain_marker, kind_of, refuse_beside_members
 from coord.model.znode import Stat
 from coord_client.arguments import check_async_client, checked_acl, checked_data, checked_path
 from coord_client.client import Client
 from coord_client.log import log
 from coord_client.recipes.hold import give_back, outcome_of, release_on_exit
+from coord_client.recipes.repair import pause_before_repair, report_stray
 from coord_client.recipes.sequence import claim, first_of, steps_of, wait_gone, wait_session_end
 from coord_client.session import ConnectionState
-from coord_client.values import WatchBatch
+from coord_client.values import ListedNode, WatchBatch
 from coord_client.watches import WatchStream
 
 
@@ -38,8 +40,6 @@ class Group:
     """A set of named members with data, stored as ephemeral znodes under ``path``."""
 
     KIND = "group"
-    _RESTORES_MEMBERS = False
-    """Whether a member rejoins when another client deletes its znode."""
 
     def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
         """``acl``: as for :class:`Lock`. It must grant WRITE for :meth:`Membership.update`."""
@@ -51,7 +51,7 @@ class Group:
     async def join(
         self, name: str, data: bytes = b"", *, wait: bool = False, background: bool = False
     ) -> Membership:
-        """Join the group. The member rejoins automatically after a session expiry.
+        """Join the group. The member rejoins after a session expiry, or if its znode is deleted.
 
         Raises NodeExistsError if the name is taken. With ``wait``, waits for the name instead, for
         example until the previous session of a restarted process expires.
@@ -61,12 +61,11 @@ class Group:
         """
         path = checked_path(join(self._path, checked_member_name(name)))
         membership = Membership(
-            self._client, path, checked_data(data), self._acl, restore=self._RESTORES_MEMBERS
+            self._client, path, checked_data(data), self._acl, prepare=self._claim
         )
         if background:
             membership.keep_joined()
         else:
-            await _prepare(self._client, self._path, self._acl)
             await membership.enter(wait=wait)
         return membership
 
@@ -76,30 +75,61 @@ class Group:
         Raises ForeignPathError if the path contains another recipe's znodes.
         """
         try:
-            listing, stream = await self._client.list_and_watch(self._path)
+            listing, stream = await self._client.list_and_watch(self._path, recursive=False)
         except NoNodeError:
             return {}
         stream.close()
-        found = {
-            name_of(node.path): node.data or b""
-            for node in listing.nodes
-            if node.path != self._path and not is_drain_marker(name_of(node.path), node.stat)
-        }
-        refuse_beside_members(self._path, found)
-        return found
+        members = _Roster(self._client, self._path)
+        members.load(listing.nodes)
+        return members.checked()
 
     def view(self, *, background: bool = False) -> GroupView:
         """A live view, to be used with ``async with``.
 
         With ``background``, entering does not wait: the view is empty until the cluster answers.
         """
-        return GroupView(self._client, self._path, self._acl, background=background)
+        return GroupView(
+            self._client, self._path, self._acl, background=background, prepare=self._claim
+        )
+
+    async def _claim(self) -> None:
+        await claim(self._client, self._path, self.KIND, self._acl)
 
 
-async def _prepare(client: Client, path: str, acl: tuple[Acl, ...] | None) -> None:
-    """Create the group's znode if it is missing. Raises ForeignPathError."""
-    await claim(client, path, Group.KIND, acl)
-    refuse_beside_members(path, await client.children(path, timeout_s=math.inf))
+class _Roster:
+    """The members among the znodes of a group: its ephemeral children."""
+
+    def __init__(self, client: Client, path: str) -> None:
+        self._client = client
+        self._path = path
+        self._members: dict[str, bytes] = {}
+        self._foreign: set[str] = set()
+        """The children that another library's recipe created."""
+
+    def load(self, nodes: Iterable[ListedNode]) -> None:
+        self._members, self._foreign = {}, set()
+        for node in nodes:
+            self.put(node.path, node.stat, node.data)
+
+    def put(self, path: str, stat: Stat | None, data: bytes | None) -> None:
+        """Record a znode, or its deletion if ``stat`` is None."""
+        if parent_of(path) != self._path or path == self._path:
+            return
+        name = name_of(path)
+        if stat is None:
+            self._members.pop(name, None)
+            self._foreign.discard(name)
+        elif kind_of(name):
+            self._foreign.add(name)
+        elif stat.ephemeral_owner:
+            self._members[name] = data or b""
+        elif not is_drain_marker(name, stat):
+            report_stray(self._client, path)
+
+    def checked(self) -> dict[str, bytes]:
+        """Each member's data by name. Raises ForeignPathError."""
+        refuse_beside_members(self._path, self._foreign)
+        return self._members
 
 
 class Membership:
@@ -112,9 +142,11 @@ class Membership:
         data: bytes,
         acl: tuple[Acl, ...] | None = None,
         *,
-        restore: bool = False,
+        restore: bool = False,  # noqa: ARG002
+        prepare: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        self._restores = restore
+        """``prepare`` creates the group's znode. ``restore`` is ignored: every member rejoins."""
+        self._claim = prepare or partial(claim, client, parent_of(path), Group.KIND, acl)
         self._acl = acl
         self._client = client
         self._path = path
@@ -122,12 +154,14 @@ class Membership:
         self._told = data
         """What our node holds, as far as we know."""
         self._stat: Stat | None = None
+        self._is_prepared = self._has_joined = False
         self._creating: asyncio.Task[Stat] | None = None
         self._keeper: asyncio.Task[None] | None = None
 
     @property
     def is_member(self) -> bool:
         """Whether the member is registered, according to the client's latest information."""
+        self._client.check_process()
         return self._stat is not None and self._stat.ephemeral_owner == self._client.session_id
 
     async def enter(self, *, wait: bool) -> None:
@@ -136,42 +170,59 @@ class Membership:
         self.keep_joined()
 
     def keep_joined(self) -> None:
-        """Join in the background, and again after each session expiry."""
+        """Join in the background, and again whenever the member's znode is lost."""
         if self._keeper is None:
             self._keeper = self._client.spawn(self._keep(), "coord-group-keeper")
 
     async def _create(self, *, wait: bool) -> None:
         steps = steps_of(self._client, parent_of(self._path), Group.KIND, self._acl)
         while True:
-            self._told = self._data
-            create = steps.add_member(name_of(self._path), checked_data(self._told))
-            creating = self._creating = self._client.spawn(create, "coord-group-enter")
             try:
-                self._stat = await outcome_of(creating)
+                await self._prepare()
+                await self._add(steps)
             except SessionExpiredError:
                 continue
+            except NoNodeError:
+                self._is_prepared = False
+                await pause_before_repair(self._client)
             except NodeExistsError:
                 if not wait:
                     raise
                 await wait_gone(self._client, self._path)
-            except asyncio.CancelledError:
-                self._client.clean_up(self._undo(creating))
-                raise
             else:
                 return
-            finally:
-                self._creating = None
+
+    async def _prepare(self) -> None:
+        """Create the group's znode if it is missing. Raises ForeignPathError."""
+        if not self._is_prepared:
+            await self._claim()
+            group = parent_of(self._path)
+            refuse_beside_members(group, await self._client.children(group, timeout_s=math.inf))
+            self._is_prepared = True
+
+    async def _add(self, steps: RecipeSteps) -> None:
+        self._told = self._data
+        create = steps.add_member(name_of(self._path), checked_data(self._told))
+        creating = self._creating = self._client.spawn(create, "coord-group-enter")
+        try:
+            self._stat = await outcome_of(creating)
+        except asyncio.CancelledError:
+            self._client.clean_up(self._undo(creating))
+            raise
+        finally:
+            self._creating = None
+        self._has_joined = True
 
     async def _undo(self, creating: asyncio.Task[Stat]) -> None:
         with contextlib.suppress(CoordError):
             await self._remove(await creating)
 
     async def _keep(self) -> None:
-        """Join again after each end of the session, however often that is refused."""
+        """Join again whenever the znode is lost, however often that is refused."""
         refusals = 0
         while True:
             try:
-                await self._stay(is_refused=refusals > 0)
+                await self._stay()
                 refusals = 0
             except CoordError as error:
                 refusals += 1
@@ -179,35 +230,29 @@ class Membership:
                     log.warning(
                         "member %s: %s refused, retrying: %s",
                         self._path,
-                        "join" if self._stat is None else "rejoin",
+                        "rejoin" if self._has_joined else "join",
                         error,
                     )
                 await self._client.back_off(refusals)
 
-    async def _stay(self, *, is_refused: bool) -> None:
-        if self._stat is not None and self.is_member:
+    async def _stay(self) -> None:
+        if (stat := self._stat) is not None and self.is_member:
             if self._told is not self._data:  # Updated while it joined.
-                await self._tell(self._stat)
-            await self._wait_removed(self._stat)
-        if self._stat is None:
-            await _prepare(self._client, parent_of(self._path), self._acl)
-        elif is_refused:  # Perhaps because the group's own node is gone.
-            await claim(self._client, parent_of(self._path), Group.KIND, self._acl)
+                await self._tell(stat)
+            with contextlib.suppress(SessionExpiredError):
+                await first_of(
+                    wait_session_end(self._client, stat.ephemeral_owner),
+                    wait_gone(self._client, self._path, czxid=stat.czxid),
+                )
+            self._stat = None
+            if self._client.session_id == stat.ephemeral_owner:
+                log.warning("member %s was deleted; joining again", self._path)
+                self._is_prepared = False
+                await pause_before_repair(self._client)
         await self._create(wait=True)
 
-    async def _wait_removed(self, stat: Stat) -> None:
-        if not self._restores:
-            await wait_session_end(self._client, stat.ephemeral_owner)
-            return
-        with contextlib.suppress(SessionExpiredError):
-            await first_of(
-                wait_session_end(self._client, stat.ephemeral_owner),
-                wait_gone(self._client, self._path),
-            )
-        self._stat = None
-
     async def update(self, data: bytes) -> None:
-        """Change the member's data. If the session has ended, the member rejoins with this data."""
+        """Change the member's data. A member that has lost its znode rejoins with this data."""
         self._data = checked_data(data)
         if self._stat is not None and self.is_member:
             await self._tell(self._stat)
@@ -224,6 +269,8 @@ class Membership:
         except TransactionError as error:
             if error.results[0] == OK:
                 raise
+            if self._stat is stat:
+                self._stat = None  # The znode was deleted, as the keeper is about to learn.
         self._told = data
 
     async def leave(self, timeout_s: float | None = None) -> None:
@@ -275,18 +322,18 @@ class GroupView:
         acl: tuple[Acl, ...] | None = None,
         *,
         background: bool = False,
+        prepare: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        """``prepare`` creates the group's znode."""
+        self._claim = prepare or partial(claim, client, path, Group.KIND, acl)
         self._opens_in_background = background
         self._failure: CoordError | None = None
-        self._acl = acl
         self._client = client
         self._path = path
-        self._members: dict[str, bytes] = {}
+        self._roster = _Roster(client, path)
         self._told: Mapping[str, bytes] = {}
         """Those that the caller has been shown."""
         self._is_told = True
-        self._foreign: set[str] = set()
-        """Those of the members that are not ours."""
         self._stream: WatchStream | None = None
         self._follower: asyncio.Task[None] | None = None
         """Takes what arrives, however seldom anybody looks."""
@@ -299,13 +346,14 @@ class GroupView:
         Raises ForeignPathError if the path contains another recipe's znodes. If the view has
         failed, for example because the client was closed, raises that error.
         """
+        self._client.check_process()
         if self._failure is not None:
             raise self._failure.with_traceback(None)
         while self._stream is not None and (batch := self._stream.next_nowait()) is not None:
             self._apply(batch)
-        refuse_beside_members(self._path, self._foreign)
+        members = self._roster.checked()
         if not self._is_told:
-            self._told, self._is_told = MappingProxyType(dict(self._members)), True
+            self._told, self._is_told = MappingProxyType(dict(members)), True
         return self._told
 
     async def wait_changed(self) -> Mapping[str, bytes]:
@@ -332,10 +380,16 @@ class GroupView:
             self._apply(batch)
 
     async def _open(self, timeout_s: float | None) -> WatchStream:
-        await claim(self._client, self._path, Group.KIND, self._acl)
-        listing, self._stream = await self._client.list_and_watch(self._path, timeout_s=timeout_s)
-        self._apply(WatchBatch(listing.revision, (), listing.nodes))
-        return self._stream
+        while True:
+            await self._claim()
+            try:
+                listing, stream = await self._client.list_and_watch(self._path, timeout_s=timeout_s)
+            except NoNodeError:
+                await pause_before_repair(self._client)
+            else:
+                self._stream = stream
+                self._apply(WatchBatch(listing.revision, (), listing.nodes))
+                return stream
 
     async def __aenter__(self) -> Self:
         checked_path(self._path)
@@ -366,22 +420,7 @@ class GroupView:
         self._is_told = False
         self._changed.set()
         if batch.listing is not None:
-            self._members = {
-                name_of(node.path): node.data or b""
-                for node in batch.listing
-                if parent_of(node.path) == self._path
-                and node.path != self._path
-                and not is_drain_marker(name_of(node.path), node.stat)
-            }
-            self._foreign = {name for name in self._members if kind_of(name)}
+            self._roster.load(batch.listing)
         for change in batch.changes:
-            if parent_of(change.path) != self._path or change.path == self._path:
-                continue
-            name = name_of(change.path)
-            if change.kind is ChangeKind.DELETED:
-                self._members.pop(name, None)
-                self._foreign.discard(name)
-            elif change.stat is None or not is_drain_marker(name, change.stat):
-                self._members[name] = change.data or b""
-                if kind_of(name):
-                    self._foreign.add(name)
+            stat = None if change.kind is ChangeKind.DELETED else change.stat
+            self._roster.put(change.path, stat, change.data)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from coord.model.errors import (
@@ -19,7 +19,7 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind
 from coord.model.recipe_steps import release
-from coord.model.requests import Guard, Operation
+from coord.model.requests import Compare, Delete, Guard, Operation
 from coord.model.znode import Stat
 from coord_client.client import Client
 from coord_client.connection import TIMER_MAX_S
@@ -91,6 +91,7 @@ class Hold:
         self._is_over = False
         self._is_released = False
         self._releases_on_loss = True
+        self._end_callbacks: list[Callable[[], None]] = []
         self.path = record.path
         """The path of the holder znode."""
         self.token = record.stat.mzxid
@@ -103,6 +104,7 @@ class Hold:
     @property
     def is_held(self) -> bool:
         """Whether the hold is still valid. Check it immediately before each protected action."""
+        self._client.check_process()
         if not self._is_over and (
             self._client.session_id != self._session_id or self._client.hold_remaining_s <= 0
         ):
@@ -140,6 +142,21 @@ class Hold:
         This gives the holder time to stop its work if someone deletes the holder record.
         """
         self._releases_on_loss = False
+
+    def revoke(self) -> None:
+        """Tell the work to stop. :meth:`guard` stays valid until :meth:`release`."""
+        self.defer_release()
+        self._end()
+
+    def on_end(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once, when the hold is released or lost.
+
+        :meta private:
+        """
+        if self._is_over:
+            callback()
+        else:
+            self._end_callbacks.append(callback)
 
     async def release(self, timeout_s: float | None = None) -> None:
         """Release the hold to the next waiter. Returns immediately if it is already lost.
@@ -207,6 +224,9 @@ class Hold:
     async def _commit(self, operations: tuple[Operation, ...]) -> None:
         if self._client.session_id != self._session_id:
             return  # Our znodes went with the session; a restored cluster reuses their names.
+        if operations == (Delete(self._contender, -1),):
+            # If the path was deleted and created again, the name may be another client's by now.
+            operations = (Compare(self._contender, "czxid", "<", self.token + 1), *operations)
         txn = self._client.returning()
         for operation in operations:
             txn.add(operation)
@@ -218,6 +238,8 @@ class Hold:
         if not self._is_over:
             self._is_over = True
             self._stop_listening()
+            for callback in self._end_callbacks:
+                callback()
         self._changed.set()
 
     def _state_changed(self, state: ConnectionState) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Iterable
 from types import TracebackType
@@ -15,7 +16,8 @@ from coord.model.recipes import HOLDER
 from coord_client.arguments import check_async_client, checked_acl
 from coord_client.client import Client
 from coord_client.recipes.hold import Hold, release_on_exit
-from coord_client.recipes.sequence import Place, acquire
+from coord_client.recipes.sequence import Place, acquire, contenders_of
+from coord_client.session import ConnectionState
 
 
 class Holder(NamedTuple):
@@ -39,6 +41,9 @@ H = TypeVar("H", bound=Releasable)
 class BaseLock(Generic[H]):
     """The methods that all kinds of lock have. ``async with`` acquires and releases."""
 
+    _RECIPE = "lock"
+    """The kind of lock in spans and metrics."""
+
     def __init__(self, client: Client, path: str) -> None:
         check_async_client(client)
         self._client = client
@@ -48,18 +53,27 @@ class BaseLock(Generic[H]):
     async def _take(self, *, wait: bool) -> H | None:
         raise NotImplementedError
 
+    async def _measured_take(self, *, wait: bool) -> H | None:
+        if (telemetry := self._client.telemetry) is None:
+            return await self._take(wait=wait)
+        return await telemetry.lock_wait(self._RECIPE, self._path, self._take(wait=wait))
+
     async def acquire(self, timeout_s: float | None = None) -> H:
         """Wait for the lock for up to ``timeout_s`` seconds (None: no limit).
 
         Raises OperationTimeoutError, or ForeignPathError if another library's contenders use the
-        path. In both cases the client leaves the queue without the lock.
+        path. In both cases the client leaves the queue without the lock. With ``timeout_s=0``, a
+        connected client takes a free lock, as :meth:`acquire_nowait` does.
         """
-        try:
-            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
-                hold = await self._take(wait=True)
-        except TimeoutError:
-            raise self._client.timed_out(f"acquire {self._path}", timeout_s) from None
-        assert hold is not None
+        hold = None
+        if timeout_s == 0 and self._client.state is ConnectionState.CONNECTED:
+            hold = await self.acquire_nowait()
+        else:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+                    hold = await self._measured_take(wait=True)
+        if hold is None:
+            raise self._client.timed_out(f"acquire {self._path}", timeout_s)
         return hold
 
     async def acquire_nowait(self, timeout_s: float | None = None) -> H | None:
@@ -71,9 +85,13 @@ class BaseLock(Generic[H]):
         limit_s = self._client.limit_s(timeout_s)
         try:
             async with asyncio.timeout(limit_s):
-                return await self._take(wait=False)
+                return await self._measured_take(wait=False)
         except TimeoutError:
             raise self._client.timed_out(f"acquire {self._path}", limit_s) from None
+
+    async def contenders(self) -> list[bytes]:
+        """Return the ``data`` of the holders and then of the waiters, in order of arrival."""
+        return await contenders_of(self._client, self._path)
 
     async def enter_block(self, owner: object) -> H:
         """Begin a ``with`` block of ``owner``, a task or thread.
@@ -143,10 +161,15 @@ class Lock(BaseLock[Hold]):
 
     async def holder(self) -> Holder | None:
         """Return the current holder, or None."""
+        return await self._holder(None)
+
+    async def _holder(self, timeout_s: float | None) -> Holder | None:
         try:
-            node = await self._client.get(join(self._path, HOLDER))
+            node = await self._client.get(join(self._path, HOLDER), timeout_s=timeout_s)
         except NoNodeError:
             return None
+        if not node.stat.ephemeral_owner:
+            return None  # A stray znode, for which the contenders wait.
         return Holder(node.data, node.stat.mzxid, node.stat.ephemeral_owner)
 
     async def enter_block(self, owner: object) -> Hold:

@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterable
 
 from coord.model.acl import Acl
-from coord.model.errors import BadArgumentsError
+from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.requests import Guard
 from coord_client.arguments import checked_acl, checked_path
 from coord_client.client import Client
@@ -64,6 +64,8 @@ class MultiLock(BaseLock[MultiHold]):
     fails, times out or is cancelled releases those that it had taken.
     """
 
+    _RECIPE = "multi_lock"
+
     def __init__(
         self,
         client: Client,
@@ -79,6 +81,10 @@ class MultiLock(BaseLock[MultiHold]):
         super().__init__(client, ", ".join(ordered))
         acl = checked_acl(acl)
         self._locks = {path: Lock(client, path, data, acl=acl) for path in ordered}
+
+    async def contenders(self) -> list[bytes]:
+        """Raises MisuseError, because each path has its own queue."""
+        raise MisuseError("a multi-lock has several queues: ask the Lock of each path")
 
     async def _take(self, *, wait: bool) -> MultiHold | None:
         while True:

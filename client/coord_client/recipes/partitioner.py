@@ -27,6 +27,7 @@ from coord_client.recipes.assignment import assign
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.group import Group, GroupView
 from coord_client.recipes.hold import Hold, release_on_exit
+from coord_client.recipes.repair import pause_before_repair
 from coord_client.recipes.sequence import first_of, wait_gone
 from coord_client.values import Created
 
@@ -49,12 +50,24 @@ class Partition(Hold):
         self.name: Final = name_of(record.path)
         self.defer_release()
 
-    def revoke(self) -> None:
-        """Tell the work to stop. :meth:`guard` stays valid until the work has finished."""
-        self._end()
-
 
 Work = Callable[[Partition], Awaitable[object]]
+
+
+class _Members(Group):
+    """The group of a partitioner. A plain Group would recreate a deleted parent unmarked."""
+
+    def __init__(self, directory: Directory) -> None:
+        super().__init__(directory.client, directory / "members", acl=directory.acl)
+        self._dir = directory
+
+    async def _claim(self) -> None:
+        await self._dir.run(self._create)
+
+    async def _create(self) -> None:
+        """Unlike Group, this inherits the ACL even if the client has a ``default_acl``."""
+        with contextlib.suppress(NodeExistsError):
+            await self._dir.create("members", MARKS[Group.KIND])
 
 
 class Partitioner:
@@ -104,18 +117,12 @@ class Partitioner:
             raise MisuseError(f"this Partitioner object is already running on {self._dir.path}")
         self._is_running = True
         try:
-            await self._dir.run(self._create_group)
-            group = Group(self._client, self._dir / "members", acl=self._dir.acl)
+            group = _Members(self._dir)
             member = await group.join(self._identity, self._data, wait=True)
             async with member, group.view(background=True) as view:
                 await self._follow(view, work)
         finally:
             self._is_running = False
-
-    async def _create_group(self) -> None:
-        """Unlike Group, this inherits the ACL even if the client has a ``default_acl``."""
-        with contextlib.suppress(NodeExistsError):
-            await self._dir.create("members", MARKS[Group.KIND])
 
     async def _follow(self, view: GroupView, work: Work) -> None:
         running: dict[str, asyncio.Task[None]] = {}
@@ -156,6 +163,7 @@ class Partitioner:
                 finally:
                     del self._owned[name]
                     await release_on_exit(self._client, partition.release())
+                await pause_before_repair(self._client)
 
     async def _acquire(self, name: str) -> Partition:
         while True:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -14,18 +15,20 @@ from coord.model.acl import Acl
 from coord.model.errors import (
     CoordError,
     NoAuthError,
+    NoNodeError,
     SessionExpiredError,
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
 from coord.model.recipe_steps import Contender, PlaceLostError, Position, RecipeSteps
-from coord.model.recipes import CONTENDER, HOLDER
+from coord.model.recipes import CONTENDER, HOLDER, queue_of
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord_client.arguments import checked_data
 from coord_client.client import Client
 from coord_client.operations import Kind
 from coord_client.recipes.hold import Hold, outcome_of
+from coord_client.recipes.repair import report_stray
 from coord_client.session import ConnectionState
 from coord_client.values import Created
 
@@ -64,14 +67,31 @@ async def claim(client: Client, path: str, kind: str, acl: tuple[Acl, ...] | Non
             return await steps_of(client, path, kind, acl or client.default_acl).claim()
 
 
-async def wait_gone(client: Client, path: str, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
-    """Until the node at ``path`` does not exist, or for a moment did not."""
+async def wait_gone(
+    client: Client,
+    path: str,
+    level: ReadLevel = ReadLevel.LINEARIZABLE,
+    *,
+    czxid: int = 0,
+    skip: Callable[[], None] | None = None,
+) -> None:
+    """Wait until the ephemeral znode at ``path`` does not exist, or for a moment did not.
+
+    With ``czxid``, another znode of the same name counts as gone. If the znode is persistent,
+    ``skip`` is called instead of waiting for it.
+    """
     with contextlib.suppress(NoAuthError), contextlib.closing(client.watch(path)) as stream:
-        if await client.exists(path, level=level, timeout_s=math.inf) is None:
+        stat = await client.exists(path, level=level, timeout_s=math.inf)
+        if stat is None or czxid not in (0, stat.czxid):
             return
+        if not stat.ephemeral_owner:
+            if skip is not None:
+                skip()
+                return
+            report_stray(client, path, blocks=True)
         async for batch in stream:
             if batch.listing is not None:
-                if all(node.path != path for node in batch.listing):
+                if all((n.path, n.stat.czxid) != (path, stat.czxid) for n in batch.listing):
                     return
             elif any(each.kind is ChangeKind.DELETED for each in batch.changes):
                 return
@@ -109,6 +129,17 @@ async def first_of(*waits: Awaitable[Any]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
+async def contenders_of(client: Client, path: str) -> list[bytes]:
+    """The data of the contenders at ``path`` in order of arrival, at one revision."""
+    try:
+        listing, stream = await client.list_and_watch(path, recursive=False)
+    except NoNodeError:
+        return []
+    stream.close()
+    data = {name_of(n.path): n.data or b"" for n in listing.nodes[1:] if n.stat.ephemeral_owner}
+    return [data[name] for name in queue_of(data)]
+
+
 class Place:
     """One place in line.
 
@@ -134,6 +165,7 @@ class Place:
         self._granting: asyncio.Task[Stat | None] | None = None
         self._name = ""
         self._session_id = 0
+        self._strays: set[str] = set()
 
     async def take(self, *, wait: bool) -> Hold | None:
         """Join the queue and become the holder; None if that takes waiting and ``wait`` is False.
@@ -150,6 +182,8 @@ class Place:
             if blocker is not None:
                 _last_contended[self._client] = self._parent
                 if not wait:
+                    if await self._find_strays([blocker]):
+                        continue
                     return None
                 await self._wait(self._gone(blocker))
             if len(ahead) <= _AHEAD_CHECKED_MAX:
@@ -170,10 +204,35 @@ class Place:
         return contender
 
     async def _position(self) -> Position:
-        return await self._steps.position(self._name, ReadLevel.SESSION)
+        position = await self._steps.position(self._name, ReadLevel.SESSION)
+        if self._strays.isdisjoint(position.ahead):
+            return position
+        ahead = [name for name in position.ahead if name not in self._strays]
+        if ahead:
+            return Position(ahead, ahead[-1])
+        is_held = await self._stat(HOLDER) is not None
+        return Position([], HOLDER if is_held else None)
+
+    async def _stat(self, name: str) -> Stat | None:
+        path = join(self._parent, name)
+        return await self._client.exists(path, level=ReadLevel.SESSION, timeout_s=math.inf)
+
+    async def _find_strays(self, names: list[str]) -> bool:
+        """Skip the persistent znodes among these contenders from now on; True if there are any."""
+        known = len(self._strays)
+        for name in names:
+            with contextlib.suppress(NoAuthError):
+                if name != HOLDER and (stat := await self._stat(name)) and not stat.ephemeral_owner:
+                    self._skip(name)
+        return len(self._strays) > known
+
+    def _skip(self, name: str) -> None:
+        report_stray(self._client, join(self._parent, name))
+        self._strays.add(name)
 
     async def _gone(self, name: str) -> None:
-        await wait_gone(self._client, join(self._parent, name), ReadLevel.SESSION)
+        skip = None if name == HOLDER else partial(self._skip, name)
+        await wait_gone(self._client, join(self._parent, name), ReadLevel.SESSION, skip=skip)
 
     async def _wait(self, *events: Awaitable[None]) -> None:
         await first_of(*events, wait_session_end(self._client, self._session_id))
@@ -209,7 +268,9 @@ class Place:
                 await self._hold(granted).release(math.inf)
             else:
                 contender = join(self._parent, self._name)
-                await self._client.returning().delete(contender).commit(math.inf)
+                # If the path was deleted and created again, the name may be another client's.
+                txn = self._client.returning().compare(contender, "czxid", "=", stat.czxid)
+                await txn.delete(contender).commit(math.inf)
 
 
 async def acquire(new_place: Callable[[], Place], *, wait: bool) -> Hold | None:

@@ -11,8 +11,9 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from coord.model.acl import Acl
-from coord.model.errors import BadArgumentsError
+from coord.model.errors import BadArgumentsError, NoAuthError
 from coord.model.paths import join
+from coord.model.recipe_steps import PlaceLostError
 from coord.model.recipes import CONTENDER, READ_WRITE_LOCK, READER, SEMAPHORE
 from coord_client.arguments import checked_acl
 from coord_client.client import Client
@@ -49,12 +50,21 @@ class _SharedPlace(Place):
     async def take(self, *, wait: bool) -> Hold | None:
         contender = await self._join(take_if_free=False, prefix=self._rule.prefix)
         while blockers := await self._blockers():
+            is_watched = wait and len(blockers) <= _WATCHES_MAX
+            if not is_watched and await self._find_strays(blockers[:_WATCHES_MAX]):
+                continue
             if not wait:
                 return None
-            if len(blockers) <= _WATCHES_MAX:
+            if is_watched:
                 await self._wait(*map(self._gone, blockers))
             else:
                 await self._wait(self._admitted())
+        # If the path was deleted and created again, the admitted name may be another client's.
+        with contextlib.suppress(NoAuthError):
+            if (
+                stat := await self._stat(contender.name)
+            ) is None or stat.czxid != contender.stat.czxid:
+                raise PlaceLostError
         path = join(self._parent, contender.name)
         return Hold(self._client, Created(path, contender.stat), path)
 
@@ -70,6 +80,8 @@ class _SharedPlace(Place):
 
 
 class _SharedLock(BaseLock[Hold]):
+    _RECIPE = "read_write_lock"
+
     def __init__(
         self, client: Client, path: str, rule: _Admission, data: bytes, acl: Iterable[Acl] | None
     ) -> None:
@@ -86,6 +98,8 @@ class Semaphore(_SharedLock):
 
     Each hold has its own token. Tasks can share the object.
     """
+
+    _RECIPE = "semaphore"
 
     def __init__(
         self,

@@ -2,7 +2,7 @@
 
 An item is a persistent znode in ``items``, named so that byte order is delivery order. A consumer
 therefore reads only the start of the listing. It owns an item while its ephemeral znode of the same
-name exists in ``claims``.
+name exists in ``claims``. ``deliveries.py`` describes how failures are recorded.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import contextlib
 import math
 import re
 from collections.abc import AsyncIterator, Iterable
+from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
@@ -19,6 +20,7 @@ from coord.model import requests as rq
 from coord.model.acl import READ_ONLY, Acl
 from coord.model.errors import (
     BadArgumentsError,
+    CompareError,
     CoordError,
     GuardError,
     NodeExistsError,
@@ -28,20 +30,24 @@ from coord.model.errors import (
 )
 from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.paths import name_of
-from coord.model.recipes import wrong_content
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode
 from coord_client.arguments import checked_data
 from coord_client.client import Client
 from coord_client.operations import Kind
+from coord_client.recipes.deliveries import Claims, DeadLetter, Deliveries, Delivery
 from coord_client.recipes.directory import Directory, cause_of, checked_int
 from coord_client.recipes.hold import Hold, release_on_exit
+from coord_client.recipes.repair import report_stray
+from coord_client.session import ConnectionState
 from coord_client.transaction import Operations
 from coord_client.values import Created
 
 PRIORITY: Final = 100
 PRIORITY_MAX: Final = 999
 DELAY_S_MAX: Final = 10**9
+BACKOFF_S: Final = 1.0
+_SKIPPED_NUMBERS_MAX: Final = 256
 _SPARE_NAMES: Final = 32
 """Unclaimed items per page, to fall back on when other consumers win the first ones."""
 _ATTEMPTS_IN_ORDER: Final = 3
@@ -61,9 +67,9 @@ async def _cluster_time_ms(queue: Directory) -> int:
     return created.stat.ctime_ms
 
 
-def _check_delay(delay_s: object) -> None:
+def _check_delay(delay_s: object, name: str = "delay_s") -> None:
     if not isinstance(delay_s, int | float) or not 0 <= delay_s <= DELAY_S_MAX:
-        raise BadArgumentsError(f"delay_s must be between 0 and {DELAY_S_MAX}, not {delay_s!r}")
+        raise BadArgumentsError(f"{name} must be between 0 and {DELAY_S_MAX}, not {delay_s!r}")
 
 
 async def _add_item(
@@ -73,20 +79,43 @@ async def _add_item(
     if delay_s:
         when = f"at{await _cluster_time_ms(queue) + math.ceil(delay_s * 1_000):014d}"
     prefix = f"items/{priority:03d}-{when}-"
-    created = await queue.create(prefix, data, CreateMode.PERSISTENT_SEQUENTIAL, before=before)
-    return name_of(created.path)
+    mode, skip = CreateMode.PERSISTENT_SEQUENTIAL, 1
+    while True:
+        with contextlib.suppress(NodeExistsError):
+            return name_of((await queue.create(prefix, data, mode, before=before)).path)
+        # A revert has put old items into a new directory, and a failed create uses up no number.
+        await _skip_numbers(queue, skip)
+        skip = min(2 * skip, _SKIPPED_NUMBERS_MAX)
+
+
+async def _skip_numbers(queue: Directory, count: int) -> None:
+    probe, txn = queue / "items/counter", queue.client.transaction()
+    for _ in range(count):
+        txn.create(probe, acl=READ_ONLY).delete(probe)
+    try:
+        await txn.commit(math.inf)
+    except TransactionError as error:
+        raise cause_of(error) from None
 
 
 class Job(Hold):
     """A hold on one item. If it is released or lost before :meth:`ack`, the item is redelivered.
 
-    ``async with job`` acknowledges the item, or releases it if the block raises.
+    ``async with job`` acknowledges the item. If the block raises, the item is delivered again
+    after the queue's backoff, or becomes a dead letter if this was its last attempt.
     """
 
-    def __init__(self, queue: Directory, claim: Created, data: bytes) -> None:
+    def __init__(
+        self, queue: Directory, claim: Created, data: bytes, delivery: Delivery | None = None
+    ) -> None:
         super().__init__(queue.client, claim, claim.path)
         self._queue = queue
-        self._is_settled = self._is_removed = False
+        self._claim = claim
+        self._claimed_at_ms = queue.client.clock_ms()
+        self._is_settled = self._is_removed = self._has_failed = False
+        self._delivery = delivery or Delivery(Deliveries(queue, None, 0), name_of(claim.path))
+        self.attempt: Final = self._delivery.attempt
+        """How often the item has been delivered, including this time."""
         self.id: Final = name_of(claim.path)
         """What :meth:`WorkQueue.put` returned. A redelivered item keeps its id."""
         self.priority: Final = int(self.id[:3])
@@ -102,18 +131,35 @@ class Job(Hold):
         async with self._settling("ack", timeout_s) as removal:
             for operation in removal:
                 txn.add(operation)
+            operations = txn.request().operations
+
+            async def send(extra: tuple[rq.Operation, ...]) -> None:
+                more = (op._replace(path=sender.full(op.path)) for op in extra)
+                reply = await sender.send(rq.Multi((*operations, *more)), math.inf)
+                txn.committed(reply._replace(body=reply.body[: len(operations)]))
+
             try:
-                txn.committed(await sender.send(txn.request(), math.inf))
+                await self._delivery.settle(send)
             except TransactionError as error:
-                if isinstance(cause := cause_of(error), GuardError):
+                cause = cause_of(error)
+                if isinstance(cause, GuardError):
                     raise cause from None
+                if NoNodeError.code in error.results[len(operations) - len(removal) :]:
+                    raise GuardError(f"job {self.id} of {self._queue.path} was deleted") from None
                 raise
 
     async def retry(self, delay_s: float = 0.0, *, timeout_s: float | None = None) -> str:
-        """Atomically replace the item with a new one, and return its id. Raises as ``ack`` does."""
+        """Atomically replace the item with a new one, and return its id. Raises as ``ack`` does.
+
+        The new item starts again at its first attempt.
+        """
         _check_delay(delay_s)
         async with self._settling("retry", timeout_s) as removal:
-            return await _add_item(self._queue, self.data, self.priority, delay_s, *removal)
+            add = partial(_add_item, self._queue, self.data, self.priority, delay_s, *removal)
+            try:
+                return await self._delivery.settle(lambda extra: add(*extra))
+            except NoNodeError:
+                raise GuardError(f"job {self.id} of {self._queue.path} was deleted") from None
 
     @contextlib.asynccontextmanager
     async def _settling(
@@ -131,18 +177,29 @@ class Job(Hold):
             self._is_removed = True
         except SessionExpiredError:
             raise GuardError(lost) from None
+        except CoordError:
+            self._has_failed = True  # The caller's transaction may well fail every time.
+            raise
         finally:
             self._end()
             self._queue.client.clean_up(self.release())
 
     async def release(self, timeout_s: float | None = None) -> None:
-        """Return the item to its place in the queue; see :meth:`Hold.release`."""
+        """Return the item to its place in the queue at once; see :meth:`Hold.release`."""
         self._is_settled = True
         await super().release(timeout_s)
 
     async def _release(self) -> None:
-        if not self._is_removed:
-            await super()._release()
+        if self._is_removed:
+            return
+        if self._has_failed and self._client.session_id == self._session_id:
+            # The claim's time is on the cluster's clock, which saves reading that again.
+            now_ms = self._claim.stat.ctime_ms + self._client.clock_ms() - self._claimed_at_ms
+            with contextlib.suppress(CoordError):
+                release = (self.guard(), rq.Delete(self.path, -1))
+                if await self._delivery.fail(self.data, now_ms, release):
+                    return
+        await super()._release()
 
     async def __aenter__(self) -> Self:
         return self
@@ -154,6 +211,7 @@ class Job(Hold):
         trace: TracebackType | None,
     ) -> None:
         if kind is not None:
+            self._has_failed |= issubclass(kind, Exception)  # A shutdown is not the item's fault.
             await release_on_exit(self._queue.client, self.release())
         elif not self._is_settled:
             await self.ack()
@@ -164,10 +222,26 @@ class WorkQueue:
 
     KIND = "work queue"
 
-    def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
-        """``acl``: as for :class:`Lock`."""
+    def __init__(
+        self,
+        client: Client,
+        path: str,
+        *,
+        acl: Iterable[Acl] | None = None,
+        max_attempts: int | None = None,
+        backoff_s: float = BACKOFF_S,
+    ) -> None:
+        """``acl``: as for :class:`Lock`. The other options apply to this consumer only.
+
+        An item whose job fails waits for ``backoff_s``, which doubles with each attempt up to a
+        minute. After ``max_attempts`` deliveries (None: no limit) it becomes a dead letter.
+        """
+        if max_attempts is not None:
+            checked_int("max_attempts", max_attempts, 1)
+        _check_delay(backoff_s, "backoff_s")
         self._client = client
         self._dir = Directory(client, path, self.KIND, acl, "items", "claims")
+        self._deliveries = Deliveries(self._dir, max_attempts, backoff_s)
         self._time_ms = 0
         """The latest reading of the cluster's clock."""
         self._offset_ms = math.inf
@@ -192,7 +266,13 @@ class WorkQueue:
             return await self._dir.run(lambda: _add_item(self._dir, data, priority, delay_s))
 
     async def get(self, timeout_s: float | None = None) -> Job:
-        """Wait for an item. Raises OperationTimeoutError after ``timeout_s`` (None: no limit)."""
+        """Wait for an item. Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
+
+        With ``timeout_s=0``, a connected client takes an item that is available.
+        """
+        is_connected = self._client.state is ConnectionState.CONNECTED
+        if timeout_s == 0 and is_connected and (job := await self.get_nowait()):
+            return job
         async with self._dir.timeout("get from", timeout_s, waits=True):
             return await self._dir.run(self._get)
 
@@ -205,8 +285,48 @@ class WorkQueue:
     async def size(self, timeout_s: float | None = None) -> int:
         """Count the unacknowledged items, including delayed and claimed ones."""
         async with self._dir.timeout("size of", timeout_s):
-            stat = await self._dir.run(lambda: self._dir.stat("items"))
-        return stat.num_children if stat else 0
+            return await self._dir.run(self._size)
+
+    async def dead_letters(
+        self, limit: int | None = None, *, timeout_s: float | None = None
+    ) -> list[DeadLetter]:
+        """Return the items that have used up their attempts, oldest first; at most ``limit``."""
+        if limit is not None:
+            checked_int("limit", limit, 0)
+        async with self._dir.timeout("dead letters of", timeout_s):
+            return await self._dir.run(lambda: self._deliveries.dead_letters(limit))
+
+    async def requeue(self, letter: DeadLetter, *, timeout_s: float | None = None) -> str:
+        """Atomically turn a dead letter into a new item, and return its id.
+
+        Raises NoNodeError if the letter has been requeued or discarded already.
+        """
+
+        async def move() -> str | None:
+            removal = self._deliveries.removal_of(letter)
+            with contextlib.suppress(CompareError):
+                return await _add_item(self._dir, letter.data, letter.priority, 0, *removal)
+            return None
+
+        async with self._dir.timeout("requeue to", timeout_s, definite=False):
+            if (item := await self._dir.run(move)) is None:
+                raise NoNodeError(f"dead letter {letter.path} does not exist")
+            return item
+
+    async def discard(self, letter: DeadLetter, *, timeout_s: float | None = None) -> None:
+        """Delete a dead letter. Raises NoNodeError as :meth:`requeue` does."""
+        _, delete = self._deliveries.removal_of(letter)
+        await self._client.delete(delete.path, timeout_s=timeout_s)
+
+    async def _size(self) -> int:
+        stat = await self._dir.stat("items")
+        if stat is None or not stat.num_children:
+            return 0
+        if stat.num_children > _SPARE_NAMES:
+            return stat.num_children
+        # A stray znode must not keep the size from reaching 0.
+        names = await self._client.children(self._dir / "items", timeout_s=math.inf)
+        return sum(1 for name in names if _ITEM.fullmatch(name))
 
     async def _get(self) -> Job:
         if isinstance(found := await self._take(), Job):
@@ -220,31 +340,36 @@ class WorkQueue:
 
     async def _take(self) -> Job | int | None:
         """Claim the first available item. Otherwise return when the next delay ends, if any."""
-        claimed = set(await self._client.children(self._dir / "claims", timeout_s=math.inf))
-        limit = min(len(claimed) + _SPARE_NAMES, PAGE_CHILDREN_MAX)
+        claims = Claims(await self._client.children(self._dir / "claims", timeout_s=math.inf))
+        limit = min(len(claims.held) + len(claims.backoffs) + _SPARE_NAMES, PAGE_CHILDREN_MAX)
         after, more = "", True
         delayed: list[int] = []
+        seen: set[str] = set()
         while more:
             names, more = await self._page(after, limit)
+            seen.update(names)
             available: list[str] = []
             for name in names:
                 if name <= after:
                     continue
                 after = name
                 if (item := _ITEM.fullmatch(name)) is None:
-                    raise wrong_content(self._dir / "items", self.KIND, b"", [name])
-                if name in claimed:
+                    report_stray(self._client, self._dir / f"items/{name}")
+                elif name in claims.held:
                     continue
-                if not await self._is_due(due_ms := int(item["due"] or 0)):
+                elif not await self._is_due(due_ms := int(item["due"] or 0)):
                     delayed.append(due_ms)
                     after = f"{item['priority']}-now"  # Those in between are due even later.
+                elif not await self._is_due(due_ms := claims.backoffs.get(name, 0)):
+                    delayed.append(due_ms)
                 else:
                     available.append(name)
-            if job := await self._claim_any(available):
+            if job := await self._claim_any(available, claims):
                 return job
+        await self._deliveries.remove_orphans(claims, seen)
         return min(delayed, default=None)
 
-    async def _claim_any(self, names: list[str]) -> Job | None:
+    async def _claim_any(self, names: list[str], claims: Claims) -> Job | None:
         """Try the items in order, then at random: n consumers in step would collide n² times."""
         attempts = 0
         while names:
@@ -252,7 +377,7 @@ class WorkQueue:
             if (attempts := attempts + 1) > _ATTEMPTS_IN_ORDER:
                 peers = [each for each in names if each[:3] == name[:3]]
                 name = peers[int(self._client.spread() * len(peers))]
-            if job := await self._claim(name):
+            if job := await self._claim(name, claims):
                 return job
             names.remove(name)
         return None
@@ -271,12 +396,17 @@ class WorkQueue:
         with contextlib.suppress(CoordError):
             await self._client.submit(request._replace(after="~"), Kind.READ)
 
-    async def _claim(self, name: str) -> Job | None:
+    async def _claim(self, name: str, claims: Claims) -> Job | None:
         item = self._dir / f"items/{name}"
-        with contextlib.suppress(NodeExistsError, NoNodeError):
-            async with self._dir.ephemeral(f"claims/{name}", before=[rq.Check(item, -1)]) as claim:
+        with contextlib.suppress(CompareError, NodeExistsError, NoNodeError):
+            if (delivery := await self._deliveries.next_of(name, claims)) is None:
+                return None
+            claiming = self._dir.ephemeral(
+                f"claims/{name}", before=delivery.operations, undo=delivery.take_back
+            )
+            async with claiming as claim:
                 node = await self._client.get(item, level=ReadLevel.SESSION, timeout_s=math.inf)
-                job = Job(self._dir, claim, node.data)
+                job = Job(self._dir, claim, node.data, delivery)
                 if not job.is_held:
                     raise SessionExpiredError(f"the claim of {item} was lost")
                 return job

@@ -1,0 +1,101 @@
+"""Passes results and callbacks from the client's thread to the greenlets of gevent or eventlet.
+
+Their events, queues and locks belong to one thread. So that the client's thread never touches them,
+it appends functions to a queue and wakes a greenlet of the application through a socket.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import socket
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from coord_client.forks import fork_count
+from coord_client.log import log
+from coord_client.threads import Library, original
+
+
+class Mailbox:
+    """Runs functions in order, in one greenlet of the thread that created it."""
+
+    def __init__(self, library: Library) -> None:
+        module: Any = importlib.import_module(library)
+        self._spawn, self._current = module.spawn, module.getcurrent
+        if library == "gevent":
+            self._hub = module.get_hub
+            self._wait_readable = importlib.import_module("gevent.socket").wait_read
+            self.new_queue = importlib.import_module("gevent.queue").Queue
+        else:
+            hubs: Any = importlib.import_module("eventlet.hubs")
+            self._hub = lambda: hubs.get_hub().greenlet
+            self._wait_readable = partial(hubs.trampoline, read=True)
+            self.new_queue = module.Queue
+        self._thread_id = original("_thread", "get_ident")
+        self._home = self._thread_id()
+        self._forks = fork_count()
+        self._posted: deque[Callable[[], object] | None] = deque()
+        self._receiver, self._sender = socket.socketpair()
+        self._receiver.setblocking(False)
+        self._sender.setblocking(False)
+        self._greenlet = self._spawn(self._run)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller is a function that was posted."""
+        return self._current() is self._greenlet
+
+    @property
+    def can_yield(self) -> bool:
+        """Whether the caller can wait for a posted function. Signal handlers may run in the hub."""
+        if self._thread_id() != self._home:
+            return False
+        return self._current() not in (self._greenlet, self._hub())
+
+    def post(self, function: Callable[[], object] | None) -> None:
+        """Run ``function`` soon; None closes the mailbox. Any thread may call this."""
+        self._posted.append(function)
+        with contextlib.suppress(OSError):  # The socket is full, so a wake-up is pending anyway.
+            self._sender.send(b"\0")
+
+    def _run(self) -> None:
+        try:
+            # Greenlets survive a fork, and the child must not take its parent's wake-ups.
+            while self._forks == fork_count() and self._drain():
+                self._wait_readable(self._receiver.fileno())
+        except (KeyboardInterrupt, SystemExit):  # From a signal handler. The exit needs the client.
+            self._greenlet = self._spawn(self._run)
+            raise
+
+    def _drain(self) -> bool:
+        """Run what has been posted. Returns False once the mailbox is closed."""
+        with contextlib.suppress(BlockingIOError):
+            self._receiver.recv(65_536)
+        for _ in range(len(self._posted)):
+            if (function := self._posted.popleft()) is None:
+                self._receiver.close()
+                self._sender.close()
+                return False
+            try:
+                function()
+            except Exception:  # noqa: BLE001
+                log.exception("a callback failed")
+        return True
+
+
+@contextlib.contextmanager
+def own_hub(library: Library | None) -> Iterator[None]:
+    """Free the hub that patched sockets create for this thread, which is about to end."""
+    try:
+        yield
+    finally:
+        if library == "gevent":
+            importlib.import_module("gevent").get_hub().destroy(destroy_loop=True)
+        elif library == "eventlet":
+            hub = importlib.import_module("eventlet.hubs").get_hub()
+            hub.abort(wait=True)
+            with contextlib.suppress(AttributeError):  # Only epoll has a descriptor to close.
+                hub.poll.close()

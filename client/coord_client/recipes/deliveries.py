@@ -1,0 +1,211 @@
+"""Delivery counts, backoff and dead letters of a work queue.
+
+Two persistent znodes in ``claims`` describe an item that has been delivered. ``<id>.attempts``
+holds the number of deliveries. It is written together with each claim, so it also counts consumers
+that crash. The name ``<id>.after<time>`` holds the end of a backoff, so that a consumer learns it
+from the listing that it reads anyway. Both are replaced, never changed, which needs no WRITE
+permission.
+
+Clients of release 0.2.0 take these znodes for claims of items that do not exist, and leave them
+behind when they acknowledge an item. A consumer that finds no work deletes such orphans.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, NamedTuple, TypeVar
+
+from coord.model import requests as rq
+from coord.model.errors import (
+    BadArgumentsError,
+    NodeExistsError,
+    NoNodeError,
+    TransactionError,
+)
+from coord.model.paths import parent_of
+from coord.model.recipes import sequence_of
+from coord.model.znode import CreateMode
+from coord_client.log import log
+from coord_client.recipes.directory import Directory
+from coord_client.recipes.repair import report_stray
+from coord_client.values import Created
+
+T = TypeVar("T")
+
+BACKOFF_S_MAX: Final = 60.0
+_DOUBLINGS_MAX: Final = 32
+_READS_IN_FLIGHT: Final = 32
+_ORPHANS_PER_CALL: Final = 32
+_RECORD: Final = re.compile(r"(?P<id>\d{3}-\w+-\d+)\.(?:attempts|after(?P<due>\d+))")
+_LETTER: Final = re.compile(r"(?P<id>\d{3}-\w+-\d+)\.(?P<attempts>\d+)\.\d{10}")
+
+
+class DeadLetter(NamedTuple):
+    """An item that has used up its attempts. ``time_ms`` is when the queue gave up on it."""
+
+    id: str
+    data: bytes
+    priority: int
+    attempts: int
+    time_ms: int
+    path: str
+
+
+class Claims:
+    """A listing of ``claims``."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self.held: Final[set[str]] = set()
+        self.records: Final[dict[str, list[str]]] = {}
+        """The names of each item's persistent znodes."""
+        self.backoffs: Final[dict[str, int]] = {}
+        """The cluster time before which each failed item must not be delivered."""
+        for name in names:
+            if (record := _RECORD.fullmatch(name)) is None:
+                self.held.add(name)
+                continue
+            self.records.setdefault(record["id"], []).append(name)
+            if record["due"]:
+                self.backoffs[record["id"]] = int(record["due"])
+
+
+class Deliveries:
+    """The records of one queue, and one consumer's policy for failed items."""
+
+    def __init__(self, queue: Directory, max_attempts: int | None, backoff_s: float) -> None:
+        self.queue: Final = queue
+        self.max_attempts: Final = max_attempts or math.inf
+        self._backoff_s = backoff_s
+
+    def backoff_ms(self, attempt: int) -> int:
+        """How long an item waits after this attempt has failed."""
+        doubled_s = self._backoff_s * (1 << min(attempt - 1, _DOUBLINGS_MAX))
+        return math.ceil(1_000 * min(doubled_s, max(self._backoff_s, BACKOFF_S_MAX)))
+
+    async def next_of(self, item: str, claims: Claims) -> Delivery | None:
+        """Plan the item's next delivery, or make it a dead letter and return None.
+
+        Raises NoNodeError or CompareError if another consumer was faster.
+        """
+        queue, records = self.queue, claims.records.get(item, [])
+        previous = 0
+        clearing: list[rq.Operation] = [rq.Delete(queue / f"claims/{n}", -1) for n in records]
+        if f"{item}.attempts" in records:
+            count = await queue.client.get(queue / f"claims/{item}.attempts", timeout_s=math.inf)
+            node = await queue.client.get(queue / f"items/{item}", timeout_s=math.inf)
+            clearing.insert(0, rq.Compare(count.path, "czxid", "=", count.stat.czxid))
+            # An older record belongs to a deleted item that had the same id.
+            if count.data.isdigit() and count.stat.czxid > node.stat.czxid:
+                previous = int(count.data)
+            if previous >= self.max_attempts:
+                unclaimed = rq.Compare(queue / f"claims/{item}", "exists", "=", False)
+                await self.give_up(item, node.data, previous, (unclaimed, *clearing))
+                return None
+        return Delivery(self, item, previous + 1, clearing)
+
+    async def give_up(
+        self, item: str, data: bytes, attempts: int, before: Iterable[rq.Operation]
+    ) -> None:
+        """Move an item to the dead letters, in one transaction with the operations ``before``."""
+        queue = self.queue
+        with contextlib.suppress(NodeExistsError):
+            await queue.create("dead")
+        before = (*before, rq.Delete(queue / f"items/{item}", -1))
+        mode = CreateMode.PERSISTENT_SEQUENTIAL
+        await queue.create(f"dead/{item}.{attempts}.", data, mode, before=before)
+        log.warning("job %s of %s is a dead letter after attempt %d", item, queue.path, attempts)
+
+    async def remove_orphans(self, claims: Claims, items: set[str]) -> None:
+        """Delete some of the records whose item is gone. ``items`` are known to exist."""
+        queue = self.queue
+        for item in sorted(claims.records.keys() - items)[:_ORPHANS_PER_CALL]:
+            txn = queue.client.transaction().compare(queue / f"items/{item}", "exists", "=", False)
+            for name in claims.records[item]:
+                txn.delete(queue / f"claims/{name}")
+            with contextlib.suppress(TransactionError):
+                await txn.commit(math.inf)
+
+    async def dead_letters(self, limit: int | None) -> list[DeadLetter]:
+        """See WorkQueue.dead_letters."""
+        client, names = self.queue.client, []
+        with contextlib.suppress(NoNodeError):
+            for name in await client.children(self.queue / "dead", timeout_s=math.inf):
+                if _LETTER.fullmatch(name):
+                    names.append(name)
+                else:
+                    report_stray(client, self.queue / f"dead/{name}")
+        names = sorted(names, key=sequence_of)[:limit]
+        letters: list[DeadLetter] = []
+        for start in range(0, len(names), _READS_IN_FLIGHT):
+            reads = map(self._read_letter, names[start : start + _READS_IN_FLIGHT])
+            letters += filter(None, await asyncio.gather(*reads))
+        return letters
+
+    async def _read_letter(self, name: str) -> DeadLetter | None:
+        try:
+            node = await self.queue.client.get(self.queue / f"dead/{name}", timeout_s=math.inf)
+        except NoNodeError:
+            return None
+        item, attempts, _ = name.split(".")
+        priority, time_ms = int(item[:3]), node.stat.ctime_ms
+        return DeadLetter(item, node.data, priority, int(attempts), time_ms, node.path)
+
+    def removal_of(self, letter: object) -> tuple[rq.Compare, rq.Delete]:
+        """The operations that delete a dead letter. Raises BadArgumentsError."""
+        if not isinstance(letter, DeadLetter) or parent_of(letter.path) != self.queue / "dead":
+            raise BadArgumentsError(f"expected one of the dead_letters() of {self.queue.path}")
+        return rq.Compare(letter.path, "exists", "=", True), rq.Delete(letter.path, -1)
+
+
+class Delivery:
+    """One delivery of an item. ``clearing`` deletes the records of the previous one."""
+
+    def __init__(
+        self,
+        deliveries: Deliveries,
+        item: str,
+        attempt: int = 1,
+        clearing: Iterable[rq.Operation] = (),
+    ) -> None:
+        self._deliveries = deliveries
+        self._queue = queue = deliveries.queue
+        self._item = item
+        self._count = f"claims/{item}.attempts"
+        self.attempt: Final = attempt
+        count = rq.Create(queue / self._count, b"%d" % attempt, (), CreateMode.PERSISTENT, 0)
+        self.operations: Final = (rq.Check(queue / f"items/{item}", -1), *clearing, count)
+        """What the transaction that claims the item must do as well."""
+
+    async def take_back(self, claim: Created) -> None:
+        """Restore the count, because the call was cancelled before it could return the job."""
+        queue = self._queue
+        guard = rq.Guard(claim.path, claim.stat.mzxid)
+        delete = rq.Delete(queue / self._count, -1)
+        if self.attempt > 1:
+            await queue.create(self._count, b"%d" % (self.attempt - 1), before=(guard, delete))
+        else:
+            await queue.client.returning().add(guard).add(delete).commit(math.inf)
+
+    async def settle(self, remove: Callable[[tuple[rq.Operation, ...]], Awaitable[T]]) -> T:
+        """Call ``remove`` with the operations that delete the count together with the item."""
+        try:
+            return await remove((rq.Delete(self._queue / self._count, -1),))
+        except (NoNodeError, TransactionError):
+            if await self._queue.stat(self._count) is not None:
+                raise
+        return await remove(())  # Someone has deleted the count.
+
+    async def fail(self, data: bytes, now_ms: int, release: tuple[rq.Operation, ...]) -> bool:
+        """Commit ``release`` with a backoff or a dead letter. Returns False if neither applies."""
+        policy, item = self._deliveries, self._item
+        if self.attempt >= policy.max_attempts:
+            await self.settle(lambda more: policy.give_up(item, data, self.attempt, release + more))
+        elif backoff_ms := policy.backoff_ms(self.attempt):
+            await self._queue.create(f"claims/{item}.after{now_ms + backoff_ms}", before=release)
+        else:
+            return False
+        return True

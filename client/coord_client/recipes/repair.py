@@ -1,0 +1,33 @@
+"""What all recipes do when someone else has edited their znodes."""
+
+from __future__ import annotations
+
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from coord_client.client import Client
+from coord_client.log import log
+
+_REPORTED_MAX: Final = 1_000
+"""A client warns about this many stray znodes at most, which bounds its log and its memory."""
+_PAUSE_ATTEMPT: Final = 6
+"""The step of the client's backoff that lasts about half a second."""
+
+_reported: Final[WeakKeyDictionary[Client, set[str]]] = WeakKeyDictionary()
+
+
+def report_stray(client: Client, path: str, *, blocks: bool = False) -> None:
+    """Warn once about a znode that no recipe created. One that ``blocks`` cannot be ignored."""
+    reported = _reported.setdefault(client, set())
+    if path in reported or len(reported) >= _REPORTED_MAX:
+        return
+    reported.add(path)
+    if blocks:
+        log.warning("waiting for someone to delete %s: it is a stray, persistent znode", path)
+    else:
+        log.warning("ignoring the stray znode %s", path)
+
+
+async def pause_before_repair(client: Client) -> None:
+    """Let a recursive delete finish. It would fail if its znodes kept coming back."""
+    await client.back_off(_PAUSE_ATTEMPT)

@@ -1,0 +1,124 @@
+"""Operating system threads and locks, also where gevent or eventlet has replaced them.
+
+asyncio allows one running event loop per thread, and a greenlet that computes stops all others on
+its thread. The client's loop and its blocking work therefore need real threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any, Final, Literal, TypeVar
+
+T = TypeVar("T")
+Library = Literal["gevent", "eventlet"]
+Relay = Callable[[Callable[[], object]], None]
+
+relays: Final[dict[asyncio.AbstractEventLoop, Relay]] = {}
+"""For each blocking client under gevent or eventlet, what runs a function in the application."""
+
+
+def green_library() -> Library | None:
+    """The library that has monkey-patched this process, if any. Imports neither."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent and any(map(gevent.is_module_patched, ("threading", "socket"))):
+        return "gevent"
+    if eventlet and any(map(eventlet.is_monkey_patched, ("thread", "socket"))):
+        return "eventlet"
+    return None
+
+
+def original(module: str, name: str) -> Any:
+    """An attribute of a standard module, as it was before any monkey patching."""
+    library = green_library()
+    if library == "gevent":
+        return sys.modules["gevent.monkey"].get_original(module, name)
+    if library == "eventlet":
+        return getattr(sys.modules["eventlet.patcher"].original(module), name)
+    return getattr(importlib.import_module(module), name)
+
+
+def application_relay() -> Relay | None:
+    """The relay of the running event loop, if it has one."""
+    if relays:
+        with contextlib.suppress(RuntimeError):
+            return relays.get(asyncio.get_running_loop())
+    return None
+
+
+def in_application(function: Callable[[], object]) -> None:
+    """Call the application's code from the event loop: at once, unless it belongs to a greenlet."""
+    if (relay := application_relay()) is None:
+        function()
+    else:
+        relay(function)
+
+
+def native_lock() -> contextlib.AbstractContextManager[object]:
+    """A reentrant lock between threads. A greenlet must not yield while it holds the lock."""
+    lock: contextlib.AbstractContextManager[object] = original("_thread", "RLock")()
+    return lock
+
+
+def start_native(target: Callable[[], object], name: str, *, daemon: bool) -> Callable[[], object]:
+    """Run ``target`` on a new operating system thread. Returns a function that joins it."""
+    if green_library() is None:
+        thread = threading.Thread(target=target, name=name, daemon=daemon)
+        thread.start()
+        return thread.join
+    running = original("_thread", "allocate_lock")()
+
+    def run() -> None:
+        try:
+            target()
+        finally:
+            running.release()
+
+    def join() -> None:
+        with running:
+            return
+
+    running.acquire()
+    original("_thread", "start_new_thread")(run, ())
+    return join
+
+
+def prepare_call(function: Callable[[], T]) -> tuple[Callable[[], None], asyncio.Future[T]]:
+    """Return a wrapper of ``function`` for another thread, and the future of its outcome."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[T] = loop.create_future()
+    future.add_done_callback(lambda _: future.cancelled() or future.exception())
+
+    def report(setter: Callable[..., object], *outcome: object) -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed, so nobody is waiting.
+            loop.call_soon_threadsafe(lambda: future.done() or setter(*outcome))
+
+    def call() -> None:
+        try:
+            report(future.set_result, function())
+        except StopIteration as error:  # A future refuses to carry it.
+            report(future.set_exception, RuntimeError(f"the function raised {error!r}"))
+        except Exception as error:  # noqa: BLE001
+            report(future.set_exception, error)
+        except BaseException:  # SystemExit ends only this thread.
+            report(future.cancel)
+            raise
+
+    return call, future
+
+
+def offload(function: Callable[[], T], name: str, *, daemon: bool = False) -> asyncio.Future[T]:
+    """Run blocking work on a thread of its own.
+
+    ``asyncio.to_thread`` fails once the main thread has ended, and blocks the loop under gevent.
+    """
+    call, future = prepare_call(function)
+    try:
+        start_native(call, name, daemon=daemon)
+    except RuntimeError:  # No thread can start while the interpreter exits.
+        call()
+    return future

@@ -1,0 +1,62 @@
+"""Collects the client's spans and metrics with the OpenTelemetry SDK: telemetry.py HOSTS"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import sys
+
+from coord_client import errors, sync
+
+with sync.connect(sys.argv[1]) as plain:
+    plain.sync()
+assert "opentelemetry" not in sys.modules
+
+from opentelemetry import metrics, trace  # noqa: E402
+from opentelemetry.sdk.metrics import MeterProvider  # noqa: E402
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader  # noqa: E402
+from opentelemetry.sdk.trace import TracerProvider  # noqa: E402
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor  # noqa: E402
+
+memory = importlib.import_module("opentelemetry.sdk.trace.export.in_memory_span_exporter")
+exporter, reader, provider = memory.InMemorySpanExporter(), InMemoryMetricReader(), TracerProvider()
+provider.add_span_processor(SimpleSpanProcessor(exporter))
+trace.set_tracer_provider(provider)
+metrics.set_meter_provider(MeterProvider([reader]))
+
+
+def points(name, attribute):
+    """The current values of a metric, by one attribute."""
+    (scope,) = reader.get_metrics_data().resource_metrics[0].scope_metrics
+    (metric,) = (each for each in scope.metrics if each.name == f"coord.client.{name}")
+    return {
+        point.attributes[attribute]: point.value if hasattr(point, "value") else point.count
+        for point in metric.data.data_points
+    }
+
+
+with sync.connect(sys.argv[1], auth=[("digest", "ann:SECRET")]) as client:
+    with trace.get_tracer("app").start_as_current_span("handler") as handler:
+        client.create("/traced", b"SECRET")
+        client.get("/traced")
+    with contextlib.suppress(errors.ForeignPathError):  # Its message quotes the value.
+        client.lock("/traced").acquire()
+    with client.election("/traced-leader", "SECRET") as leadership:
+        assert client.election("/traced-leader", "SECRET").acquire_nowait() is None
+        assert points("leader", "coord.path") == {"/traced-leader": 1}
+    assert points("leader", "coord.path") == {"/traced-leader": 0}
+    assert points("connections", "coord.state") == {"suspended": 0, "connected": 1}
+assert points("connections", "coord.state") == {"suspended": 0, "connected": 0}
+assert points("lock.wait.duration", "coord.outcome") == {"failed": 1, "acquired": 1, "busy": 1}
+assert points("request.duration", "coord.operation").keys() >= {"create", "get", "multi"}
+
+spans = exporter.get_finished_spans()
+below = [each for each in spans if each.parent == handler.get_span_context()]
+assert [(each.name, each.attributes["coord.path"]) for each in below] == [
+    ("coord create", "/traced"),
+    ("coord get", "/traced"),
+]
+(term,) = (each for each in spans if each.name == "coord leadership")
+assert term.attributes["coord.token"] == leadership.token
+assert "SECRET" not in reader.get_metrics_data().to_json() + "".join(s.to_json() for s in spans)
+sys.stdout.write("done\n")

@@ -1,0 +1,155 @@
+"""Delivery counts, backoff and dead letters of the work queue."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+
+import pytest
+
+from coord.testing import Cluster
+from coord_client import WorkQueue, connect, errors, sync
+
+_paths = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def hosts():
+    """A server for the whole module."""
+    with Cluster(1) as cluster:
+        yield cluster.hosts
+
+
+@pytest.fixture
+def path():
+    """The path of a new queue."""
+    return f"/q{next(_paths)}"
+
+
+@pytest.fixture
+def client(hosts):
+    """A blocking client."""
+    with sync.connect(hosts) as opened:
+        yield opened
+
+
+def fail(job):
+    """Raise in the job's block."""
+    with pytest.raises(KeyError), job:
+        raise KeyError
+    return job
+
+
+def test_a_failed_item_lets_the_others_pass(client, path):
+    """Its backoff applies to every consumer, and to a rejected transaction too."""
+    queue = client.work_queue(path, backoff_s=3_600)
+    for data in (b"raises", b"rejected", b"good"):
+        queue.put(data)
+    fail(queue.get())
+    with pytest.raises(errors.TransactionError):
+        queue.get().ack(client.transaction().delete("/missing"))
+    other = client.work_queue(path)
+    with other.get(timeout_s=0) as job:
+        assert (job.data, job.attempt) == (b"good", 1)
+    assert (other.get_nowait(), other.size()) == (None, 2)
+
+
+def test_the_backoff_doubles(client, path):
+    """The item keeps its id, and nothing remains after the acknowledgement."""
+    queue = client.work_queue(path, backoff_s=0.1)
+    item, times_ms = queue.put(b""), []
+    for attempt in (1, 2, 3):
+        job = queue.get()
+        assert (job.id, job.attempt) == (item, attempt)
+        times_ms.append(client.exists(job.path).ctime_ms)
+        job.ack() if attempt == 3 else fail(job)
+    assert times_ms[1] - times_ms[0] >= 100
+    assert times_ms[2] - times_ms[1] >= 200
+    assert client.children(f"{path}/claims") == []
+
+
+def test_dead_letters_are_listed_requeued_and_discarded(client, path):
+    """A requeued item starts again at its first attempt."""
+    queue = client.work_queue(path, max_attempts=2, backoff_s=0)
+    assert queue.dead_letters() == []
+    ids = [queue.put(b"one", priority=7), queue.put(b"two")]
+    assert [fail(queue.get()).attempt for _ in range(4)] == [1, 2, 1, 2]
+    one, two = queue.dead_letters()
+    assert [one[:4], two[:4]] == [(ids[0], b"one", 7, 2), (ids[1], b"two", 100, 2)]
+    assert (queue.size(), queue.dead_letters(limit=1)) == (0, [one])
+    item = queue.requeue(one)
+    queue.discard(two)
+    for again in (queue.requeue, queue.discard):
+        with pytest.raises(errors.NoNodeError):
+            again(one)
+    with queue.get() as job:
+        assert (job.id, job.data, job.priority, job.attempt) == (item, b"one", 7, 1)
+    assert queue.dead_letters() == client.children(f"{path}/claims") == []
+
+
+def test_an_item_that_kills_its_consumers_becomes_a_dead_letter(client, hosts, path):
+    """The count is written with the claim, so it needs no cooperation afterwards."""
+    queue = client.work_queue(path, max_attempts=2)
+    queue.put(b"fatal")
+    for attempt in (1, 2):
+        with sync.connect(hosts) as dying:
+            assert dying.work_queue(path).get().attempt == attempt
+    assert queue.get_nowait() is None
+    assert [(each.data, each.attempts) for each in queue.dead_letters()] == [(b"fatal", 2)]
+
+
+async def test_a_cancelled_get_is_no_attempt(hosts, path):
+    """An item could otherwise become a dead letter without having been seen."""
+    async with connect(hosts) as client:
+        queue = WorkQueue(client, path)
+        await queue.put(b"")
+        for attempt in (1, 2):
+            get, caller = client.get, asyncio.ensure_future(queue.get())
+
+            async def cancel_after_claim(*args, get=get, caller=caller, **options):
+                if "level" in options:
+                    caller.cancel()
+                return await get(*args, **options)
+
+            client.get = cancel_after_claim
+            await asyncio.wait([caller])
+            del client.get
+            assert caller.cancelled()
+            job = await queue.get()
+            assert job.attempt == attempt
+            await job.release()
+
+
+def test_records_of_a_removed_item_are_deleted(client, path):
+    """A released client acknowledges an item without knowing of them."""
+    queue = client.work_queue(path, backoff_s=3_600)
+    item = queue.put(b"")
+    fail(queue.get())
+    client.delete(f"{path}/items/{item}")
+    assert queue.get_nowait() is None
+    assert client.children(f"{path}/claims") == []
+
+
+def test_a_job_survives_the_loss_of_its_count_but_not_of_its_item(client, path):
+    """Both ways of settling a job agree."""
+    queue = client.work_queue(path)
+    for settle in ("ack", "retry"):
+        queue.put(b"")
+        job = queue.get()
+        client.delete(f"{path}/items/{job.id}")
+        with pytest.raises(errors.GuardError, match="deleted"):
+            getattr(job, settle)()
+        queue.put(b"")
+        job = queue.get()
+        client.delete(f"{job.path}.attempts")
+        getattr(job, settle)()
+    assert queue.size() == 1
+
+
+def test_bad_options_are_rejected(client, path):
+    """Nothing is written."""
+    for options in ({"max_attempts": 0}, {"max_attempts": "3"}, {"backoff_s": -1}):
+        with pytest.raises(errors.BadArgumentsError):
+            client.work_queue(path, **options)
+    with pytest.raises(errors.BadArgumentsError, match="dead_letters"):
+        client.work_queue(path).requeue("100-now-0000000000")
