@@ -22,7 +22,9 @@ pytestmark = pytest.mark.integration
 ROOT = Path(__file__).parents[2]
 SERVERS = {
     "fastapi": "uvicorn fastapi_service:app --no-access-log --fd {}",
-    "flask": "gunicorn flask_service:create_app() --threads 2 --bind fd://{}",
+    "flask": "gunicorn flask_service:create_app() --threads 2 --preload --bind fd://{}",
+    "django": "gunicorn -c python:django_service django_service:application"
+    " --worker-class gevent --preload --bind fd://{}",
 }
 
 
@@ -57,7 +59,8 @@ def running(command, cluster, folder, **options):
 
 @pytest.mark.parametrize("example", SERVERS)
 async def test_example_recovers(example, stopped, tmp_path):
-    """From a start without a cluster, an outage and an expiry. It then stops during an outage."""
+    """From a start without a cluster, an outage, an expiry and a recursive delete. It then stops
+    during an outage."""
     cluster, listener = stopped, socket.create_server(("127.0.0.1", 0))
     http = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -89,6 +92,9 @@ async def test_example_recovers(example, stopped, tmp_path):
         token = await recovered("two")
         cluster.expire_all()
         assert await recovered("three") > token
+        with sync.connect(cluster.hosts) as operator:
+            operator.delete("/examples", recursive=True)
+        await recovered("four")
         cluster.kill_all()
         process.terminate()
         assert "Traceback" not in process.communicate()[0]
