@@ -152,3 +152,25 @@ def test_a_value_of_bytes_is_edited_as_bytes(tab: Tab, client: SyncClient) -> No
     page.get_by_role("button", name="Save").click()
     page.get_by_text("Saved as version 1.").wait_for()
     assert client.get("/binary").data == b"\xff\x00\x02"
+
+
+def test_breaking_json_brings_a_warning(tab: Tab, client: SyncClient) -> None:
+    """The warning follows the text, and a value that is broken on purpose can still be saved."""
+    client.create("/was-json", b'{"rate": 1}')
+    page = tab.open("#/tree/was-json")
+    sign_in(page)
+    page.get_by_role("button", name="Edit", exact=True).click()
+    value, warning = page.get_by_role("textbox", name="Value"), page.get_by_text("no longer valid")
+    value.fill('{"rate": 2,}')
+    warning.wait_for()
+    value.fill('{"rate": 2}')
+    warning.wait_for(state="hidden")
+    value.fill("rate = 2")
+    page.get_by_role("button", name="Save anyway").click()
+    page.get_by_text("Saved as version 1.").wait_for()
+    assert client.get("/was-json").data == b"rate = 2"
+
+    page.get_by_role("tabpanel").get_by_text("rate = 2").wait_for()
+    page.get_by_role("button", name="Edit", exact=True).click()
+    value.fill("rate = 3")
+    assert not warning.is_visible()

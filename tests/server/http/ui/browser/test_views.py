@@ -190,3 +190,23 @@ def test_what_a_change_of_membership_would_do(
     change.get_by_label("Change").select_option("promote")
     change.get_by_text("There is no observer").wait_for()
     assert panel(page, "Members").get_by_role("row").count() == 4
+
+
+def test_sessions_are_shown_with_their_client_names(
+    tab: Tab, cluster: PageCluster, client: SyncClient
+) -> None:
+    """Holders, waiters, owners and writers are named, also after their session has ended."""
+    with connect(cluster.hosts, client_name="<i>importer") as gone:
+        gone.create("/whose")
+    waiter = ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client="night-shift")["handle"]
+    with client.lock("/whose/lock"):
+        ask(cluster, "POST", "/v1/locks/whose/lock", waiter)
+        page = tab.open("#/services")
+        row = panel(page, "Locks").get_by_role("row").filter(has_text="/whose/lock")
+        row.locator(".queue").get_by_role("link", name="night-shift").wait_for()
+        assert row.locator("td").nth(1).inner_text().startswith("held by orders-service session 0x")
+        tab.open("#/tree/whose/lock/holder")
+        page.get_by_text(f"owner session {client.session_id:#x} (orders-service)").wait_for()
+    tab.open("#/tree/whose")
+    page.get_by_role("tab", name="History").click()
+    page.get_by_role("tabpanel").get_by_text("<i>importer").wait_for()

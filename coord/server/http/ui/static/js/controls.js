@@ -1,5 +1,6 @@
 // Small parts that several views use: tabs, switches, links, empty states, problems, tables, splitters.
 
+import { clientOf } from "/page/js/clients.js";
 import { append, h, setAttributes } from "/page/js/dom.js";
 import { sessionName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
@@ -62,6 +63,11 @@ export function segments(label, entries, chosen, choose, disabled = []) {
       setAttributes(button, { "aria-pressed": String(entries[at][0] === key) });
   }
   return h("div.segments", { role: "group", "aria-label": label }, buttons);
+}
+
+/** A link to a session, followed by the name of its client. */
+export function namedSession(session) {
+  return [sessionLink(session, "session "), clientOf(session)];
 }
 
 /** To a session's story; `word` stands before its id. */

@@ -4,6 +4,7 @@ import { get } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { openDialog } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
+import { clientOf } from "/page/js/clients.js";
 import { bytes as size, count, counted, namedText, pathElement, sessionName } from "/page/js/format.js";
 import { isConflict, writeSeen } from "/page/js/node/seen.js";
 import { escaped, join } from "/page/js/paths.js";
@@ -122,7 +123,9 @@ function goingAlone(path, stat) {
       ? h(
           "p.doubt",
           {},
-          `It is ephemeral: session ${sessionName(stat.owner_session)} is open and may depend on it, for example to hold a lock.`,
+          `It is ephemeral: session ${sessionName(stat.owner_session)}`,
+          clientOf(stat.owner_session),
+          " is open and may depend on it, for example to hold a lock.",
         )
       : null,
     h("p.muted", {}, "Earlier versions remain in the history until it is compacted."),

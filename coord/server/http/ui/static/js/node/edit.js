@@ -23,6 +23,18 @@ const MODES = [
   ["persistent-ttl", "TTL: deleted if unchanged for the time to live"],
 ];
 
+/** Why `bytes` are not JSON, or null if they are. */
+function jsonError(bytes) {
+  const text = textOf(bytes);
+  if (text === null) return "it is not UTF-8.";
+  try {
+    JSON.parse(text.replace(/^\ufeff/, ""));
+    return null;
+  } catch (error) {
+    return error.message;
+  }
+}
+
 /** A field for a value as text or as hexadecimal bytes. */
 class ValueField {
   constructor(bytes) {
@@ -31,6 +43,7 @@ class ValueField {
     this.area = h("textarea", { rows: 12, spellcheck: "false", autocomplete: "off" });
     this.problem = h("p.problem", { role: "alert", hidden: true });
     this.markHint = h("span.hint", {}, "The value starts with a byte order mark. Use Hex to remove it.");
+    this.warning = h("p.doubt", { role: "status", hidden: true });
     this.followEdits();
     this.write(bytes);
     this.choice = segments(
@@ -48,6 +61,7 @@ class ValueField {
       h("div.section-head", {}, h("label", { for: "value-area" }, "Value"), h("span.grow"), this.choice),
       this.area,
       this.markHint,
+      this.warning,
       this.problem,
     );
     this.area.id = "value-area";
@@ -64,6 +78,22 @@ class ValueField {
       const { value, selectionEnd } = this.area;
       if (inputType?.startsWith("history")) this.endings.revert(value);
       else this.endings.edit(value, selectionStart, selectionEnd);
+    });
+  }
+
+  /** If `bytes` are JSON, warns whenever the edited value is not. Saving stays possible. */
+  expectJson(bytes, onCheck) {
+    if (jsonError(bytes) !== null) return;
+    this.area.addEventListener("input", () => {
+      let error = null;
+      try {
+        error = jsonError(this.read());
+      } catch {
+        // Incomplete hexadecimal digits are reported on saving.
+      }
+      this.warning.textContent = error === null ? "" : `The value is no longer valid JSON: ${error}`;
+      this.warning.hidden = error === null;
+      onCheck(error === null);
     });
   }
 
@@ -123,7 +153,7 @@ export function askEdit(node) {
   }
   const value = new ValueField(bytes);
   let seen = node;
-  openDialog({
+  const { button } = openDialog({
     title: `Edit ${namedText(node.path)}`,
     isWide: true,
     body: [
@@ -147,6 +177,9 @@ export function askEdit(node) {
         throw error;
       }
     },
+  });
+  value.expectJson(bytes, (isValid) => {
+    button.textContent = isValid ? "Save" : "Save anyway";
   });
 }
 

@@ -2,7 +2,7 @@
 
 import { get } from "/page/js/api.js";
 import { nodeAddress } from "/page/js/app.js";
-import { badge, empty, problemBox, sessionLink, table } from "/page/js/controls.js";
+import { badge, empty, namedSession, problemBox, table } from "/page/js/controls.js";
 import { h, keepFocus, replace } from "/page/js/dom.js";
 import { bytes as size, count, moment, shownName, when } from "/page/js/format.js";
 import { address, escaped } from "/page/js/paths.js";
@@ -223,7 +223,7 @@ function who({ who: users, session, address: from }) {
     {},
     users?.length ? [h("b", {}, users.join(", ")), " "] : null,
     session
-      ? sessionLink(session, "session ")
+      ? namedSession(session)
       : h("span.muted", {}, "the cluster"),
     from ? h("span.faint", {}, ` ${from}`) : null,
   );

@@ -2,6 +2,7 @@
 
 import { get } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
+import { shortened, withClientName } from "/page/js/clients.js";
 import { badge, empty, panel, sessionLink } from "/page/js/controls.js";
 import { debounced, h, keepFocus, replace, setText } from "/page/js/dom.js";
 import { count, counted, pathElement, sessionName, shownName, when } from "/page/js/format.js";
@@ -158,13 +159,7 @@ function holds(title, entries, [verb, none, waiter]) {
         "td",
         {},
         holder
-          ? [
-              badge(verb, "good"),
-              " ",
-              h("b", {}, word(holder) ?? "unnamed"),
-              " ",
-              h("span.muted", {}, sessionLink(holder.session, "session ")),
-            ]
+          ? [badge(verb, "good"), " ", holderOf(holder)]
           : badge(none, "doubt"),
       ),
       h("td", {}, holder ? when(holder.since_ms) : ""),
@@ -186,6 +181,22 @@ function holds(title, entries, [verb, none, waiter]) {
   );
 }
 
+/** Names a holder by its value or, without one, by its client. */
+function holderOf(holder) {
+  const [value, session] = [word(holder), sessionLink(holder.session, "session ")];
+  const client = holder.client ? h("bdi", {}, shortened(holder.client)) : null;
+  if (!value && !client) return session;
+  const more = value && client && value.textContent !== client.textContent ? [" (", client, ")"] : null;
+  return [h("b", {}, value ?? client), " ", h("span.muted", {}, session, more)];
+}
+
+function waiterOf({ session }) {
+  const link = sessionLink(session, "session ");
+  link.title = link.textContent;
+  withClientName(session, (name) => replace(link, h("bdi", {}, name)));
+  return link;
+}
+
 function queue(waiters, waiting, waiter) {
   const shown = waiters.slice(0, WAITERS_SHOWN);
   return h(
@@ -196,7 +207,7 @@ function queue(waiters, waiting, waiter) {
         "li",
         { title: one.name },
         h("b", {}, at + 1),
-        h("span.ellipsis", {}, word(one) ?? sessionLink(one.session, "session ")),
+        h("span.ellipsis", {}, word(one) ?? waiterOf(one)),
       ),
     ),
     waiting > shown.length ? h("li", {}, h("b", {}, "+"), count(waiting - shown.length)) : null,
@@ -263,13 +274,11 @@ function instanceCells(one, drained) {
     status === "draining" && !instance.healthy && "unhealthy",
     instance?.backup && "backup",
   ].filter(Boolean);
+  const title = `session ${sessionName(one.session)}`;
+  const first = h("td", { title }, h("bdi", {}, shownName(name)), detail ? h("span.muted", {}, " ", detail) : null);
+  if (one.session) withClientName(one.session, (client) => first.setAttribute("title", `${title} (${client})`));
   return [
-    h(
-      "td",
-      { title: `session ${sessionName(one.session)}` },
-      h("bdi", {}, shownName(name)),
-      detail ? h("span.muted", {}, " ", detail) : null,
-    ),
+    first,
     h("td", {}, badge(status, TONES[status]), " ", h("span.muted.small", {}, notes.join(", "))),
     h("td", {}, instance ? [String(instance.weight), " ", h("span.muted", {}, instance.tags.join(", "))] : null),
     h(
