@@ -246,7 +246,7 @@ class ConnectionLostError(CoordError):
         self.definite = definite
 
 
-class OperationTimeoutError(CoordError):
+class OperationTimeoutError(CoordError, TimeoutError):
     """The operation timed out; unless ``definite``, it may still be applied."""
 
     code = zookeeper_code = -7

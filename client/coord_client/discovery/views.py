@@ -31,6 +31,7 @@ class View(Generic[T]):
     """
 
     def __init__(self, client: Client, cache: Cache, root: str, empty: T) -> None:
+        self._client = client
         self._clock_ms = client.clock_ms
         self._cache = cache
         self._root = root
@@ -86,6 +87,7 @@ class View(Generic[T]):
         return self._value
 
     def _current(self) -> T:
+        self._client.check_process()
         if not self._is_started and not self._is_loaded:
             raise MisuseError(f"the view of {self._cache.path} has not been started")
         return self._value

@@ -59,6 +59,8 @@ def handover_command(target: context.Target, path: str, to: str | None, wait_s: 
         try:
             async with asyncio.timeout(wait_s):
                 return await handover.request(client, path, to or "")
+        except OperationTimeoutError:
+            raise
         except TimeoutError:
             text = f"{path} has no new leader after {wait_s:g} s; see the leader's log"
             raise OperationTimeoutError(text) from None

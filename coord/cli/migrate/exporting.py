@@ -17,7 +17,7 @@ from coord.migrate.replay import VERSION_DIRECTORY
 from coord.migrate.scan import Scope
 from coord.migrate.snapshots import write_snapshot
 from coord.migrate.staging import Staging, staged
-from coord.model.errors import ForeignDataError, StorageError
+from coord.model.errors import CoordError, ForeignDataError, StorageError
 from coord.store.engine.lmdb_kv import sync_directory
 
 
@@ -75,6 +75,8 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
             file = file or directory / f"snapshot.{(staging.zxid // 2**32 + 2) * 2**32:x}"
             _write(file, staging, progress)
             count = len(staging)
+    except CoordError:  # A timeout is also an OSError.
+        raise
     except OSError as error:
         raise StorageError(f"{file or data_dir}: {error.strerror}") from error
     progress.clear()

@@ -38,6 +38,8 @@ class _Mirror:
         """Make one pass; return the exit code of the reload command, or 0."""
         try:
             await self._copy()
+        except CoordError:  # A timeout is also an OSError.
+            raise
         except OSError as error:
             raise StorageError(f"{error.filename}: {error.strerror}") from error
         if not (self.reload and self._needs_reload):
