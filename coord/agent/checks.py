@@ -228,6 +228,10 @@ class Health:
         self._reasons = 0
         self._unreported = 0
 
+    def retune(self, rise: int, fall: int) -> None:
+        """Keep the state, and count anew with other thresholds."""
+        self._rise, self._fall, self._contrary = rise, fall, 0
+
     def record(self, failure: str | None) -> bool:
         """Add a result. Return whether the state, or the reason for being unhealthy, is new."""
         self.failure = failure or self.failure
@@ -263,19 +267,28 @@ class Monitor:
         self._on_tolerated = on_tolerated
         self._check = check
         self._on_change = on_change
-        self._health = Health(check.rise, check.fall) if check else None
+        self._health = Health(check.rise, check.fall) if check else Health(1, 1)
+        self._health.healthy = check is None
         self._changed = asyncio.Event()
+        self._replaced = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     @property
     def healthy(self) -> bool:
         """False until the check has passed ``rise`` times."""
-        return self._health is None or self._health.healthy
+        return self._health.healthy
 
     @property
     def failure(self) -> str:
         """The most recent failure; empty if there has been none."""
-        return self._health.failure if self._health else ""
+        return self._health.failure
+
+    def replace(self, check: Check | None) -> None:
+        """Run another check from now on. The state stays until that check changes it."""
+        if check != self._check:
+            self._check = check
+            self._health.retune(*((check.rise, check.fall) if check else (1, 1)))
+            self._replaced.set()
 
     async def wait_healthy(self) -> None:
         """Return once the target is healthy."""
@@ -295,9 +308,8 @@ class Monitor:
             self._task.result()
 
     async def __aenter__(self) -> Self:
-        if self._check is not None and self._health is not None:
-            self._task = asyncio.create_task(self._run(self._check, self._health))
-            self._task.add_done_callback(lambda _: self._changed.set())
+        self._task = asyncio.create_task(self._run())
+        self._task.add_done_callback(lambda _: self._changed.set())
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -305,16 +317,25 @@ class Monitor:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    async def _run(self, check: Check, health: Health) -> None:
+    async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            due = loop.time() + check.interval_s
-            failure = await probe(check)
-            if health.record(failure):
-                self._changed.set()
-                self._changed.clear()
-                if self._on_change is not None:
-                    self._on_change(health.healthy, "" if health.healthy else health.failure)
-            elif failure is not None and health.healthy and self._on_tolerated is not None:
-                self._on_tolerated(failure)
-            await asyncio.sleep(due - loop.time())
+            self._replaced.clear()
+            check = self._check
+            due = loop.time() + check.interval_s if check else None
+            failure = await probe(check) if check else None
+            if not self._replaced.is_set():
+                self._record(failure)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(due):
+                    await self._replaced.wait()
+
+    def _record(self, failure: str | None) -> None:
+        health = self._health
+        if health.record(failure):
+            self._changed.set()
+            self._changed.clear()
+            if self._on_change is not None:
+                self._on_change(health.healthy, "" if health.healthy else health.failure)
+        elif failure is not None and health.healthy and self._on_tolerated is not None:
+            self._on_tolerated(failure)

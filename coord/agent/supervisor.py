@@ -1,14 +1,15 @@
-"""Run several tasks on one client, restart those that fail, and change the set of tasks."""
+"""Run several tasks, restart those that fail, and change the set of tasks."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from coord.agent.tasks import Report, Task
+from coord.agent.tasks import Event, Report, Status, Task
 from coord.model.errors import CoordError
 
 if TYPE_CHECKING:
@@ -24,56 +25,74 @@ class NamedTask(NamedTuple):
     name: str
     task: Task
 
+    @property
+    def claims(self) -> frozenset[str]:
+        """See Task.claims."""
+        return self.task.claims or frozenset({self.name})
 
-class Supervisor:
-    """The running tasks. ``report_for`` returns the Report of a task name."""
 
-    def __init__(self, client: Client, report_for: Callable[[str], Report]) -> None:
-        self._client = client
+class Supervised:
+    """One task, from the reload that adds it until it has stopped."""
+
+    def __init__(
+        self,
+        client: Client,
+        named: NamedTask,
+        report_for: Callable[[str], Report],
+        predecessors: Sequence[Supervised],
+    ) -> None:
+        self.client: Final = client
+        self.named = named
+        self.events: Final[Counter[tuple[str, str]]] = Counter()
+        """How many events of each name and level the task has reported."""
         self._report_for = report_for
-        self._running: dict[asyncio.Task[None], Task] = {}
+        self._report = Report(self._on_event)
+        self._last_message = ""
+        self._idle: Status | None = Status("starting")
+        """The status while the task's function is not running."""
+        self.running: Final = asyncio.create_task(self._keep_running(list(predecessors)))
 
-    async def apply(self, wanted: Sequence[NamedTask]) -> dict[str, int]:
-        """Run exactly ``wanted``. Returns the numbers of started, stopped and unchanged tasks.
+    @property
+    def status(self) -> Status:
+        """The task's own description if it offers one, and otherwise its last event."""
+        if self.running.cancelling():
+            return Status("stopping", self._last_message)
+        describe = self._report.hooks.status
+        return self._idle or (describe() if describe else Status("running", self._last_message))
 
-        Old tasks stop first, because a changed task may need the same port or znode.
-        """
-        tasks = [each.task for each in wanted]
-        old = [running for running, task in self._running.items() if task not in tasks]
-        await self._stop(old)
-        new = [each for each in wanted if each.task not in self._running.values()]
-        for name, task in new:
-            running = asyncio.create_task(self._keep_running(task, self._report_for(name)))
-            self._running[running] = task
-        return {"started": len(new), "stopped": len(old), "unchanged": len(wanted) - len(new)}
+    def take(self, named: NamedTask) -> bool:
+        """Offer changed settings to the running task. Returns whether it has adopted them."""
+        take = self._report.hooks.reload
+        if self._idle or take is None or named.task.run != self.named.task.run:
+            return False
+        if not named.claims & self.named.claims:
+            return False
+        try:
+            if not take(named.task.settings):
+                return False
+        except Exception as error:  # noqa: BLE001 - A restart applies the settings too.
+            self._report.warning("update_failed", f"restarting the task: {_describe(error)}")
+            return False
+        self.named = named
+        self._report("updated", "applied the new settings without a restart")
+        return True
 
-    def hurry(self) -> None:
-        """Interrupt the cleanup of the tasks that are stopping."""
-        for running in self._running:
-            if running.cancelling():
-                running.cancel()
+    def _on_event(self, event: Event) -> None:
+        self.events[event.name, event.level] += 1
+        self._last_message = event.message
+        self._report_for(self.named.name).sink(event)
 
-    async def _stop(self, old: Sequence[asyncio.Task[None]]) -> None:
-        for running in old:
-            running.cancel()
-        for running in old:
-            await asyncio.wait([running])
-            del self._running[running]
-
-    async def _keep_running(self, task: Task, report: Report) -> None:
-        delay_s, this = RESTART_S, asyncio.current_task()
-        assert this is not None
+    async def _keep_running(self, predecessors: list[Supervised]) -> None:
+        while predecessors:
+            old = predecessors.pop()
+            self._idle = Status("waiting", f"the previous {old.named.name} is stopping")
+            await asyncio.wait([old.running])
+        delay_s, report = RESTART_S, self._report
         while True:
             began = time.monotonic()
-            try:
-                code = await task.run(self._client, task.settings, report)
-            except (CoordError, OSError) as error:
-                problem = str(error)
-            except Exception as error:  # noqa: BLE001 - A bug in one task must not end the others.
-                problem = f"internal error: {''.join(traceback.format_exception(error))}"
-            else:
-                problem = f"exit code {code}" if code else ""
-            if this.cancelling() or self._client.failure is not None:
+            problem = await self._run_once()
+            self._idle = Status("failed", problem, ok=False) if problem else Status("finished")
+            if self.running.cancelling() or self.client.failure is not None:
                 if problem:
                     report.warning("task_failed", f"task ended: {problem}", error=problem)
                 return
@@ -86,3 +105,79 @@ class Supervisor:
             report.warning("task_failed", text, error=problem, restart_s=delay_s)
             await asyncio.sleep(delay_s)
             delay_s = min(delay_s * 2, RESTART_MAX_S)
+
+    async def _run_once(self) -> str:
+        """Returns why the task failed, or an empty string."""
+        task = self.named.task
+        self._idle, self._report = None, Report(self._on_event)
+        try:
+            code = await task.run(self.client, task.settings, self._report)
+        except Exception as error:  # noqa: BLE001 - A bug in one task must not end the others.
+            return _describe(error)
+        return f"exit code {code}" if code else ""
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, CoordError | OSError):
+        return str(error) or type(error).__name__
+    return f"internal error: {''.join(traceback.format_exception(error))}"
+
+
+class Supervisor:
+    """The running tasks. ``report_for`` returns the Report of a task name."""
+
+    def __init__(self, report_for: Callable[[str], Report]) -> None:
+        self._report_for = report_for
+        self.tasks: list[Supervised] = []
+        """The tasks of the latest :meth:`apply`, in its order."""
+        self._retired: list[Supervised] = []
+
+    @property
+    def stopping(self) -> list[Supervised]:
+        """The tasks that were removed or replaced, and are still cleaning up."""
+        return [each for each in self._retired if not each.running.done()]
+
+    def apply(self, client: Client, wanted: Sequence[NamedTask]) -> dict[str, int]:
+        """Run exactly ``wanted``, on ``client``. Returns how many tasks were affected, and how.
+
+        This waits for nothing. A new task starts when those that share a claim have stopped.
+        """
+        spare = [each for each in self.tasks if each.client is client]
+        kept: dict[int, Supervised] = {}
+
+        def keep(fits: Callable[[Supervised, NamedTask], bool]) -> int:
+            before = len(kept)
+            for index, named in enumerate(wanted):
+                if index not in kept and (old := next((s for s in spare if fits(s, named)), None)):
+                    spare.remove(old)
+                    old.named, kept[index] = named, old
+            return len(kept) - before
+
+        unchanged = keep(lambda old, named: old.named.task == named.task)
+        updated = keep(Supervised.take)
+        stopped = len(self.tasks) - len(kept)
+        self.tasks = [each for each in self.tasks if each not in kept.values()]
+        self.stop()
+        self.tasks = [kept.get(i) or self._start(client, each) for i, each in enumerate(wanted)]
+        started = len(wanted) - len(kept)
+        return {"started": started, "stopped": stopped, "updated": updated, "unchanged": unchanged}
+
+    def stop(self) -> None:
+        """Tell all tasks to stop."""
+        for each in self.tasks:
+            each.running.cancel()
+        self.tasks, self._retired = [], [*self.stopping, *self.tasks]
+
+    async def wait_stopped(self, client: Client) -> None:
+        """Wait for the tasks of ``client`` that are stopping."""
+        if running := [each.running for each in self.stopping if each.client is client]:
+            await asyncio.wait(running)
+
+    def hurry(self) -> None:
+        """Interrupt the cleanup of the tasks that are stopping."""
+        for each in self.stopping:
+            each.running.cancel()
+
+    def _start(self, client: Client, named: NamedTask) -> Supervised:
+        predecessors = [each for each in self.stopping if each.named.claims & named.claims]
+        return Supervised(client, named, self._report_for, predecessors)

@@ -2,14 +2,15 @@
 
 A task is a frozen dataclass of settings, which raises ConfigError when it is invalid, and a
 function ``async def run(client, settings, report)``. The function runs until it is cancelled and
-then cleans up. It installs no signal handlers and prints nothing.
+then cleans up. It installs no signal handlers and prints nothing. Through ``report`` it logs events,
+and may offer its status and take new settings while it runs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 if TYPE_CHECKING:
@@ -38,10 +39,43 @@ class Event:
 
 
 @dataclass(frozen=True, slots=True)
+class Metric:
+    """One sample for Prometheus. The agent adds the prefix ``coord_agent_`` and a task label."""
+
+    name: str
+    """Such as "dns_queries_total". A name that ends in ``_total`` is a counter, others gauges."""
+    help: str
+    value: float
+    labels: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """What a task is doing now."""
+
+    state: str
+    """One stable word, such as "healthy" or "standby"."""
+    summary: str = ""
+    """A line for people."""
+    ok: bool = True
+    """False if the task is not doing its job, so that an operator should look at it."""
+    metrics: Sequence[Metric] = ()
+
+
+@dataclass(slots=True)
+class Hooks:
+    """The functions that a running task has offered. Both run on the event loop."""
+
+    status: Callable[[], Status] | None = None
+    reload: Callable[[Any], bool] | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Report:
     """Passes a task's events to ``sink``. In a test, use ``Report(events.append)``."""
 
     sink: Callable[[Event], None]
+    hooks: Hooks = field(default_factory=Hooks, compare=False)
 
     def __call__(self, name: str, message: str, /, **fields: object) -> None:
         """Report normal progress."""
@@ -51,11 +85,29 @@ class Report:
         """Report a problem that the task survives."""
         self.sink(Event(name, message, fields, "warning"))
 
+    def on_status(self, describe: Callable[[], Status]) -> None:
+        """Have ``describe`` called for each status request and each scrape of the metrics."""
+        self.hooks.status = describe
+
+    def on_reload(self, take: Callable[[Any], bool]) -> None:
+        """Have ``take`` called with changed settings.
+
+        It either adopts all of them and returns True, or changes nothing and returns False. The
+        agent then restarts the task.
+        """
+        self.hooks.reload = take
+
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """A ``run`` function with its settings. A reload restarts a task unless it compares equal."""
+    """A ``run`` function with its settings. A reload leaves a task alone if it compares equal."""
 
     run: Callable[[Client, Any, Report], Coroutine[Any, Any, int | None]]
     """A task that ends by itself may return an exit code."""
     settings: object
+    claims: frozenset[str] = frozenset()
+    """What the task occupies, such as "file /etc/app.conf". The default is the task's name.
+
+    After a reload, the settings of a changed task are offered to the running tasks that share a
+    claim with it. If none takes them, it starts as soon as those tasks have stopped.
+    """

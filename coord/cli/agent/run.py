@@ -10,7 +10,7 @@ import signal
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -22,6 +22,9 @@ from coord.cli.agent.runner import client_warnings, export_connection, printer
 from coord.cli.common import context, credentials, output
 from coord.cli.common.signals import Signals, signals
 from coord.model.errors import CoordError
+
+if TYPE_CHECKING:
+    from coord_client import Client
 
 
 @click.command("agent")
@@ -89,56 +92,61 @@ class _Agent:
         self._report = printer(first.target.as_json)
         self._notifier = Notifier(os.environ, os.getpid())
         os.environ.pop("NOTIFY_SOCKET", None)  # Commands must not report in the agent's name.
-        self._connection = contextlib.AsyncExitStack()
+        self._supervisor = Supervisor(functools.partial(printer, first.target.as_json))
+        self._connections: dict[Client, contextlib.AsyncExitStack] = {}
+        self._closing: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
         with signals() as arrived, client_warnings(self._report):
             try:
                 await self._connect(replace(self._config.target, background=True), arrived)
-                _ = await self._supervisor.apply(self._config.tasks)
+                _ = self._supervisor.apply(self._client, self._config.tasks)
                 names = [each.name for each in self._config.tasks]
                 self._report("started", f"agent started: {', '.join(names)}", tasks=names)
                 self._notifier.tell("READY=1")
                 while await arrived.get() == signal.SIGHUP and not arrived.has_stop:
                     await self._reload(arrived)
                 self._notifier.tell("STOPPING=1")
-                hurrying = asyncio.create_task(self._hurry_on_signal(arrived))
-                _ = await self._supervisor.apply([])
-                hurrying.cancel()
             finally:
-                await self._connection.aclose()
+                await self._stop(arrived)
         if self._client.failure is not None:
             raise self._client.failure
         self._report("stopped", "agent stopped")
 
-    async def _hurry_on_signal(self, arrived: Signals) -> None:
-        while True:
-            if await arrived.get() != signal.SIGHUP:
-                self._supervisor.hurry()
+    async def _stop(self, arrived: Signals) -> None:
+        async def hurry_on_signal() -> None:
+            while True:
+                if await arrived.get() != signal.SIGHUP:
+                    self._supervisor.hurry()
+
+        hurrying = asyncio.create_task(hurry_on_signal())
+        self._supervisor.stop()
+        await asyncio.gather(*self._closing, *map(self._disconnect, list(self._connections)))
+        hurrying.cancel()
 
     async def _connect(self, target: context.Target, arrived: Signals) -> None:
-        """Open a client and, only if that succeeds, stop the previous client and its tasks."""
         connection = contextlib.AsyncExitStack()
         client = await connection.enter_async_context(self._opener(target))
-        await self._connection.aclose()
 
         def stop_if_rejected(_state: object) -> None:
-            if client.failure is not None and not arrived.has_stop:
+            if client is self._client and client.failure is not None and not arrived.has_stop:
                 arrived.arrive(signal.SIGTERM)
 
         export_connection(target)
-        self._client, self._connection = client, connection
-        self._supervisor = Supervisor(client, functools.partial(printer, target.as_json))
-        connection.push_async_callback(self._supervisor.apply, [])
+        self._client, self._connections[client] = client, connection
         connection.callback(client.on_state(stop_if_rejected))
 
+    async def _disconnect(self, client: Client) -> None:
+        """Close a client once its tasks have stopped."""
+        async with self._connections.pop(client, contextlib.AsyncExitStack()):
+            await self._supervisor.wait_stopped(client)
+
     async def _reload(self, arrived: Signals) -> None:
-        old = self._config
+        old, old_client = self._config, self._client
         try:
             # Imports and templates take long enough to delay the running tasks.
             new = await asyncio.to_thread(self._load)
-            reconnects = (new.connection, new.target.auth) != (old.connection, old.target.auth)
-            if reconnects:
+            if (new.connection, new.target.auth) != (old.connection, old.target.auth):
                 await self._connect(new.target, arrived)
         except Exception as error:  # noqa: BLE001 - No fault of a reload may stop the tasks.
             reason = str(error) if isinstance(error, CoordError) else repr(error)
@@ -146,7 +154,10 @@ class _Agent:
             self._report.warning("reload_failed", text, error=reason)
             return
         self._config = new
-        counts = await self._supervisor.apply(new.tasks)
-        counts["stopped"] += len(old.tasks) if reconnects else 0
+        counts = self._supervisor.apply(self._client, new.tasks)
+        if old_client is not self._client:
+            closing = asyncio.create_task(self._disconnect(old_client))
+            self._closing.add(closing)
+            closing.add_done_callback(self._closing.discard)
         summary = ", ".join(f"{count} {what}" for what, count in counts.items())
         self._report("reloaded", f"configuration reloaded; tasks: {summary}", **counts)
