@@ -43,6 +43,11 @@ def _connection(target: context.Target) -> None:
 
 
 CONNECTION_PARAMS: Final = _connection.params
+METRICS_PARAM: Final = click.Option(
+    ["--metrics-listen"],
+    metavar="ADDRESS:PORT",
+    help="Serve Prometheus metrics at /metrics on this address.",
+)
 
 
 class Config(NamedTuple):
@@ -51,6 +56,7 @@ class Config(NamedTuple):
     target: context.Target
     connection: Mapping[str, Any]
     tasks: list[NamedTask]
+    metrics_listen: str | None = None
 
 
 def load(path: Path, overrides: Mapping[str, Any]) -> Config:
@@ -60,8 +66,9 @@ def load(path: Path, overrides: Mapping[str, Any]) -> Config:
     """
     document = Document.read(path)
     top = {key: value for key, value in document.values.items() if key not in KINDS}
-    with _Table(document, (), CONNECTION_PARAMS).parse(top) as parsed:
+    with _Table(document, (), [*CONNECTION_PARAMS, METRICS_PARAM]).parse(top) as parsed:
         connection = {**parsed.params, **overrides}
+        metrics_listen = connection.pop("metrics_listen")
         parsed.invoke(_connection, **connection)
         target = parsed.meta["target"]
         try:
@@ -81,7 +88,7 @@ def load(path: Path, overrides: Mapping[str, Any]) -> Config:
         # An editor or a failed copy can leave the file empty. That must not stop every task.
         tables = ", ".join(f"[[{kind}]]" for kind in KINDS)
         raise document.error((), f"there are no tasks: add one of {tables}")
-    return Config(target, connection, tasks)
+    return Config(target, connection, tasks, metrics_listen)
 
 
 def _task_tables(document: Document) -> Iterator[tuple[str, Key, dict[str, Any]]]:
