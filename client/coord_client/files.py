@@ -1,8 +1,10 @@
-"""Reading and atomic replacement of local files."""
+"""Reading and replacement of local files."""
 
 from __future__ import annotations
 
 import contextlib
+import errno
+import logging
 import os
 import stat
 import sys
@@ -13,6 +15,13 @@ from coord.model.errors import ConfigError
 from coord.model.user_input import decode_text
 
 TEMPORARY_PREFIX: Final = ".coord-tmp-"
+BACKUP_SUFFIX: Final = ".bak"
+
+Owner = tuple[int, int]
+"""A user id and a group id. -1 leaves one as it is."""
+
+_OF_CONTENTS: Final = frozenset({"security.evm", "security.ima"})
+"""Extended attributes that hold a hash of the contents."""
 
 
 def read_text(path: Path, *, bytes_max: int = 16 * 1_024 * 1_024) -> str:
@@ -32,34 +41,131 @@ def read_bytes(path: Path, *, bytes_max: int) -> bytes:
     return data
 
 
-def replace_file(path: Path, data: bytes, *, mode: int, dir_fd: int | None = None) -> None:
+def replace_file(
+    path: Path,
+    data: bytes,
+    *,
+    mode: int,
+    dir_fd: int | None = None,
+    owner: Owner | None = None,
+    like: Path | None = None,
+) -> None:
     """Write a file so that readers, also after a crash, see all of the old or the new contents.
 
-    A new file gets ``mode``, less the umask. An existing one keeps its permissions and, where
-    allowed, its owner. A symbolic link is replaced, not followed. Raises OSError.
+    A new file gets ``mode``, less the umask. An existing one keeps its permissions, owner and
+    extended attributes, which include its ACL and SELinux label; what cannot be kept is logged.
+    With ``like``, they come from that file. A symbolic link is replaced, not followed. Raises
+    OSError.
     """
-    old = None
+    source, old = like or path, None
     with contextlib.suppress(FileNotFoundError):
-        found = os.stat(path, dir_fd=dir_fd, follow_symlinks=False)
+        found = os.stat(source, dir_fd=dir_fd, follow_symlinks=False)
         if stat.S_ISREG(found.st_mode) and os.name == "posix":
             old, mode = found, 0o600
     temporary = path.with_name(TEMPORARY_PREFIX + os.urandom(8).hex())
+    lost = ["hard links"] if old is not None and old.st_nlink > 1 and like is None else []
 
     def opener(name: str, flags: int) -> int:
         return os.open(name, flags, mode, dir_fd=dir_fd)
 
     try:
         with open(temporary, "xb", opener=opener) as file:
-            if sys.platform != "win32" and old is not None:
-                with contextlib.suppress(OSError):
-                    os.fchown(file.fileno(), -1, old.st_gid)
-                    os.fchown(file.fileno(), old.st_uid, -1)
-                os.fchmod(file.fileno(), old.st_mode & 0o777)
             file.write(data)
             file.flush()
+            _set_owner(file.fileno(), owner)
+            if old is not None:
+                lost += _copy_metadata(file.fileno(), old, owner, _attributes(source, dir_fd))
             os.fsync(file.fileno())
         os.replace(temporary, path, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
-    except BaseException:
+    except BaseException as error:
         with contextlib.suppress(OSError):
             os.unlink(temporary, dir_fd=dir_fd)
+        if isinstance(error, OSError) and error.errno == errno.EBUSY:
+            text = "it is a mount point, which can only be written in place (--in-place)"
+            raise OSError(errno.EBUSY, text, os.fspath(path)) from None
         raise
+    if lost:
+        text = "replacing %s did not keep its %s; writing it in place would"
+        logging.getLogger("coord_client").warning(text, path, ", ".join(lost))
+
+
+def overwrite_file(
+    path: Path, data: bytes, *, mode: int, dir_fd: int | None = None, owner: Owner | None = None
+) -> None:
+    """Like :meth:`replace_file`, but write into an existing file, for bind mounts and hard links.
+
+    Readers may see a mixture of the old and the new contents. Raises OSError.
+    """
+
+    def opener(name: str, flags: int) -> int:
+        return os.open(name, flags | os.O_NOFOLLOW, dir_fd=dir_fd)
+
+    def fill(contents: bytes) -> None:
+        # Truncating first would show readers an empty file, and give up the file's disk space.
+        done = 0
+        while done < len(contents):
+            done += os.pwrite(file.fileno(), contents[done:], done)
+        file.truncate(done)
+        os.fsync(file.fileno())
+
+    try:
+        file = open(path, "r+b", buffering=0, opener=opener)  # noqa: SIM115
+    except FileNotFoundError:
+        replace_file(path, data, mode=mode, dir_fd=dir_fd, owner=owner)
+        return
+    with file:
+        old = file.readall()
+        _set_owner(file.fileno(), owner)
+        try:
+            fill(data)
+        except OSError:
+            with contextlib.suppress(OSError):
+                fill(old)
+            raise
+
+
+def _set_owner(fd: int, owner: Owner | None) -> None:
+    if sys.platform != "win32" and owner is not None:
+        os.fchown(fd, *owner)
+
+
+def _attributes(path: Path, dir_fd: int | None) -> dict[str, bytes]:
+    """A file's extended attributes, as far as they can be read."""
+    found: dict[str, bytes] = {}
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=dir_fd)
+            stack.callback(os.close, fd)
+            for name in set(os.listxattr(fd)) - _OF_CONTENTS:
+                found[name] = os.getxattr(fd, name)
+    return found
+
+
+def _copy_metadata(
+    fd: int, old: os.stat_result, owner: Owner | None, attributes: dict[str, bytes]
+) -> list[str]:
+    """Returns what could not be copied. The order matters: a new owner clears the rest."""
+    lost = []
+    if sys.platform != "win32":
+        user, group = owner or (-1, -1)
+        for what, ids, is_given in (
+            ("group", (-1, old.st_gid), group != -1),
+            ("owner", (old.st_uid, -1), user != -1),
+        ):
+            try:
+                _set_owner(fd, None if is_given else ids)
+            except OSError:
+                lost.append(what)
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):  # Inherited from the directory's default ACL.
+                os.removexattr(fd, "system.posix_acl_access")
+            for name, value in attributes.items():
+                try:
+                    os.setxattr(fd, name, value)
+                except OSError:
+                    lost.append(f"attribute {name}")
+        new = os.fstat(fd)
+        has_same_owner = (new.st_uid, new.st_gid) == (old.st_uid, old.st_gid)
+        # The set-user-ID and set-group-ID bits must not come to mean another account.
+        os.fchmod(fd, old.st_mode & (0o7777 if has_same_owner else 0o1777))
+    return lost

@@ -1,0 +1,90 @@
+"""Replacing a file keeps everything about it but its contents."""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+import sys
+
+import pytest
+
+from coord_client import LiveConfig, connect
+from coord_client.files import overwrite_file, replace_file
+from tests.polling import until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs extended attributes")
+
+
+def _acl(user):
+    """Linux's encoding of an ACL that lets the owner write and ``user`` read."""
+    entries = [(1, 6, -1), (2, 4, user), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *each) for each in entries)
+
+
+def _metadata(path):
+    info = path.stat()
+    attributes = {name: os.getxattr(path, name) for name in os.listxattr(path)}
+    return info.st_mode, info.st_uid, info.st_gid, attributes
+
+
+@pytest.fixture
+def file(tmp_path):
+    """A file with some contents."""
+    (tmp_path / "file").write_bytes(b"old contents")
+    return tmp_path / "file"
+
+
+@pytest.mark.parametrize("has_acl", [True, False])
+@pytest.mark.parametrize("write", [replace_file, overwrite_file])
+def test_metadata_is_kept(file, write, has_acl):
+    """The directory's default ACL, which a new file would get, is not added either."""
+    if os.geteuid() == 0:
+        os.chown(file, 12, 34)
+    file.chmod(0o2640)
+    try:
+        os.setxattr(file, "user.note", b"kept")
+        os.setxattr(file.parent, "system.posix_acl_default", _acl(56))
+        if has_acl:
+            os.setxattr(file, "system.posix_acl_access", _acl(78))
+    except OSError as error:
+        pytest.skip(f"the file system has no extended attributes: {error}")
+    before = _metadata(file)
+    write(file, b"new", mode=0o666)
+    assert (file.read_bytes(), _metadata(file)) == (b"new", before)
+
+
+def test_hard_links(file, caplog):
+    """Writing in place reaches them. An atomic replacement cannot, and says so."""
+    link = file.with_name("link")
+    link.hardlink_to(file)
+    overwrite_file(file, b"both", mode=0o600)
+    replace_file(file, b"one", mode=0o600)
+    assert (file.read_bytes(), link.read_bytes()) == (b"one", b"both")
+    assert "did not keep its hard links" in caplog.text
+
+
+def test_a_full_disk_leaves_the_old_contents(file, monkeypatch):
+    """Also when writing in place."""
+    pwrite = os.pwrite
+
+    def write_within_the_file(fd, data, offset):
+        if offset >= len(b"old contents"):
+            raise OSError(errno.ENOSPC, "full")
+        return pwrite(fd, data[:4], offset)
+
+    monkeypatch.setattr(os, "pwrite", write_within_the_file)
+    with pytest.raises(OSError, match="full"):
+        overwrite_file(file, b"new and longer contents", mode=0o600)
+    assert file.read_bytes() == b"old contents"
+
+
+async def test_live_config_keeps_a_symbolic_link(coord_cluster, file):
+    """The file behind the link gets the value."""
+    link = file.with_name("link")
+    link.symlink_to(file)
+    async with connect(coord_cluster.hosts) as client:
+        await client.create("/value", b"1")
+        async with LiveConfig(client, "/value", file=link):
+            await until(lambda: link.read_bytes() == b"1")
+    assert link.is_symlink()
