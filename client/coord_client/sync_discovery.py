@@ -49,10 +49,13 @@ class SyncService:
         weight: int | None = None,
         tags: Sequence[str] | None = None,
         backup: bool | None = None,
+        meta: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
     ) -> None:
         """See Service.update."""
-        update = self._inner.update(weight=weight, tags=tags, backup=backup, timeout_s=timeout_s)
+        update = self._inner.update(
+            weight=weight, tags=tags, backup=backup, meta=meta, timeout_s=timeout_s
+        )
         self._background.run(update)
 
     def drain(self, timeout_s: float | None = None) -> None:

@@ -2,8 +2,8 @@
 
 A task is a frozen dataclass of settings, which raises ConfigError when it is invalid, and a
 function ``async def run(client, settings, report)``. The function runs until it is cancelled and
-then cleans up. It installs no signal handlers and prints nothing. Through ``report`` it logs events,
-and may offer its status and take new settings while it runs.
+then cleans up. It installs no signal handlers and prints nothing. Through ``report`` it logs
+events, and may offer its status and take new settings while it runs.
 """
 
 from __future__ import annotations
@@ -47,6 +47,15 @@ class Metric:
     help: str
     value: float
     labels: Mapping[str, str] = field(default_factory=dict)
+
+
+def instance_metrics(service: str, available: int, retained: int) -> list[Metric]:
+    """What a task that follows services knows about one of them."""
+    labels = {"service": service}
+    return [
+        Metric("instances_available", "Instances that get new requests.", available, labels),
+        Metric("instances_retained", "Lost instances that are still listed.", retained, labels),
+    ]
 
 
 @dataclass(frozen=True, slots=True)

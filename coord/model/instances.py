@@ -6,10 +6,12 @@ configuration files and DNS replies. An Instance therefore cannot be built from 
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import json
 import re
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from coord.model.errors import BadArgumentsError
@@ -19,6 +21,8 @@ SERVICES_ROOT: Final = "/services"
 WEIGHT_MAX: Final = 256
 """HAProxy's limit, the lowest of the supported load balancers."""
 TAGS_MAX: Final = 256
+META_BYTES_MAX: Final = 8_192
+"""Leaves room in the record for the longest failure."""
 FAILURE_CHARACTERS_MAX: Final = 500
 RECORD_BYTES_MAX: Final = 16_384
 
@@ -30,8 +34,10 @@ _NAMES: Final = {
         ("service name", "-", 63),
         ("instance id", ".:-", 300),
         ("tag", ".:=-", 255),
+        ("metadata key", "-", 128),
     )
 }
+_META_VALUE: Final = re.compile(r"[\w.,:@/+=-]{1,512}", re.ASCII)
 _LABEL: Final = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 # Resolvers read a name whose last label is a number as an IPv4 address in some other notation.
 _HOST: Final = re.compile(rf"(?:{_LABEL}\.)*(?!(?:[0-9]+|0x[0-9a-f]*)$){_LABEL}")
@@ -47,7 +53,9 @@ def _invalid(what: str, value: object, rule: str) -> BadArgumentsError:
     return BadArgumentsError(f"invalid {what} {value!r:.80}: {rule}")
 
 
-def checked_name(what: Literal["service name", "instance id", "tag"], name: object) -> str:
+def checked_name(
+    what: Literal["service name", "instance id", "tag", "metadata key"], name: object
+) -> str:
     """Return ``name`` if it is safe in configuration files and shells. Raises BadArgumentsError."""
     pattern, others, length = _NAMES[what]
     if not isinstance(name, str) or not pattern.fullmatch(name):
@@ -61,6 +69,21 @@ def checked_tags(tags: object) -> tuple[str, ...]:
     if not isinstance(tags, list | tuple | set | frozenset) or len(tags) > TAGS_MAX:
         raise _invalid("tags", tags, f"give a list of at most {TAGS_MAX} strings")
     return tuple(sorted({checked_name("tag", tag) for tag in tags}))
+
+
+def checked_meta(meta: object) -> dict[str, str]:
+    """Return a sorted copy, if each value is one safe word. Raises BadArgumentsError."""
+    if not isinstance(meta, Mapping):
+        raise _invalid("metadata", meta, "give a mapping of strings to strings")
+    for key, value in meta.items():
+        checked_name("metadata key", key)
+        if not isinstance(value, str) or not _META_VALUE.fullmatch(value):
+            rule = "use 1 to 512 of the characters [A-Za-z0-9_.,:@/+=-]"
+            raise _invalid(f"value of the metadata key {key}:", value, rule)
+    found = dict(sorted(meta.items()))
+    if found and len(json.dumps(found)) > META_BYTES_MAX:
+        raise BadArgumentsError(f"the metadata is longer than {META_BYTES_MAX} bytes")
+    return found
 
 
 def checked_address(address: object) -> str:
@@ -112,6 +135,8 @@ class Instance:
     """Why a check last failed. This is free text on one line, so quote or escape it."""
     failure_ms: int = 0
     """When that failure was reported, by the instance's wall clock; 0 if none has."""
+    meta: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """Key-value metadata, such as a version or a zone."""
 
     def __post_init__(self) -> None:
         checked_name("service name", self.service)
@@ -129,6 +154,7 @@ class Instance:
             "address": address,
             "id": checked_name("instance id", default_id if self.id == "" else self.id),
             "tags": checked_tags(self.tags),
+            "meta": checked_meta(self.meta),
             "failure": printable(self.failure[:FAILURE_CHARACTERS_MAX])[:FAILURE_CHARACTERS_MAX],
         }
         for name, value in canonical.items():
@@ -147,7 +173,8 @@ class Instance:
 
     def fields(self) -> dict[str, Any]:
         """The fields that the znode stores; its path holds the service and the id."""
-        return {name: getattr(self, name) for name in _STORED}
+        stored = {name: getattr(self, name) for name in _STORED}
+        return {**stored, "meta": dict(self.meta)} if self.meta else stored
 
     def encode(self) -> bytes:
         """The znode's data. Raises BadArgumentsError if readers would reject its size."""
@@ -174,4 +201,7 @@ def decode_instance(service: str, name: str, data: bytes) -> Instance:
         address, port = parse_endpoint(text)
         return Instance(service=service, id=name, address=address, port=port)
     known = {key: record[key] for key in _STORED if key in record}
+    # Releases without metadata accept anything under this key, so it cannot invalidate a record.
+    with contextlib.suppress(BadArgumentsError):
+        known["meta"] = checked_meta(record.get("meta", {}))
     return Instance(service=service, id=name, **{"address": None, "port": None, **known})

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from coord_client import Balancer, Instance, NoInstanceError, ServiceState
-from coord_client.discovery.state import Roster
+from coord_client.discovery.roster import Roster
 from coord_client.errors import BadArgumentsError
 
 
@@ -152,8 +152,10 @@ def test_old_losses_are_forgotten():
     roster = Roster("web")
     for each in (A, B, C):
         roster.put(each.id, each.encode(), 0)
+    roster.state(0)
     for name, at_ms in (("a", 0), ("b", 100_000), ("c", 110_000)):
         roster.put(name, None, at_ms)
+        roster.state(at_ms)
     assert roster.state(110_000).available == (B, C)
 
 

@@ -87,6 +87,29 @@ async def test_lost_instances_are_the_last_resort(coord_cluster, client, view):
         assert view.state.lost == ()
 
 
+async def test_retained_instances_are_released_in_time(client, other):
+    """Without any further change, and iterators see it. A restored catalog continues the wait."""
+    async with web(other), ServiceView(other, "web", retain_s=0.2) as view:
+        async with Catalog(other) as first:
+            for name in "bc":
+                await client.create(f"/services/web/{name}", f"{name}:80".encode())
+            await first.wait_for()
+            saved = first.dump()
+        await view.wait_for()
+        changes = view.changes()
+        await anext(changes)
+        await other.transaction().delete("/services/web/b").delete("/services/web/c").commit()
+        assert [len((await anext(changes)).available) for _ in range(2)] == [3, 1]
+
+        second = Catalog(other)
+        with pytest.raises(errors.BadArgumentsError):
+            second.restore({"web": {"instances": 1}})
+        second.restore({**saved, "deleted": saved["web"]})
+        async with second:
+            assert list(second.services) == ["web"]
+            assert (len(second.get("web").instances), len(second.get("web").available)) == (1, 3)
+
+
 async def test_outage(coord_cluster, client, view):
     """Views keep their state and are stale; registrations and changes complete afterwards."""
     async with web(client) as first:
@@ -184,7 +207,8 @@ def test_blocking_client(coord_cluster):
         assert "web" not in changes.next()
         with client.service("web", id="a", address="::1", port=80, root="/") as service:
             assert service.is_registered
-            service.update(backup=True)
+            service.update(backup=True, meta={"zone": "a"})
+            assert catalog.wait_for()["web"].instances[0].meta == {"zone": "a"}
             service.set_health(False, "why")
             service.drain()
             catalog.wait_for()

@@ -81,3 +81,30 @@ def test_failure_is_one_bounded_line():
     assert instance.failure.startswith(r"a\n\x1b\ud800")
     assert decode_instance("web", "w", instance.encode()) == instance
     assert len(instance.failure) == 500
+
+
+def test_metadata():
+    """It is stored only if there is any, and the instance stays hashable."""
+    instance = Instance(service="web", address="a", port=1, meta={"url": "https://a/b", "v": "1"})
+    assert {decode_instance("web", "a:1", instance.encode())} == {instance}
+    assert b"meta" not in Instance(service="web", address="a", port=1).encode()
+
+
+@pytest.mark.parametrize(
+    "meta",
+    [
+        [],
+        "a",
+        {"a": 1},
+        {"a": ""},
+        {"a b": "c"},
+        {"a": "b;\nc"},
+        {f"k{n}": "v" * 500 for n in range(20)},
+    ],
+    ids=range(7),
+)
+def test_unsafe_metadata(meta):
+    """A writer is refused. A reader ignores it, as releases without metadata do."""
+    with pytest.raises(BadArgumentsError, match="metadata"):
+        Instance(service="web", address="a", port=1, meta=meta)
+    assert decode_instance("web", "w", record(meta=meta)).meta == {}

@@ -149,13 +149,12 @@ class Balancer:
         state = self._view.state
         if state is not self._state:
             known, self._backends = self._backends, {}
-            for instance in (*state.instances, *state.lost):
+            healthy = state.healthy(*self._tags)
+            for instance in (*state.instances, *state.lost, *healthy):
                 name = instance.id, instance.endpoint
                 backend = self._backends[name] = known.get(name) or Backend(instance)
                 backend.instance = instance
-            self._healthy = [
-                self._backends[it.id, it.endpoint] for it in state.healthy(*self._tags)
-            ]
+            self._healthy = [self._backends[it.id, it.endpoint] for it in healthy]
             self._state, self._usable_until_s = state, -math.inf
         if now_s >= self._usable_until_s:
             self._usable = _best(self._healthy, now_s)

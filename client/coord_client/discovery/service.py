@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Self
 
@@ -57,6 +57,7 @@ class Service:
         healthy: bool = True,
         root: str = SERVICES_ROOT,
         acl: Iterable[Acl] | None = None,
+        meta: Mapping[str, str] | None = None,
     ) -> None:
         """Raises BadArgumentsError; see :class:`Instance` for the fields and Group for ``acl``."""
         self._group = _Instances(client, service_path(root, name), acl=acl)
@@ -68,7 +69,7 @@ class Service:
         self._publisher: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[None] | None = None
         self._published: bytes | None = None
-        self._change(tags=tags, healthy=healthy)
+        self._change(tags=tags, healthy=healthy, meta={} if meta is None else meta)
 
     @property
     def instance(self) -> Instance:
@@ -122,10 +123,11 @@ class Service:
         weight: int | None = None,
         tags: Sequence[str] | None = None,
         backup: bool | None = None,
+        meta: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
     ) -> None:
-        """Change the given fields."""
-        given = {"weight": weight, "tags": tags, "backup": backup}
+        """Change the given fields. ``meta`` replaces all metadata."""
+        given = {"weight": weight, "tags": tags, "backup": backup, "meta": meta}
         self._change(**{name: value for name, value in given.items() if value is not None})
         await self._wait_published(timeout_s)
 

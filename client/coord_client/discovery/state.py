@@ -1,19 +1,12 @@
-"""The instances of a service, derived from the children of its znode. No I/O."""
+"""The instances of a service at one moment."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
-from types import MappingProxyType
-from typing import Final
 
-from coord.model.errors import BadArgumentsError
-from coord.model.instances import Instance, decode_instance
-from coord.model.recipes import DRAIN_PREFIX
-
-LOST_TOGETHER_MS: Final = 60_000
-"""Sessions that one outage ends expire at different times, but within about this long."""
+from coord.model.instances import Instance
 
 
 @dataclass(frozen=True)
@@ -29,6 +22,11 @@ class ServiceState:
     """The ids that an operator has drained, whether or not they are registered."""
     invalid: Mapping[str, str] = field(default_factory=dict)
     """Why each other child of the service's znode was ignored. Names and reasons are free text."""
+    retained: Mapping[str, tuple[Instance, ...]] | None = None
+    """Lost instances that still count as healthy, because most of their kind were lost together.
+
+    The key is a tag, or "" for the whole service. Only a state that no view made has None.
+    """
 
     @cached_property
     def available(self) -> tuple[Instance, ...]:
@@ -41,59 +39,15 @@ class ServiceState:
         return tuple(each for each in healthy if not each.backup) or healthy
 
     def healthy(self, *tags: str) -> tuple[Instance, ...]:
-        """Return the instances that have all ``tags`` and the status "healthy".
-
-        If no instance with these tags is registered at all, return the lost ones: they may only
-        have been cut off from coord.
-        """
+        """Return the instances that have all ``tags`` and are healthy or retained."""
         wanted = set(tags)
         found = [each for each in self.instances if wanted.issubset(each.tags)]
-        found = found or [each for each in self.lost if wanted.issubset(each.tags)]
+        # Views follow the losses of each tag, but not of each combination of tags.
+        is_followed = self.retained is not None and len(wanted) <= 1
+        kept = {each.id: each for each in (() if found or is_followed else self.lost)}
+        for tag in wanted or {""}:
+            kept |= {each.id: each for each in (self.retained or {}).get(tag, ())}
+        if kept:
+            found += [each for each in kept.values() if wanted.issubset(each.tags)]
+            found.sort(key=lambda each: each.id)
         return tuple(each for each in found if each.status == "healthy")
-
-
-class Roster:
-    """Follows the children of one service's znode."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._instances: dict[str, Instance] = {}
-        self._lost: dict[str, tuple[int, Instance]] = {}
-        self._drained: set[str] = set()
-        self._invalid: dict[str, str] = {}
-
-    def put(self, child: str, data: bytes | None, now_ms: int, *, ephemeral: bool = False) -> None:
-        """Record a child's new data, or its deletion if ``data`` is None."""
-        if child.startswith(DRAIN_PREFIX) and not ephemeral:
-            instance_id = child.removeprefix(DRAIN_PREFIX)
-            if data is None:
-                self._drained.discard(instance_id)
-            else:
-                self._drained.add(instance_id)
-                self._lost.pop(instance_id, None)
-            return
-        old = self._instances.pop(child, None)
-        self._invalid.pop(child, None)
-        if data is not None:
-            try:
-                self._instances[child] = decode_instance(self._name, child, data)
-            except BadArgumentsError as error:
-                self._invalid[child] = str(error)
-            self._lost.pop(child, None)
-        elif old is not None and old.status == "healthy" and child not in self._drained:
-            self._lost[child] = (now_ms, old)
-
-    def state(self, now_ms: int) -> ServiceState:
-        """Forget old losses and return the current state."""
-        since_ms = now_ms - LOST_TOGETHER_MS
-        self._lost = {name: loss for name, loss in self._lost.items() if loss[0] >= since_ms}
-        instances = dict(self._instances)
-        for name in self._drained & instances.keys():
-            instances[name] = replace(instances[name], draining=True)
-        return ServiceState(
-            self._name,
-            tuple(instances[name] for name in sorted(instances)),
-            tuple(self._lost[name][1] for name in sorted(self._lost)),
-            frozenset(self._drained),
-            MappingProxyType(dict(self._invalid)),
-        )

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import math
+import time
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
-from typing import Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.instances import SERVICES_ROOT, checked_name
@@ -14,9 +18,14 @@ from coord_client.caches import Cache, CacheUpdate, ConfigValues, TreeCache
 from coord_client.caches.config import NO_DEFAULT
 from coord_client.caches.listeners import Callbacks
 from coord_client.client import Client
-from coord_client.discovery.state import Roster, ServiceState
+from coord_client.discovery.retention import RETAIN_S
+from coord_client.discovery.roster import Roster
+from coord_client.discovery.state import ServiceState
+from coord_client.session import ConnectionState
 
 T = TypeVar("T")
+
+_RELEASE_POLL_S: Final = 0.5
 
 
 def service_path(root: str, name: str) -> str:
@@ -24,13 +33,34 @@ def service_path(root: str, name: str) -> str:
     return join(checked_path(root), checked_name("service name", name))
 
 
+class _States(ConfigValues[T]):
+    """A release changes the state without an update of the cache, so it wakes no iterator."""
+
+    is_releasing: Callable[[], bool]
+
+    async def __anext__(self) -> T:
+        while self.is_releasing():
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_RELEASE_POLL_S):
+                    return await super().__anext__()
+        return await super().__anext__()
+
+
 class View(Generic[T]):
     """The base of ServiceView and Catalog. Use ``async with``.
 
     Reads are local and thread-safe. During an outage they return the last known state.
+
+    If most instances of a service or tag lose their sessions together, they stay available until
+    ``retain_s`` after the first one has returned. ``retain_s=0`` turns this off.
     """
 
-    def __init__(self, client: Client, cache: Cache, root: str, empty: T) -> None:
+    def __init__(self, client: Client, cache: Cache, root: str, empty: T, retain_s: float) -> None:
+        if not 0 <= retain_s < math.inf:
+            raise BadArgumentsError("retain_s must be a number of seconds, zero or more")
+        self._retain_s = retain_s
+        self._client = client
+        self._releasing: asyncio.TimerHandle | None = None
         self._clock_ms = client.clock_ms
         self._cache = cache
         self._root = root
@@ -51,6 +81,9 @@ class View(Generic[T]):
     async def close(self) -> None:
         """Stop following changes and end the iterators."""
         await self._cache.close()
+        if self._releasing is not None:
+            self._releasing.cancel()
+            self._releasing = None
 
     async def __aenter__(self) -> Self:
         await self._cache.__aenter__()
@@ -76,9 +109,11 @@ class View(Generic[T]):
 
     def changes(self) -> ConfigValues[T]:
         """Iterate over the loaded state and later ones. A slow reader gets only the latest."""
-        return ConfigValues(
+        states = _States(
             self._cache.changes(), lambda: self._value if self._is_loaded else NO_DEFAULT
         )
+        states.is_releasing = lambda: self._releasing is not None
+        return states
 
     async def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
         """Wait as Cache.wait_for does; return the state."""
@@ -95,7 +130,8 @@ class View(Generic[T]):
 
     def _apply(self, update: CacheUpdate) -> None:
         now_ms = self._clock_ms()
-        changed, deleted = set(), set()
+        changed: set[str] = set()
+        deleted: set[str] = set()
         for path, old, new in update.changes:
             parent = parent_of(path)
             if path == self._root:
@@ -112,20 +148,41 @@ class View(Generic[T]):
                 if new is not None:
                     roster.put(name_of(path), new.data, now_ms, ephemeral=bool(new.ephemeral_owner))
                 changed.add(name_of(parent))
-        for name in changed:
-            self._states[name] = self._rosters[name].state(now_ms)
+        if not self._is_loaded:
+            deleted = self._rosters.keys() - changed  # Restored services that no longer exist.
         for name in deleted:
             self._rosters.pop(name, None)
             self._states.pop(name, None)
         if changed or deleted or not self._is_loaded:
-            self._value, self._is_loaded = self._value_of(self._states), True
-            self._callbacks.call(self._value)
+            self._publish(changed - deleted, now_ms)
+
+    def _publish(self, changed: set[str], now_ms: int) -> None:
+        for name in changed:
+            self._states[name] = self._rosters[name].state(now_ms)
+        if any(self._rosters[name].has_deadline for name in changed):
+            self._release_later()
+        self._value, self._is_loaded = self._value_of(self._states), True
+        self._callbacks.call(self._value)
+
+    def _release_later(self) -> None:
+        if self._releasing is None:
+            self._releasing = asyncio.get_running_loop().call_later(_RELEASE_POLL_S, self._release)
+
+    def _release(self) -> None:
+        """Drop retained instances when their time is up, unless the view may miss their return."""
+        self._releasing, now_ms = None, self._clock_ms()
+        due = {name for name, roster in self._rosters.items() if roster.is_due(now_ms)}
+        if due and not self.is_stale:
+            self._publish(due, now_ms)
+        is_open = self._client.state is not ConnectionState.CLOSED
+        if is_open and any(roster.has_deadline for roster in self._rosters.values()):
+            self._release_later()
 
     def _roster(self, name: str) -> Roster | None:
         """The roster of a service; None if no service can have this name."""
         if name not in self._rosters:
             try:
-                self._rosters[name] = Roster(checked_name("service name", name))
+                self._rosters[name] = Roster(checked_name("service name", name), self._retain_s)
             except BadArgumentsError:
                 return None
         return self._rosters[name]
@@ -134,9 +191,11 @@ class View(Generic[T]):
 class ServiceView(View[ServiceState]):
     """The instances of one service, which need not exist yet."""
 
-    def __init__(self, client: Client, name: str, *, root: str = SERVICES_ROOT) -> None:
+    def __init__(
+        self, client: Client, name: str, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
+    ) -> None:
         cache = TreeCache(client, service_path(root, name))
-        super().__init__(client, cache, root, ServiceState(name))
+        super().__init__(client, cache, root, ServiceState(name), retain_s)
         self.name: Final = name
 
     @property
@@ -151,8 +210,10 @@ class ServiceView(View[ServiceState]):
 class Catalog(View[Mapping[str, ServiceState]]):
     """The instances of all services under ``root``."""
 
-    def __init__(self, client: Client, *, root: str = SERVICES_ROOT) -> None:
-        super().__init__(client, TreeCache(client, root), root, MappingProxyType({}))
+    def __init__(
+        self, client: Client, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
+    ) -> None:
+        super().__init__(client, TreeCache(client, root), root, MappingProxyType({}), retain_s)
 
     @property
     def services(self) -> Mapping[str, ServiceState]:
@@ -162,6 +223,32 @@ class Catalog(View[Mapping[str, ServiceState]]):
     def get(self, name: str) -> ServiceState:
         """Return a service's state, which is empty if the service does not exist."""
         return self.services.get(name) or ServiceState(name)
+
+    def dump(self) -> dict[str, Any]:
+        """The last known state, as JSON values for :meth:`restore`."""
+        shift_s = self._wall_clock_ahead_s()
+        return {name: roster.dump(shift_s) for name, roster in self._rosters.items()}
+
+    def restore(self, saved: Mapping[str, Any]) -> None:
+        """Before :meth:`start`: serve a :meth:`dump` until the services have been loaded.
+
+        Raises BadArgumentsError, and changes nothing, if ``saved`` is damaged.
+        """
+        if self._is_started or self._is_loaded:
+            raise MisuseError("a catalog can be restored only before it is started")
+        try:
+            rosters = {checked_name("service name", it): Roster(it, self._retain_s) for it in saved}
+            for name, roster in rosters.items():
+                roster.restore(saved[name], -self._wall_clock_ahead_s())
+        except (LookupError, TypeError, ValueError) as error:
+            raise BadArgumentsError(f"the saved catalog is damaged: {error}") from None
+        self._rosters = rosters
+        self._states = {name: roster.latest for name, roster in rosters.items()}
+        self._value, self._is_started = self._value_of(self._states), True
+
+    def _wall_clock_ahead_s(self) -> float:
+        """The client's clock starts again when the machine does."""
+        return time.time() - self._clock_ms() / 1_000
 
     def _value_of(self, states: Mapping[str, ServiceState]) -> Mapping[str, ServiceState]:
         return MappingProxyType({name: states[name] for name in sorted(states)})

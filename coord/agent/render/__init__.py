@@ -1,5 +1,5 @@
 """Keep a file rendered from a Jinja template over services and znodes.
 
 ``task`` is the loop. ``template`` compiles and renders, ``sources`` follows what a template reads,
-``retention`` bridges a mass loss of sessions, and ``destination`` checks and replaces the file.
+and ``destination`` checks and replaces the file.
 """

@@ -15,16 +15,16 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from coord.agent.render.addresses import Addresses
-from coord.agent.render.retention import Retention, Selection, without_free_text
+from coord.agent.addresses import Addresses
 from coord.agent.render.template import Template
-from coord.agent.tasks import Report
+from coord.agent.tasks import Metric, Report, instance_metrics
 from coord.model.errors import ConnectionLostError, MisuseError, OperationTimeoutError
 from coord.model.instances import checked_address, checked_name
 from coord.model.paths import check_path, name_of, parent_of
 from coord.model.user_input import decode_text
 from coord_client import ChildrenCache, Client, ConnectionState, NodeCache
 from coord_client.discovery import Catalog, Instance, ServiceState, ServiceView
+from coord_client.discovery.retention import Retention, Selection, without_free_text
 
 Key = tuple[str, Any]
 """The name of a template function and its argument."""
@@ -117,6 +117,26 @@ class Sources:
         self._refresher.cancel()
         await self._keep(set())
         await asyncio.wait([self._refresher])
+
+    def switch(self, template: Template, retain_s: float) -> None:
+        """Between renderings: use another template, and keep the watches and the known losses."""
+        self._template, self._retain_s = template, retain_s
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether changes of anything that the template read are not being received."""
+        return any(watch.is_stale for watch in self._watches.values())
+
+    def metrics(self) -> list[Metric]:
+        """The instances of each service, as far as the template selects them."""
+        available: dict[str, set[str]] = {}
+        retained: dict[str, set[str]] = {}
+        for (service, _), each in self._retentions.items():
+            state = ServiceState(service, tuple(each.instances))
+            available.setdefault(service, set()).update(it.id for it in state.available)
+            retained.setdefault(service, set()).update(it.id for it in each.retained)
+        counts = ((name, len(available[name]), len(retained[name])) for name in available)
+        return [metric for each in counts for metric in instance_metrics(*each)]
 
     @property
     def due_at_s(self) -> float | None:

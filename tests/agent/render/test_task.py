@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from coord.agent.render import addresses
+from coord.agent import addresses
 from coord.model.errors import ConfigError, ConnectionLostError
 from coord_client import connect
 from coord_client.discovery import Service

@@ -6,8 +6,9 @@ import json
 
 import pytest
 
-from coord.agent.render.retention import Retention, Selection
 from coord_client.discovery import Instance, ServiceState
+from coord_client.discovery.retention import Retention, Selection
+from coord_client.discovery.roster import Roster
 
 
 def state(names, **more):
@@ -54,6 +55,41 @@ def test_histories(history, restarts):
         assert "".join(each.id for each in retention.instances) == listed.strip("-"), step
         if restarts:
             retention = Retention.load(json.loads(json.dumps(retention.dump())))
+
+
+@pytest.mark.parametrize("tags", [(), ("blue",)], ids=["service", "tag"])
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("history", HISTORIES.values(), ids=HISTORIES)
+def test_views_list_what_templates_list(history, restarts, tags):
+    """Also for a tag, and across restarts that reset the view's clock."""
+    retention, roster, before, boot_s = Retention(Selection("web", tags)), Roster("web"), {}, 0
+    for step in history.split(","):
+        now_s, registered, _ = step.split()
+        current = state(registered.strip("-"))
+        retention.update(current, float(now_s), 60)
+        now_ms, records = (
+            (int(now_s) - boot_s) * 1000,
+            {i.id: i.encode() for i in current.instances},
+        )
+        for name in before.keys() | records.keys():
+            if before.get(name) != records.get(name):
+                roster.put(name, records.get(name), now_ms)
+        expected = tuple(each for each in retention.instances if not each.draining)
+        assert roster.state(now_ms).healthy(*tags) == expected, step
+        before = records
+        if restarts:
+            saved, boot_s = json.loads(json.dumps(roster.dump(boot_s))), int(now_s) - 7
+            roster, before = Roster("web"), {}
+            roster.restore(saved, -boot_s)
+            assert roster.latest.healthy(*tags) == expected, step
+
+
+def test_a_clock_that_was_ahead_does_not_delay_the_release():
+    """The wait starts again when the clock is corrected."""
+    retention = Retention(Selection("web", ()))
+    for now_s, names in (0, "abc"), (10**6, "a"), (10, "a"), (70, "a"):
+        retention.update(state(names), now_s, 60)
+    assert retention.retained == []
 
 
 def test_each_tag_is_protected():

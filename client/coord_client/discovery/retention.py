@@ -2,15 +2,20 @@
 
 When most instances of a service lose their sessions at about the same time, a fault between them
 and coord is more likely than their death. Removing them would turn that fault into an outage, and
-sending all traffic to the first one that returns would overload it.
+sending all traffic to the first one that returns would overload it. Views, DNS and templates all
+apply this rule.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from coord_client.discovery import Instance, ServiceState
+from coord.model.instances import Instance
+from coord_client.discovery.state import ServiceState
+
+RETAIN_S: Final = 60.0
+"""Sessions that one outage ends expire at different times, but within about this long."""
 
 
 class Selection(NamedTuple):
@@ -31,7 +36,7 @@ class _Loss(NamedTuple):
 
 @dataclass
 class Retention:
-    """The recent history of one selection. Times are on the wall clock, to outlast a restart."""
+    """The recent history of one selection. Times are on any one clock, which may jump."""
 
     selection: Selection
     release_at_s: float | None = None
@@ -51,6 +56,16 @@ class Retention:
         """The registered and the retained instances, sorted by id."""
         return sorted([*self._registered, *self.retained], key=lambda each: each.id)
 
+    @property
+    def has_losses(self) -> bool:
+        """If not, the object knows nothing that the service's last state does not."""
+        return bool(self._lost)
+
+    def has_lost(self, ids: set[str], endpoints: set[str]) -> bool:
+        """Whether an instance with one of these ids or endpoints would replace a lost one."""
+        lost = (loss.instance for loss in self._lost.values())
+        return any(each.id in ids or each.endpoint in endpoints for each in lost)
+
     def update(self, state: ServiceState, now_s: float, retain_s: float) -> None:
         """Take in the service's state. Call it for each change, and at ``release_at_s``."""
         before = _healthy(self._registered)
@@ -67,7 +82,7 @@ class Retention:
                 for name, loss in (self._lost | new).items()
                 if name not in known
                 and loss.instance.endpoint not in endpoints
-                and (self._wanted or now_s - loss.at_s < retain_s)
+                and (self._wanted or abs(now_s - loss.at_s) < retain_s)
             }
         if new.keys() & self._lost.keys():
             peak = max(self._wanted, *(loss.healthy_before for loss in self._lost.values()))
@@ -75,33 +90,36 @@ class Retention:
                 self._wanted, self.release_at_s = peak, None
         if not self._wanted:
             return
-        self.release_at_s = (self.release_at_s or now_s + retain_s) if healthy else None
+        latest_s = now_s + retain_s
+        self.release_at_s = min(self.release_at_s or latest_s, latest_s) if healthy else None
         is_due = not retain_s or (self.release_at_s is not None and now_s >= self.release_at_s)
         if is_due or not self._lost or healthy >= self._wanted:
             self._lost, self._wanted, self.release_at_s = {}, 0, None
 
-    def dump(self) -> dict[str, Any]:
-        """JSON values for :meth:`load`."""
+    def dump(self, shift_s: float = 0) -> dict[str, Any]:
+        """JSON values for :meth:`load`, with ``shift_s`` added to each time."""
         return {
             "service": self.selection.service,
             "tags": self.selection.tags,
-            "release_at_s": self.release_at_s,
+            "release_at_s": self.release_at_s and self.release_at_s + shift_s,
             "wanted": self._wanted,
-            "healthy": [_dump(each) for each in _healthy(self._registered)],
-            "lost": [[_dump(each), at_s, before] for each, at_s, before in self._lost.values()],
+            "healthy": [dump_instance(each) for each in _healthy(self._registered)],
+            "lost": [
+                [dump_instance(each), at_s + shift_s, n] for each, at_s, n in self._lost.values()
+            ],
         }
 
     @classmethod
-    def load(cls, saved: dict[str, Any]) -> Retention:
+    def load(cls, saved: dict[str, Any], shift_s: float = 0) -> Retention:
         """Raises BadArgumentsError, LookupError, TypeError or ValueError."""
         service, release_at_s = str(saved["service"]), saved["release_at_s"]
         lost = [
-            _Loss(Instance(service=service, **each), float(at_s), int(before))
+            _Loss(Instance(service=service, **each), float(at_s) + shift_s, int(before))
             for each, at_s, before in saved["lost"]
         ]
         return cls(
             Selection(service, tuple(map(str, saved["tags"]))),
-            None if release_at_s is None else float(release_at_s),
+            None if release_at_s is None else float(release_at_s) + shift_s,
             [Instance(service=service, **each) for each in saved["healthy"]],
             {loss.instance.id: loss for loss in lost},
             int(saved["wanted"]),
@@ -117,5 +135,6 @@ def _healthy(instances: list[Instance]) -> list[Instance]:
     return [each for each in instances if each.status == "healthy"]
 
 
-def _dump(instance: Instance) -> dict[str, Any]:
+def dump_instance(instance: Instance) -> dict[str, Any]:
+    """The arguments of Instance other than ``service``, as JSON values."""
     return {"id": instance.id, **without_free_text(instance).fields()}

@@ -1,4 +1,4 @@
-"""Resolve the host names that a template asks for, and notice when their addresses change."""
+"""Resolve the host names of instances, and notice when their addresses change."""
 
 from __future__ import annotations
 
@@ -27,8 +27,9 @@ class Addresses:
 
     async def add(self, query: Query) -> str | None:
         """Start following a name; return its address, or None."""
-        old = self.saved.pop(query, None)
+        old = self.saved.get(query)
         address = self.known[query] = await _look_up(*query, old) or old
+        self.saved.pop(query, None)
         if address is None:
             self._report.warning("unresolved", f"cannot resolve {query[0]}", host=query[0])
         return address

@@ -1,0 +1,129 @@
+"""Derives the states of a service from the children of its znode. No I/O."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import MappingProxyType
+from typing import Any, Final
+
+from coord.model.errors import BadArgumentsError
+from coord.model.instances import Instance, decode_instance
+from coord.model.recipes import DRAIN_PREFIX
+from coord_client.discovery.retention import RETAIN_S, Retention, Selection, dump_instance
+from coord_client.discovery.state import ServiceState
+
+_RETENTIONS_MAX: Final = 1_024
+"""A tag that only one crashed instance ever had would otherwise be remembered for ever."""
+
+
+class Roster:
+    """Follows the children of one service's znode."""
+
+    def __init__(self, name: str, retain_s: float = RETAIN_S) -> None:
+        self._name = name
+        self._retain_s = retain_s
+        self._instances: dict[str, Instance] = {}
+        self._lost: dict[str, tuple[int, Instance]] = {}
+        self._drained: set[str] = set()
+        self._invalid: dict[str, str] = {}
+        self.latest = ServiceState(name)
+        """The last result of :meth:`state`, or the state that was restored."""
+        self._changed: set[str] = set()
+        """The ids that may have changed since then."""
+        self._retentions: dict[str, Retention] = {}
+        """For the whole service ("") and for each tag, while they have lost an instance."""
+
+    def put(self, child: str, data: bytes | None, now_ms: int, *, ephemeral: bool = False) -> None:
+        """Record a child's new data, or its deletion if ``data`` is None."""
+        if child.startswith(DRAIN_PREFIX) and not ephemeral:
+            instance_id = child.removeprefix(DRAIN_PREFIX)
+            if data is None:
+                self._drained.discard(instance_id)
+            else:
+                self._drained.add(instance_id)
+                self._lost.pop(instance_id, None)
+            self._changed.add(instance_id)
+            return
+        self._changed.add(child)
+        old = self._instances.pop(child, None)
+        self._invalid.pop(child, None)
+        if data is not None:
+            try:
+                self._instances[child] = decode_instance(self._name, child, data)
+            except BadArgumentsError as error:
+                self._invalid[child] = str(error)
+            self._lost.pop(child, None)
+        elif old is not None and old.status == "healthy" and child not in self._drained:
+            self._lost[child] = (now_ms, old)
+
+    def is_due(self, now_ms: int) -> bool:
+        """Whether :meth:`state` would release instances although no child has changed."""
+        return any(_is_due(each, now_ms / 1_000) for each in self._retentions.values())
+
+    @property
+    def has_deadline(self) -> bool:
+        """Whether :meth:`is_due` will become true."""
+        return any(each.release_at_s is not None for each in self._retentions.values())
+
+    def state(self, now_ms: int) -> ServiceState:
+        """Forget old losses and return the current state."""
+        since_ms = now_ms - self._retain_s * 1_000
+        self._lost = {name: loss for name, loss in self._lost.items() if loss[0] > since_ms}
+        instances = dict(self._instances)
+        for name in self._drained & instances.keys():
+            instances[name] = replace(instances[name], draining=True)
+        state = ServiceState(
+            self._name,
+            tuple(instances[name] for name in sorted(instances)),
+            tuple(self._lost[name][1] for name in sorted(self._lost)),
+            frozenset(self._drained),
+            MappingProxyType(dict(self._invalid)),
+        )
+        self._retain(state, now_ms / 1_000)
+        self.latest, self._changed = self._with_retained(state), set()
+        return self.latest
+
+    def _retain(self, state: ServiceState, now_s: float) -> None:
+        old = [each for each in self.latest.instances if each.id in self._changed]
+        new = [each for each in state.instances if each.id in self._changed]
+        gone = [each for each in old if each.status == "healthy" and each.id not in self._instances]
+        for tag in _tags_of(gone) - self._retentions.keys():
+            retention = Retention(Selection(self._name, (tag,) if tag else ()))
+            retention.update(self.latest, now_s, self._retain_s)
+            self._retentions[tag] = retention
+        tags, endpoints = _tags_of([*old, *new]), {each.endpoint for each in new}
+        for tag, each in list(self._retentions.items()):
+            if tag in tags or _is_due(each, now_s) or each.has_lost(self._changed, endpoints):
+                each.update(state, now_s, self._retain_s)
+            if not each.has_losses or (tag and len(self._retentions) > _RETENTIONS_MAX):
+                del self._retentions[tag]
+
+    def _with_retained(self, state: ServiceState) -> ServiceState:
+        kept = {tag: tuple(it.retained) for tag, it in self._retentions.items() if it.retained}
+        return replace(state, retained=MappingProxyType(kept))
+
+    def dump(self, shift_s: float) -> dict[str, Any]:
+        """JSON values for :meth:`restore`, with ``shift_s`` added to each time."""
+        return {
+            "instances": [dump_instance(each) for each in self.latest.instances],
+            "retentions": [each.dump(shift_s) for each in self._retentions.values()],
+        }
+
+    def restore(self, saved: dict[str, Any], shift_s: float) -> None:
+        """Continue from a :meth:`dump`. Raises as ``Retention.load`` does.
+
+        The saved instances that are not put before the next :meth:`state` count as lost.
+        """
+        instances = tuple(Instance(service=self._name, **each) for each in saved["instances"])
+        retentions = [Retention.load(each, shift_s) for each in saved["retentions"]]
+        self._retentions = {"".join(each.selection.tags): each for each in retentions}
+        self._changed = {each.id for each in instances}
+        self.latest = self._with_retained(ServiceState(self._name, instances))
+
+
+def _tags_of(instances: list[Instance]) -> set[str]:
+    return {tag for each in instances for tag in ("", *each.tags)}
+
+
+def _is_due(retention: Retention, now_s: float) -> bool:
+    return retention.release_at_s is not None and now_s >= retention.release_at_s
