@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import random
 import socket
+from collections import Counter
+from dataclasses import replace
 
 import dns.asyncquery
 import dns.flags
 import dns.message
 import dns.name
+import dns.opcode
 import dns.rcode
+import dns.tsig
 import dns.update
 import pytest
 
@@ -32,6 +37,7 @@ def _state(name, *instances):
     return ServiceState(name, tuple(Instance(service=name, **{"port": 80, **i}) for i in instances))
 
 
+LOST = Instance(service="gone", address="10.0.0.9", port=80, tags=("x",))
 SERVICES = {
     "Web": _state(
         "Web",
@@ -44,7 +50,7 @@ SERVICES = {
     ),
     "db": _state("db", {"address": "db.example.com"}),
     "big": _state("big", *({"address": f"10.1.0.{n}"} for n in range(200))),
-    "gone": ServiceState("gone", lost=(Instance(service="gone", address="10.0.0.9", port=80),)),
+    "gone": ServiceState("gone", lost=(LOST,), retained={}),
 }
 ZONE = Zone(ORIGIN, SERVICES, ttl_s=5, own_addresses=["127.0.0.1"])
 
@@ -69,9 +75,9 @@ def _data(section):
     [
         ("wEB.Service.COORD", "A", ["10.0.0.1"]),
         ("web.service.coord", "AAAA", ["fd00::1"]),
-        ("blue.web.service.coord", "SRV", ["1 7 80 0a000001.addr.coord."]),
+        ("blue.web.service.coord", "SRV", ["1 1792 80 0a000001.addr.coord."]),
         ("v1.2.web.service.coord", "A", ["10.0.0.1"]),
-        ("_db._tcp.service.coord", "SRV", ["1 1 80 db.example.com."]),
+        ("_db._tcp.service.coord", "SRV", ["1 256 80 db.example.com."]),
         ("0A000001.addr.coord", "A", ["10.0.0.1"]),
         ("coord", "NS", ["ns.coord."]),
         ("ns.coord", "A", ["127.0.0.1"]),
@@ -113,11 +119,13 @@ def test_negative_answers(name, kind, code):
     assert _data(reply.authority) == ["ns.coord. hostmaster.coord. 1 3600 600 86400 5"]
 
 
-def test_lost_instances_are_served_only_on_request():
-    """After an outage, a service whose sessions all expired keeps its addresses."""
-    zone = Zone(ORIGIN, SERVICES, ttl_s=5, with_lost=True)
+def test_retained_instances_are_served():
+    """Under the service, under their tag, and as SRV targets."""
+    state = ServiceState("gone", retained={"": (LOST,), "x": (LOST,)})
+    zone = Zone(ORIGIN, {"gone": state}, ttl_s=5)
 
-    assert _data(_ask("gone.service.coord", zone=zone).answer) == ["10.0.0.9"]
+    for name in "gone.service.coord", "x.gone.service.coord", "0a000009.addr.coord":
+        assert _data(_ask(name, zone=zone).answer) == ["10.0.0.9"]
 
 
 def test_srv_targets_have_glue_and_are_not_compressed():
@@ -140,7 +148,7 @@ def test_errors():
     assert update.rcode() == dns.rcode.NOTIMP
 
 
-@pytest.mark.parametrize(("payload", "limit"), [(None, 512), (100, 512), (800, 800), (9000, 1232)])
+@pytest.mark.parametrize(("payload", "limit"), [(None, 512), (100, 512), (800, 800), (3000, 3000)])
 def test_truncation(payload, limit):
     """A UDP reply is filled up to the negotiated size and marked; TCP has every record."""
     query = dns.message.make_query("big.service.coord", "A", payload=payload)
@@ -151,6 +159,34 @@ def test_truncation(payload, limit):
     assert reply.flags & dns.flags.TC
     assert reply.edns == query.edns
     assert (len(whole.answer[0]), whole.flags & dns.flags.TC) == (200, 0)
+
+
+@pytest.mark.parametrize("payload", [512, 1232, 8192])
+def test_an_incomplete_srv_reply_is_always_the_same(payload):
+    """HAProxy would take changing records for a changing service. 8,192 bytes lack only glue."""
+    query = dns.message.make_query("big.service.coord", "SRV", payload=payload).to_wire()
+
+    assert len({_send(query) for _ in range(3)}) == 1
+
+
+@pytest.mark.parametrize("payload", [None, 1232])
+def test_rejected_queries_keep_their_opt_record(payload):
+    """And get none if they had none."""
+
+    def query():
+        return dns.message.make_query("coord", "A", payload=payload)
+
+    empty, double, signed, unknown = query(), query(), query(), query()
+    empty.question = []
+    double.question *= 2
+    signed.use_tsig(dns.tsig.Key("key", b"secret"))
+    unknown.question = []
+    unknown.set_opcode(dns.opcode.STATUS)
+    wires = [each.to_wire() for each in (empty, double, signed, unknown)]
+    replies = [dns.message.from_wire(_send(each)) for each in (*wires, query().to_wire() + b"x")]
+
+    assert [each.edns for each in replies] == [0 if payload else -1] * 5
+    assert {each.rcode() for each in replies} == {dns.rcode.FORMERR, dns.rcode.NOTIMP}
 
 
 def test_damaged_queries():
@@ -211,6 +247,114 @@ async def test_dig_follows_the_service_through_an_outage(coord_cluster):
         await asyncio.wait([server])
     with socket.socket(type=socket.SOCK_DGRAM) as udp:
         udp.bind(("127.0.0.1", port))
+
+
+@contextlib.asynccontextmanager
+async def _running(client, settings):
+    """Run the task until it listens; yield its report."""
+    events = []
+    report = Report(events.append)
+    server = asyncio.create_task(task.run(client, settings, report))
+    try:
+        await until(lambda: any(each.name == "listening" for each in events))
+        yield report
+    finally:
+        server.cancel()
+        await asyncio.wait([server])
+
+
+async def _addresses(port, name="web.service.coord"):
+    reply = await dns.asyncquery.udp(dns.message.make_query(name, "A"), "127.0.0.1", port=port)
+    return _data(reply.answer)
+
+
+async def test_a_restart_forgets_nothing(coord_cluster, tmp_path):
+    """Neither during an outage, nor when the instances' sessions ended meanwhile."""
+    port, file = free_port(), tmp_path / "state"
+    settings = task.DnsSettings(listen=(f"127.0.0.1:{port}",), state_file=file)
+    file.write_text('{"revision": 1, "addresses": [], "services": 5}')
+    async with connect(coord_cluster.hosts) as client:
+        await Service(client, "web", address="10.0.0.1", port=80).start()
+        async with _running(client, settings) as report:
+            await until(lambda: report.hooks.status().ok)
+    coord_cluster.kill_all()
+    async with (
+        connect(coord_cluster.hosts, background=True) as client,
+        _running(client, settings) as report,
+    ):
+        assert (await _addresses(port), report.hooks.status().state) == (["10.0.0.1"], "stale")
+        coord_cluster.heal()
+        await until(lambda: report.hooks.status().ok)
+        assert await _addresses(port) == ["10.0.0.1"]
+        metrics = {each.name: each.value for each in report.hooks.status().metrics}
+        assert (metrics["instances_retained"], metrics["dns_replies_total"]) == (1, 2)
+
+
+async def test_a_reload_keeps_the_working_listener(coord_cluster):
+    """Even if a new address is taken."""
+    port = free_port()
+    settings = task.DnsSettings(listen=(f"127.0.0.1:{port}",))
+    async with (
+        connect(coord_cluster.hosts) as client,
+        Service(client, "web", address="10.0.0.1", port=80),
+        _running(client, settings) as report,
+    ):
+        await until(lambda: report.hooks.status().ok)
+        with socket.socket(type=socket.SOCK_DGRAM) as taken:
+            taken.bind(("127.0.0.1", 0))
+            listen = (*settings.listen, f"127.0.0.1:{taken.getsockname()[1]}")
+            assert report.hooks.reload(replace(settings, listen=listen, domain="new"))
+            await until(lambda: "already in use" in report.hooks.status().summary)
+        assert await _addresses(port, "web.service.new") == ["10.0.0.1"]
+        assert not report.hooks.reload(replace(settings, root="/other"))
+
+
+@pytest.mark.integration
+@pytest.mark.needs("haproxy")
+async def test_haproxy_gets_every_backend_with_its_weight(coord_cluster, tmp_path):
+    """With many instances, shared addresses, a repeated endpoint and a host name."""
+    port, stats = free_port(), free_port()
+    fleet = [(f"127.0.1.{n % 30 + 1}", 1000 + n, n + 1) for n in range(40)]
+    fleet += [fleet[3], ("127.0.2.1", 1, 256), ("localhost", 2, 3), ("localhost", 3, 3)]
+    expected = Counter()
+    for address, number, weight in fleet:
+        expected[address.replace("localhost", "127.0.0.1"), number] += weight
+    (tmp_path / "cfg").write_text(
+        f"global\n stats socket 127.0.0.1:{stats}\n"
+        f"resolvers coord\n nameserver coord 127.0.0.1:{port}\n accepted_payload_size 8192\n"
+        "backend web\n"
+        " server-template s 50 _web._tcp.service.coord resolvers coord init-addr none\n"
+        f"frontend f\n bind 127.0.0.1:{free_port()}\n"
+    )
+
+    async def servers():
+        reader, writer = await asyncio.open_connection("127.0.0.1", stats)
+        with contextlib.closing(writer):
+            writer.write(b"show servers state\n")
+            rows = [line.split() for line in (await reader.read()).decode().splitlines()[2:]]
+        return {(row[4], int(row[18])): int(row[7]) for row in rows if row and row[5] == "2"}
+
+    async with connect(coord_cluster.hosts) as client:
+        await client.create("/services/web", make_parents=True)
+        txn = client.transaction()
+        for index, each in enumerate(fleet):
+            record = dict(zip(("address", "port", "weight"), each, strict=True))
+            txn.create(f"/services/web/{index}", json.dumps(record).encode())
+        await txn.commit()
+        async with _running(client, task.DnsSettings(listen=(f"127.0.0.1:{port}",))):
+            haproxy = await asyncio.create_subprocess_exec("haproxy", "-db", "-f", tmp_path / "cfg")
+            found = {}
+            try:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(60):
+                        while found != expected:
+                            await asyncio.sleep(0.05)
+                            with contextlib.suppress(ConnectionRefusedError):
+                                found = await servers()
+            finally:
+                haproxy.terminate()
+                await haproxy.wait()
+    assert found == expected
 
 
 def test_a_reply_is_not_tied_to_the_interface_of_its_query():

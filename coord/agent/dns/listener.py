@@ -18,7 +18,7 @@ _IP_PKTINFO: Final = 8
 """Linux's value. The socket module has it only from Python 3.12."""
 
 Answer = Callable[[bytes, bool], bytes | None]
-"""Takes a query and whether it came over TCP; returns the reply, if any. Thread-safe."""
+"""Takes a query and whether it came over TCP; returns the reply, if any."""
 
 
 @contextlib.asynccontextmanager
@@ -70,7 +70,6 @@ class _Connections:
     def __init__(self, answer: Answer) -> None:
         self._answer = answer
         self._open: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}
-        self._turn = asyncio.Lock()
         self._is_closed = False
 
     def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

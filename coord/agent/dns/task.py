@@ -5,27 +5,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
-import math
 import os
 import re
-import time
-from collections.abc import Mapping
+from collections import Counter
 from dataclasses import dataclass
-from typing import Final
+from pathlib import Path
+from typing import Final, NoReturn
 
+from dns.flags import TC
 from dns.name import from_text
+from dns.rcode import Rcode
 
 from coord.agent.dns.listener import listening
+from coord.agent.dns.services import Services, Snapshot
 from coord.agent.dns.wire import reply_to
 from coord.agent.dns.zone import Zone
-from coord.agent.tasks import Report
+from coord.agent.shell import RETRY_S
+from coord.agent.state import state_path
+from coord.agent.tasks import Metric, Report, Status, connection_environment, instance_metrics
 from coord.model.errors import ConfigError
 from coord_client import Client, ConnectionState
-from coord_client.discovery import SERVICES_ROOT, Catalog, ServiceState
+from coord_client.discovery import SERVICES_ROOT
+from coord_client.discovery.retention import RETAIN_S
+from coord_client.recipes.sequence import first_of
 
 PORT: Final = 8_600
-RECOVERY_S: Final = 30.0
-"""After an outage, instances that it also cut off have this long to register again."""
 
 _DOMAIN: Final = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)+")
 _DOMAIN_CHARACTERS_MAX: Final = 180
@@ -41,6 +45,9 @@ class DnsSettings:
     domain: str = "coord"
     ttl_s: float = 5
     root: str = SERVICES_ROOT
+    retain_s: float = RETAIN_S
+    state_file: Path | None = None
+    """The default is a file in the state directory, named after the cluster and ``root``."""
 
     def __post_init__(self) -> None:
         if not self.endpoints:
@@ -75,67 +82,130 @@ def _endpoint(text: str) -> tuple[str, int]:
 
 async def run(client: Client, settings: DnsSettings, report: Report) -> None:
     """Answer queries until cancelled. Raises ConfigError if it cannot listen, or NoAuthError."""
-    catalog = Catalog(client, root=settings.root)
-    responder = _Responder(catalog, settings, report)
-    async with contextlib.AsyncExitStack() as stack:
-        stack.callback(catalog.on_change(responder.on_change))
-        stack.push_async_callback((await catalog.start(wait=False)).close)
-        stack.callback(client.on_state(responder.on_state))
-        for address, port in settings.endpoints:
-            where = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+    hosts = connection_environment().get("COORD_HOSTS")
+    file = settings.state_file or (state_path("dns", hosts, settings.root) if hosts else None)
+    services = Services(client, report, root=settings.root, retain_s=settings.retain_s, file=file)
+    server = _Server(services, settings, report)
+    report.on_status(server.status)
+    report.on_reload(server.take)
+    async with services.following(), contextlib.AsyncExitStack() as stack:
+        stack.callback(client.on_state(server.on_state))
+        stack.push_async_callback(server.listen_on, [])
+        if problem := await server.listen_on(settings.endpoints):
+            raise ConfigError(problem)
+        await first_of(services.maintain(), server.follow_settings())
+
+
+def _show(address: str, port: int) -> str:
+    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+
+
+class _Server:
+    def __init__(self, services: Services, settings: DnsSettings, report: Report) -> None:
+        self._services = services
+        self._report = report
+        self._settings = settings
+        self._origin = from_text(settings.domain)
+        self._changed = asyncio.Event()
+        self._listeners: dict[tuple[str, int], contextlib.AsyncExitStack] = {}
+        self._problem = ""
+        self._is_connected = True
+        self._zone: Zone | None = None
+        self._zone_of: Snapshot | None = None
+        self._replies = Counter({Rcode.NOERROR: 0})
+        self._truncated = 0
+
+    def take(self, new: DnsSettings) -> bool:
+        old = self._settings
+        if (new.root, new.retain_s, new.state_file) != (old.root, old.retain_s, old.state_file):
+            return False
+        self._settings, self._origin, self._zone_of = new, from_text(new.domain), None
+        self._changed.set()
+        return True
+
+    async def follow_settings(self) -> NoReturn:
+        """A new address that cannot be bound must not take the working ones down."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S if self._problem else None):
+                    await self._changed.wait()
+            self._changed.clear()
+            problem = await self.listen_on(self._settings.endpoints)
+            if problem and problem != self._problem:
+                self._report.warning("listen_failed", f"{problem}; retrying")
+            self._problem = problem
+
+    async def listen_on(self, endpoints: list[tuple[str, int]]) -> str:
+        """Close the other listeners. Returns the first failure to bind, or an empty string."""
+        for endpoint in self._listeners.keys() - set(endpoints):
+            await self._listeners.pop(endpoint).aclose()
+        problem, domain = "", self._settings.domain
+        for address, port in [each for each in endpoints if each not in self._listeners]:
+            stack = contextlib.AsyncExitStack()
             try:
-                await stack.enter_async_context(listening(address, port, responder.answer))
+                await stack.enter_async_context(listening(address, port, self._answer))
             except OSError as error:
                 reason = os.strerror(error.errno) if error.errno else error
-                raise ConfigError(f"cannot listen on {where}: {reason}") from error
-            text = f"answering for {settings.domain} on {where} (UDP and TCP)"
-            report("listening", text, address=address, port=port, domain=settings.domain)
-        services = await catalog.wait_for(0, math.inf)
-        text = f"loaded the services under {settings.root}: {len(services)} found"
-        report("loaded", text, services=len(services))
-        await asyncio.Event().wait()
-
-
-class _Responder:
-    def __init__(self, catalog: Catalog, settings: DnsSettings, report: Report) -> None:
-        self._catalog = catalog
-        self._report = report
-        self._origin = from_text(settings.domain)
-        self._ttl_s = int(settings.ttl_s)
-        self._addresses = [
-            each for each, _ in settings.endpoints if not ipaddress.ip_address(each).is_unspecified
-        ]
-        self._recovered_at = 0.0
-        self._state: tuple[int, Mapping[str, ServiceState]] = (0, {})
-        self._latest: tuple[object, Zone | None] = (None, None)
+                problem = problem or f"cannot listen on {_show(address, port)}: {reason}"
+                continue
+            self._listeners[address, port] = stack
+            text = f"answering for {domain} on {_show(address, port)} (UDP and TCP)"
+            self._report("listening", text, address=address, port=port, domain=domain)
+        return problem
 
     def on_state(self, state: ConnectionState) -> None:
-        if not self._catalog.revision or state is ConnectionState.CLOSED:
+        if not self._services.catalog.revision or state is ConnectionState.CLOSED:
             return
-        was_connected = self._recovered_at < math.inf
-        if state is ConnectionState.CONNECTED and not was_connected:
-            self._recovered_at = time.monotonic() + RECOVERY_S
+        was_connected, self._is_connected = self._is_connected, state is ConnectionState.CONNECTED
+        if self._is_connected and not was_connected:
             self._report("reconnected", "reconnected to the cluster")
-        elif state is not ConnectionState.CONNECTED and was_connected:
-            self._recovered_at = math.inf
+        elif was_connected and not self._is_connected:
             text = "lost the connection to the cluster; answering from the last known state"
             self._report.warning("disconnected", text)
 
-    def on_change(self, services: Mapping[str, ServiceState]) -> None:
-        self._state = self._catalog.revision, services
-
-    def answer(self, query: bytes, is_tcp: bool) -> bytes | None:
-        # This also runs in a thread, so each attribute is read once and replaced whole.
-        (revision, services), (built_for, zone) = self._state, self._latest
-        with_lost = time.monotonic() < self._recovered_at
-        if revision and built_for != (revision, with_lost):
-            zone = Zone(
+    def _answer(self, query: bytes, is_tcp: bool) -> bytes | None:
+        snapshot, ttl_s = self._services.snapshot, int(self._settings.ttl_s)
+        if snapshot is not None and snapshot is not self._zone_of:
+            own = [ipaddress.ip_address(each) for each, _ in self._settings.endpoints]
+            self._zone_of = snapshot
+            self._zone = Zone(
                 self._origin,
-                services,
-                ttl_s=self._ttl_s,
-                serial=revision,
-                own_addresses=self._addresses,
-                with_lost=with_lost,
+                snapshot.services,
+                ttl_s=ttl_s,
+                serial=snapshot.revision,
+                own_addresses=[str(each) for each in own if not each.is_unspecified],
+                resolved=snapshot.resolved,
             )
-            self._latest = (revision, with_lost), zone
-        return reply_to(query, self._origin, zone, ttl_s=self._ttl_s, is_tcp=is_tcp)
+        reply = reply_to(query, self._origin, self._zone, ttl_s=ttl_s, is_tcp=is_tcp)
+        if reply is not None:
+            flags = int.from_bytes(reply[2:4])
+            self._replies[Rcode(flags & 0xF)] += 1
+            self._truncated += bool(flags & TC)
+        return reply
+
+    def status(self) -> Status:
+        snapshot = self._services.snapshot
+        services = snapshot.services if snapshot else {}
+        metrics = [
+            Metric(
+                "dns_truncated_total",
+                "Replies that were cut to the client's size.",
+                self._truncated,
+            ),
+            *(
+                Metric("dns_replies_total", "Replies, by response code.", n, {"code": code.name})
+                for code, n in self._replies.items()
+            ),
+        ]
+        for name, state in services.items():
+            retained = (state.retained or {}).get("", ())
+            metrics += instance_metrics(name, len(state.available), len(retained))
+        where = ", ".join(_show(*each) for each in self._listeners)
+        summary = f"{len(services)} service{'' if len(services) == 1 else 's'} on {where}"
+        if self._problem:
+            return Status("failing", self._problem, False, metrics)
+        if snapshot is None:
+            return Status("waiting", "no services have been loaded yet", False, metrics)
+        if self._services.catalog.is_stale:
+            return Status("stale", f"{summary}, from the last known state", False, metrics)
+        return Status("serving", summary, True, metrics)

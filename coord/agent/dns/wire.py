@@ -19,12 +19,15 @@ from dns.renderer import ADDITIONAL, ANSWER, AUTHORITY, Renderer
 
 from coord.agent.dns.zone import Record, Zone
 
-UDP_BYTES_MAX: Final = 1_232
-"""The largest payload that the minimum IPv6 MTU carries without fragmentation."""
+UDP_BYTES_MAX: Final = 65_507
+"""A client gets the size that it offers, up to UDP's limit: HAProxy never retries over TCP."""
 QUERY_BYTES_MAX: Final = 4_096
 
 _HEADER: Final = struct.Struct("!6H")
+_RECORD: Final = struct.Struct("!HHIH")
 _PLAIN_UDP_BYTES: Final = 512
+_OFFERED_BYTES: Final = 1_232
+"""For queries. The minimum IPv6 MTU carries this much without fragmentation."""
 _TCP_BYTES: Final = 65_535
 _OPT_BYTES: Final = 11
 _ECHOED_FLAGS: Final = 0x7800 | flags.RD | flags.CD
@@ -49,12 +52,19 @@ def reply_to(
             query = message.from_wire(data)
     is_standard = opcode.from_flags(query_flags) == opcode.QUERY
     if query is None:
-        return _finish(out, Rcode.FORMERR if is_standard else Rcode.NOTIMP, None)
+        code = Rcode.FORMERR if is_standard else Rcode.NOTIMP
+        return _finish(out, code, _edns_flags(data[:QUERY_BYTES_MAX], questions, sum(records)))
     size = min(max(query.payload, _PLAIN_UDP_BYTES), UDP_BYTES_MAX)
-    out.max_size = _TCP_BYTES if is_tcp else size
-    out.reserve(_OPT_BYTES if query.edns >= 0 else 0)
     question = query.question[0]
-    out.add_question(question.name, question.rdtype, question.rdclass)
+
+    def begin() -> Renderer:
+        reply = Renderer(query_id, flags.QR | query_flags & _ECHOED_FLAGS)
+        reply.max_size = _TCP_BYTES if is_tcp else size
+        reply.reserve(_OPT_BYTES if query.edns >= 0 else 0)
+        reply.add_question(question.name, question.rdtype, question.rdclass)
+        return reply
+
+    out = begin()
     if query.edns > 0:
         code = Rcode.BADVERS
     elif not is_standard:
@@ -69,40 +79,72 @@ def reply_to(
         code = Rcode.SERVFAIL
     else:
         found = zone.lookup(question.name, question.rdtype)
-        _add_records(out, found or (), zone.soa, ttl_s, is_tcp=is_tcp)
+        is_whole = _add_records(out, found or (), zone.soa, ttl_s, is_tcp=is_tcp)
+        if not is_whole and question.rdtype == RdataType.SRV:
+            # A load balancer would take a different subset in each answer for a changing service.
+            out, found = begin(), zone.lookup(question.name, question.rdtype, shuffle=False)
+            _add_records(out, found or (), zone.soa, ttl_s, is_tcp=is_tcp)
         code = Rcode.NXDOMAIN if found is None else Rcode.NOERROR
-    return _finish(out, code, query)
+    return _finish(out, code, query.ednsflags if query.edns >= 0 else None)
+
+
+def _edns_flags(data: bytes, questions: int, records: int) -> int | None:
+    """The flags of the OPT record in a query that was rejected; None if there is none.
+
+    An error without OPT would tell the client that this server lacks EDNS (RFC 6891, section 7).
+    """
+    at = _HEADER.size
+    with contextlib.suppress(IndexError, struct.error):  # The data ends before the counts do.
+        for _ in range(questions):
+            at = _after_name(data, at) + 4
+        for _ in range(records):
+            at = _after_name(data, at)
+            kind, _, ttl, length = _RECORD.unpack_from(data, at)
+            if kind == RdataType.OPT:
+                return int(ttl)
+            at += _RECORD.size + length
+    return None
+
+
+def _after_name(data: bytes, at: int) -> int:
+    """A name ends with an empty label or with a compression pointer."""
+    while 0 < data[at] < 0xC0:
+        at += 1 + data[at]
+    return at + (2 if data[at] else 1)
 
 
 def _add_records(
     out: Renderer, answers: Iterable[Record], soa: Record, ttl_s: int, *, is_tcp: bool
-) -> None:
-    """Add as many records as fit. A client that cannot retry over TCP can use those."""
+) -> bool:
+    """Add as many records as fit, for clients without TCP. Returns whether all of them did."""
 
     def add(section: int, record: Record) -> None:
         out.add_rdataset(section, record.name, rdataset.from_rdata(ttl_s, record.data))
 
     out.flags |= flags.AA
-    glue = {}
+    glue = []
     try:
         for record in answers:
             add(ANSWER, record)
             if record.glue is not None:
-                glue[record.glue.name] = record.glue
+                glue.append(record.glue)
         if not out.counts[ANSWER]:
             add(AUTHORITY, soa)
     except TooBig:
         out.flags |= 0 if is_tcp else flags.TC
-        return
+        return False
     with contextlib.suppress(TooBig):  # Omitted glue is not truncation (RFC 2181, section 9).
-        for record in glue.values():
+        # HAProxy gives each address record to one SRV record, so a shared target is repeated.
+        for record in glue:
             add(ADDITIONAL, record)
+        return True
+    return False
 
 
-def _finish(out: Renderer, code: Rcode, query: message.Message | None) -> bytes:
+def _finish(out: Renderer, code: Rcode, edns_flags: int | None) -> bytes:
     out.flags |= code & 0xF
-    if query is not None and query.edns >= 0:
+    if edns_flags is not None:
         out.release_reserved()
-        out.add_edns(0, (code >> 4) << 24 | query.ednsflags & flags.DO, UDP_BYTES_MAX)
+        out.add_edns(0, (code >> 4) << 24 | edns_flags & flags.DO, _OFFERED_BYTES)
     out.write_header()
     return bytes(out.get_wire())

@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+import functools
 import ipaddress
+import itertools
 import random
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
 from typing import Final, NamedTuple
 
 from dns.name import Name, from_text
@@ -21,11 +23,15 @@ from dns.rdtypes.IN.A import A
 from dns.rdtypes.IN.AAAA import AAAA
 from dns.rdtypes.IN.SRV import SRV
 
+from coord.model.instances import WEIGHT_MAX
 from coord_client.discovery import Instance, ServiceState
 
 _PROTOCOLS: Final = frozenset({"_tcp", "_udp"})
 _SOA_TIMERS_S: Final = (3_600, 600, 86_400)
 """Refresh, retry and expire. Only secondary servers use them, and there are none."""
+_SRV_WEIGHT_MAX: Final = 65_535
+
+_Endpoint = tuple[str, int]
 
 
 class Record(NamedTuple):
@@ -47,23 +53,24 @@ class Zone:
         ttl_s: int,
         serial: int = 1,
         own_addresses: Sequence[str] = (),
-        with_lost: bool = False,
+        resolved: Mapping[str, str] | None = None,
     ) -> None:
-        """``with_lost`` serves a service's lost instances while it has no registered ones."""
+        """``resolved`` has the IP addresses of the instances' host names."""
         self._origin = origin
         self._own_addresses = own_addresses
+        self._resolved = resolved or {}
         self._server = from_text("ns", origin)
         # Names that differ only in case are the same name in DNS.
-        self._instances: dict[str, list[Instance]] = {}
-        self._lost: dict[str, list[Instance]] = {}
+        self._services: dict[str, list[ServiceState]] = {}
         for name, state in services.items():
-            self._instances.setdefault(name.lower(), []).extend(state.instances)
-            self._lost.setdefault(name.lower(), []).extend(state.lost if with_lost else ())
+            self._services.setdefault(name.lower(), []).append(state)
         contact = from_text("hostmaster", origin)
         soa = SOA(IN, RdataType.SOA, self._server, contact, serial % 2**32, *_SOA_TIMERS_S, ttl_s)
         self.soa: Final = Record(origin, soa)
 
-    def lookup(self, name: Name, kind: RdataType) -> Iterable[Record] | None:
+    def lookup(
+        self, name: Name, kind: RdataType, *, shuffle: bool = True
+    ) -> Iterable[Record] | None:
         """The records of a name in the zone, or None if the name does not exist.
 
         A name exists if any name below it does: resolvers take NXDOMAIN to cover the whole subtree
@@ -81,53 +88,71 @@ class Zone:
             case [label, "addr"] if label in self._by_label:
                 return _addresses(name, [self._by_label[label]], kind)
             case [service, protocol, "service"] if protocol in _PROTOCOLS and service[0] == "_":
-                return self._service(name, kind, service[1:], "")
-            case [*tag, service, "service"] if service in self._instances:
-                return self._service(name, kind, service, ".".join(tag))
+                return self._service(name, kind, service[1:], "", shuffle=shuffle)
+            case [*tag, service, "service"] if service in self._services:
+                return self._service(name, kind, service, ".".join(tag), shuffle=shuffle)
             case [protocol, "service"] if protocol in _PROTOCOLS:
                 return ()
         return None
 
     def _service(
-        self, name: Name, kind: RdataType, service: str, tag: str
+        self, name: Name, kind: RdataType, service: str, tag: str, *, shuffle: bool
     ) -> Iterable[Record] | None:
-        if service not in self._instances:
+        if service not in self._services:
             return None
-        found, lost = self._instances[service], self._lost[service]
+        states = self._services[service]
+        selections: list[tuple[str, ...]] = [()]
         if tag:
-            tags = {each.lower() for instance in (*found, *lost) for each in instance.tags}
-            if tag not in tags:
-                return () if any(each.endswith(f".{tag}") for each in tags) else None
-            found, lost = _tagged(found, tag), _tagged(lost, tag)
-        available = ServiceState(service, tuple(found), tuple(lost)).available
-        # Most clients use the first address, so its probability follows the weights.
-        order = sorted(available, key=lambda each: random.expovariate(each.weight))
+            tags = {it for state in states for each in listed(state) for it in each.tags}
+            selections = [(each,) for each in sorted(tags) if each.lower() == tag]
+            if not selections:
+                return () if any(each.lower().endswith(f".{tag}") for each in tags) else None
+        healthy = {
+            each: None for state in states for it in selections for each in state.healthy(*it)
+        }
+        weights: Counter[_Endpoint] = Counter()
+        for each in ServiceState(service, tuple(healthy)).available:
+            weights[each.address, each.port] += each.weight
+        order = list(weights)
+        if shuffle:  # Most clients use the first address, so its probability follows the weights.
+            order.sort(key=lambda each: random.expovariate(weights[each]))
         if kind is RdataType.SRV:
-            return self._locations(name, order)
-        return _addresses(name, [each.address for each in order], kind)
+            return self._locations(name, order, weights)
+        return _addresses(name, [self._resolved.get(host, host) for host, _ in order], kind)
 
-    def _locations(self, name: Name, instances: list[Instance]) -> Iterator[Record]:
-        for each in {(each.address, each.port): each for each in instances}.values():
-            if label := _label(each.address):
-                target = from_text(f"{label}.addr", self._origin)
-                glue = next(_addresses(target, [each.address], RdataType.ANY))
-            else:
-                target, glue = from_text(each.address), None
+    def _locations(
+        self, name: Name, order: list[_Endpoint], weights: Counter[_Endpoint]
+    ) -> Iterator[Record]:
+        # HAProxy divides an SRV weight by 256 and rounds up, so smaller ones would all count as 1.
+        scale = WEIGHT_MAX * min(1, WEIGHT_MAX / max(weights.values(), default=1))
+        for host, port in order:
+            label = _label(host)
+            target = from_text(f"{label}.addr", self._origin) if label else from_text(host)
+            glue = next(_addresses(target, [self._resolved.get(host, host)], RdataType.ANY), None)
+            weight = min(round(weights[host, port] * scale), _SRV_WEIGHT_MAX)
             # The generic form keeps the target uncompressed, as RFC 2782 requires.
-            data = SRV(IN, RdataType.SRV, 1, each.weight, each.port, target).to_generic()
+            data = SRV(IN, RdataType.SRV, 1, weight, port, target).to_generic()
             yield Record(name, data, glue)
 
-    @cached_property
+    @functools.cached_property
     def _by_label(self) -> dict[str, str]:
-        groups = (*self._instances.values(), *self._lost.values())
-        addresses = {each.address for group in groups for each in group}
+        states = [state for group in self._services.values() for state in group]
+        addresses = {each.address for state in states for each in listed(state)}
         return {label: address for address in addresses if (label := _label(address))}
 
 
-def _tagged(instances: list[Instance], tag: str) -> list[Instance]:
-    return [each for each in instances if tag in map(str.lower, each.tags)]
+def listed(state: ServiceState) -> Iterator[Instance]:
+    """The registered and the retained instances. Some may be repeated."""
+    return itertools.chain(state.instances, *(state.retained or {}).values())
 
 
+def host_names(services: Mapping[str, ServiceState]) -> set[str]:
+    """The instances' addresses that are not IP addresses."""
+    addresses = {each.address for state in services.values() for each in listed(state)}
+    return {each for each in addresses if not _label(each)}
+
+
+@functools.lru_cache(maxsize=16_384)
 def _label(address: str) -> str | None:
     """An IP address in hexadecimal; None for a host name."""
     try:

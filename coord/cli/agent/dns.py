@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import click
@@ -9,6 +10,7 @@ import click
 from coord.agent.dns import task
 from coord.agent.tasks import Task
 from coord.cli.agent.runner import TaskCommand
+from coord.cli.agent.services import retain_option
 from coord.cli.common.arguments import DURATION_OR_ZERO, PATH
 
 _DEFAULTS = task.DnsSettings()
@@ -35,11 +37,18 @@ _DEFAULTS = task.DnsSettings()
 @click.option(
     "--root", type=PATH, default=_DEFAULTS.root, show_default=True, help="Parent of the services."
 )
+@retain_option
+@click.option(
+    "--state-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Where to keep the last known state. Default: a file in $STATE_DIRECTORY or"
+    " ~/.local/state/coord.",
+)
 def dns_command(**options: Any) -> Task:
     r"""Answer DNS queries with the healthy instances of registered services.
 
     Queries outside the domain are refused, not forwarded. While the cluster is unreachable, answers
-    come from the last known state.
+    come from the last known state, also after a restart.
 
     \b
     Names, each with A, AAAA and SRV records:
@@ -51,4 +60,6 @@ def dns_command(**options: Any) -> Task:
     Example:
       dig @127.0.0.1 -p 8600 web.service.coord SRV
     """
-    return Task(task.run, task.DnsSettings(**options))
+    settings = task.DnsSettings(**options)
+    # By port alone, because a wildcard address conflicts with every other.
+    return Task(task.run, settings, frozenset(f"port {port}" for _, port in settings.endpoints))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from coord.cli.common import context, output
-from coord.cli.common.arguments import PATH
+from coord.cli.common.arguments import DURATION_OR_ZERO, PATH
 from coord.model.errors import BadArgumentsError, NoNodeError
 from coord.model.instances import SERVICES_ROOT, Instance, checked_name
 
@@ -23,6 +23,15 @@ root_option: Final = click.option(
     default=SERVICES_ROOT,
     show_default=True,
     help="The znode that contains the services.",
+)
+retain_option: Final = click.option(
+    "--retain",
+    "retain_s",
+    type=DURATION_OR_ZERO,
+    default="60s",
+    show_default=True,
+    help="If most instances lose their sessions, keep them listed until this long after the first"
+    " returns. 0 turns this off.",
 )
 
 
@@ -105,7 +114,9 @@ def _rows(state: ServiceState) -> list[dict[str, Any]]:
 
 
 def _table(rows: list[dict[str, Any]]) -> output.Table:
-    table = output.Table(("service", "id", "address", "status", "weight", "tags", "last failure"))
+    has_meta = any("meta" in row for row in rows)
+    labels = ("tags", "meta") if has_meta else ("tags",)
+    table = output.Table(("service", "id", "address", "status", "weight", *labels, "last failure"))
     for row in rows:
         notes = {
             "by operator": row["drained"] and row["status"] == "draining",
@@ -123,6 +134,7 @@ def _table(rows: list[dict[str, Any]]) -> output.Table:
             output.Cell(status, _COLOURS.get(row["status"], output.QUIET)),
             row.get("weight", ""),
             ",".join(row.get("tags", ())),
+            *([" ".join(map("=".join, row.get("meta", {}).items()))] if has_meta else []),
             row.get("error", failure),
         )
     return table
@@ -145,19 +157,26 @@ def _find(state: ServiceState, text: str) -> tuple[str, Instance | None]:
 @services_group.command("drain")
 @click.argument("name", callback=_service_name)
 @click.argument("instance")
+@click.option("--force", is_flag=True, help="Accept the id of an instance that is not registered.")
 @root_option
 @context.data_options
-def drain_command(target: context.Target, name: str, instance: str, root: str) -> None:
+def drain_command(target: context.Target, name: str, instance: str, root: str, force: bool) -> None:
     """Stop sending new requests to an instance, given by its id or HOST:PORT.
 
-    The instance keeps running. It stays drained, also after a restart, until undrain.
+    The instance keeps running. It stays drained, also after a restart, until undrain. With --force,
+    this also removes a lost instance that DNS, templates and views still list.
     """
 
     async def change(client: Client) -> tuple[str, ServiceState]:
         from coord_client.discovery import drain
 
         state = await _state_of(client, name, root)
-        instance_id, _ = _find(state, instance)
+        try:
+            instance_id, _ = _find(state, instance)
+        except NoNodeError:
+            if not force:
+                raise
+            instance_id = instance
         await drain(client, name, instance_id, root=root)
         return instance_id, state
 

@@ -1,0 +1,32 @@
+"""Where the agent keeps its files, and how tasks write them."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+
+def state_directory() -> Path:
+    """The directory that systemd provides, or else the user's. It may not exist yet."""
+    if given := os.environ.get("STATE_DIRECTORY"):
+        return Path(given.split(":")[0])
+    home = os.path.expanduser("~/.local/state")  # noqa: PTH111 - Path raises without a home.
+    return Path(os.environ.get("XDG_STATE_HOME") or home, "coord")
+
+
+def state_path(kind: str, *identity: str) -> Path:
+    """A name in the state directory that is the same for the same arguments."""
+    digest = hashlib.sha256(os.fsencode("\0".join(identity))).hexdigest()
+    return state_directory() / f"{kind}-{digest[:16]}"
+
+
+async def write_in_thread(write: Callable[[], object]) -> None:
+    """A cancellation waits for ``write``, so that cleanup comes after it."""
+    writing = asyncio.create_task(asyncio.to_thread(write))
+    try:
+        await asyncio.shield(writing)
+    finally:
+        await writing
