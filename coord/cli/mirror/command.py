@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import signal
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -15,10 +16,13 @@ from coord.agent.shell import RETRY_S, run_shell
 from coord.cli.common import context, exits, output
 from coord.cli.common.arguments import path_argument
 from coord.cli.common.context import Target
+from coord.cli.mirror.directory import Options
+from coord.cli.mirror.options import file_options
 from coord.cli.mirror.plan import Step
 from coord.cli.mirror.transfer import Pull, Push, Transfer
 from coord.model.errors import BadArgumentsError, CoordError, OperationTimeoutError, StorageError
 from coord_client import Client, TreeCache
+from coord_client.recipes.sequence import first_of
 
 STDERR: Final = 2
 
@@ -48,10 +52,13 @@ class _Mirror:
             output.note(f"the reload command exited with {code}")
         return code
 
-    async def run_forever(self) -> NoReturn:
-        """Make a pass after each change, and retry one that fails."""
+    async def run_forever(self, hangup: asyncio.Event) -> NoReturn:
+        """Make a pass after each change or SIGHUP, and retry one that fails."""
         reported = ""
         while True:
+            if hangup.is_set():
+                hangup.clear()
+                output.note("received SIGHUP; comparing both sides again")
             try:
                 has_failed, reported = await self.run_once() != exits.OK, ""
             except CoordError as error:
@@ -60,7 +67,7 @@ class _Mirror:
                 has_failed, reported = True, str(error)
             with contextlib.suppress(TimeoutError, OSError):  # The next pass reports an OSError.
                 async with asyncio.timeout(RETRY_S if has_failed else None):
-                    await self.transfer.wait_changed()
+                    await first_of(self.transfer.wait_changed(), hangup.wait())
 
     async def _copy(self) -> None:
         plan = await self.transfer.prepare()
@@ -110,26 +117,44 @@ def _run(
     directory: Path,
     once: bool,
     dry_run: bool,
-    delete: bool,
     reload: str | None,
+    **options: Any,
 ) -> None:
     keeps_running = not (once or dry_run)
     target = replace(target, background=keeps_running)
 
     async def run(client: Client) -> int:
+        hangup = asyncio.Event()
+        if keeps_running:
+            asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, hangup.set)
         async with await TreeCache(client, path).start(wait=False) as cache:
             await _load(client, cache, keeps_running=keeps_running)
-            transfer = direction(client, cache, directory, delete=delete)
+            transfer = direction(client, cache, directory, Options(**options))
             mirror = _Mirror(transfer, target.as_json, dry_run, reload)
-            return await (mirror.run_forever() if keeps_running else mirror.run_once())
+            return await (mirror.run_forever(hangup) if keeps_running else mirror.run_once())
 
     click.get_current_context().exit(context.call(target, run))
+
+
+def _patterns(
+    _context: click.Context, _parameter: click.Parameter, given: tuple[str, ...]
+) -> tuple[str, ...]:
+    if any(set(each.split("/")) <= {"", "."} for each in given):
+        raise click.BadParameter("give a name or a pattern, such as '*.swp'")
+    return given
 
 
 def _options(function: Callable[..., None]) -> Callable[..., None]:
     for option in (
         context.data_options,
         click.option("--reload", metavar="CMD", help="Run this shell command after each change."),
+        click.option(
+            "--exclude",
+            multiple=True,
+            metavar="PATTERN",
+            callback=_patterns,
+            help="Neither copy nor delete what matches, such as '*.swp' or /local. Repeatable.",
+        ),
         click.option("--delete", is_flag=True, help="Delete what the source does not have."),
         click.option("--dry-run", is_flag=True, help="Print the changes and exit without writing."),
         click.option("--once", is_flag=True, help="Copy once and exit."),
@@ -154,7 +179,8 @@ def push_command(target: Target, /, **options: Any) -> None:
 
     Keeps copying changes until interrupted. Up to 1,000 changes and 1 MiB are written as one
     transaction. If any file is too large for a znode, nothing is written. A symbolic link is
-    followed only to a file inside DIR.
+    followed only to a file inside DIR. A Kubernetes ConfigMap or Secret volume is copied as the
+    files that a pod sees.
 
     New znodes inherit their parent's ACL. Below a password-protected parent, they are created one
     at a time unless you have ADMIN permission on it.
@@ -165,6 +191,7 @@ def push_command(target: Target, /, **options: Any) -> None:
 @mirror_group.command("pull")
 @path_argument
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@file_options
 @_options
 def pull_command(target: Target, /, **options: Any) -> None:
     """Copy the znodes below PATH to files in DIR.

@@ -7,23 +7,43 @@ outside the directory, even if it appears between a scan and a write.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import re
 import stat
 import time
 from collections.abc import Container, Iterator
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
-from coord.cli.mirror.plan import Files, Special, Step
+from coord.cli.mirror.plan import Files, Special, Step, is_excluded
 from coord.model.limits import DATA_BYTES_MAX
 from coord.model.paths import ROOT, check_path, join, name_of, parent_of
-from coord_client.files import TEMPORARY_PREFIX, replace_file
+from coord_client.files import BACKUP_SUFFIX, TEMPORARY_PREFIX, Owner, overwrite_file, replace_file
+
+_VOLUME_LINK: Final = "..data"
+"""In a Kubernetes ConfigMap or Secret volume, this links to the current version's directory."""
+_SCANS_MAX: Final = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The options that both directions share, and those for writing files."""
+
+    delete: bool = False
+    exclude: tuple[str, ...] = ()
+    in_place: bool = False
+    backup: bool = False
+    owner: Owner | None = None
 
 
 class Directory:
     """Reads and changes the entries below ``root``. Methods block, and raise OSError."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, options: Options | None = None) -> None:
         self.root = root
+        self._options = options or Options()
         self._read: dict[str, tuple[tuple[int, ...], bytes]] = {}
         """Contents by name, with the file metadata that they belong to."""
 
@@ -51,35 +71,74 @@ class Directory:
 
         Without ``enter_all``, directories that are not in ``wanted`` are not listed either.
         """
+        return self._walk(wanted, enter_all, {}, None)
+
+    def _walk(
+        self,
+        wanted: Container[str] | None,
+        enter_all: bool,
+        places: dict[str, str],
+        volumes: dict[str, str] | None,
+    ) -> dict[str, bytes | Special]:
+        """Adds each entry's name to ``places``, by where it is stored.
+
+        With ``volumes``, a Kubernetes volume shows the files of its version, which is added there.
+        """
         found: dict[str, bytes | Special] = {ROOT: Special.DIRECTORY}
-        pending = [ROOT]
+        pending = [(ROOT, ROOT)]
         while pending:
-            parent = pending.pop()
+            parent, place = pending.pop()
             with contextlib.ExitStack() as stack:
-                with self._naming(parent):
-                    fd = stack.enter_context(self._open(parent))
+                with self._naming(place):
+                    fd = stack.enter_context(self._open(place))
                     parts = os.listdir(fd)  # noqa: PTH208  # Path cannot list a descriptor.
+                if volumes is not None and _VOLUME_LINK in parts and (version := _version(fd)):
+                    volumes[place] = version
+                    pending.append((parent, join(place, version)))
+                    parts = [part for part in parts if not _is_kubelets(fd, part)]
                 for part in parts:
-                    if wanted is None and part.startswith(TEMPORARY_PREFIX):
-                        continue
                     name = join(parent, part)
+                    if name in found or (wanted is None and part.startswith(TEMPORARY_PREFIX)):
+                        continue
+                    if is_excluded(name, self._options.exclude):
+                        found[name] = Special.EXCLUDED
+                        continue
                     is_wanted = wanted is None or name in wanted
                     with self._naming(name):
                         found[name] = self._entry(fd, name, read=is_wanted)
+                    places[join(place, part)] = name
                     if found[name] is Special.DIRECTORY and (is_wanted or enter_all):
-                        pending.append(name)
+                        pending.append((name, join(place, part)))
         self._read = {name: read for name, read in self._read.items() if name in found}
         return found
 
     def scan_source(self) -> Files:
-        """Like :meth:`scan`, but a link to a file inside the directory counts as that file."""
-        found, root = dict(self.scan()), self.root.resolve()
-        for name in [name for name, entry in found.items() if entry is Special.LINK]:
-            target = Path(os.path.realpath(root / name[1:]))
-            if target.is_relative_to(root):
-                entry = found.get(f"/{target.relative_to(root)}")
-                if isinstance(entry, bytes) or entry is Special.OVERSIZED:
-                    found[name] = entry
+        """Like :meth:`scan`, but as a program that reads the files sees them.
+
+        A link to a file inside the directory counts as that file, and a Kubernetes volume has the
+        files of one version.
+        """
+        for _ in range(_SCANS_MAX - 1):
+            with contextlib.suppress(FileNotFoundError):
+                return self._scan_source()
+        return self._scan_source()
+
+    def _scan_source(self) -> Files:
+        places: dict[str, str] = {}
+        volumes: dict[str, str] = {}
+        found, root = self._walk(None, True, places, volumes), self.root.resolve()
+        for place, name in places.items():
+            if found[name] is Special.LINK:
+                target = Path(os.path.realpath(root / place[1:]))
+                if target.is_relative_to(root):
+                    entry = found.get(places.get(f"/{target.relative_to(root)}", ""))
+                    if isinstance(entry, bytes) or entry is Special.OVERSIZED:
+                        found[name] = entry
+        for place, version in volumes.items():
+            # The kubelet empties the old version after the switch, so the scan may lack files.
+            with self._naming(place), self._open(place) as fd:
+                if _version(fd) != version:
+                    raise FileNotFoundError(errno.ENOENT, "the volume changed while it was read")
         return found
 
     def _entry(self, parent_fd: int, name: str, *, read: bool) -> bytes | Special:
@@ -106,16 +165,49 @@ class Directory:
     def apply(self, step: Step) -> None:
         """Carry out one step."""
         check_path(step.name)  # Rules out "..", whatever the server sent.
+        owner = self._options.owner
         if step.name == ROOT:
             self.root.mkdir(parents=True, exist_ok=True)
+            if owner is not None:
+                os.chown(self.root, *owner)
             return
         part = name_of(step.name)
         with self._naming(step.name), self._open(parent_of(step.name)) as fd:
             if step.data is not None:
-                replace_file(Path(part), step.data, mode=0o666, dir_fd=fd)
+                self._write(fd, step, step.data)
             elif step.action == "create":
                 os.mkdir(part, dir_fd=fd)
+                if owner is not None:
+                    os.chown(part, *owner, dir_fd=fd, follow_symlinks=False)
             elif stat.S_ISDIR(os.lstat(part, dir_fd=fd).st_mode):
                 os.rmdir(part, dir_fd=fd)
             else:
                 os.unlink(part, dir_fd=fd)
+
+    def _write(self, parent_fd: int, step: Step, data: bytes) -> None:
+        options, path = self._options, Path(name_of(step.name))
+        if options.backup and step.action == "update":
+            flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+            with os.fdopen(os.open(path, flags, dir_fd=parent_fd), "rb") as file:
+                copy = Path(path.name + BACKUP_SUFFIX)
+                replace_file(copy, file.read(), mode=0o600, dir_fd=parent_fd, like=path)
+        write = overwrite_file if options.in_place else replace_file
+        write(path, data, mode=0o666, dir_fd=parent_fd, owner=options.owner)
+
+
+def _link_target(parent_fd: int, part: str) -> str:
+    try:
+        return os.readlink(part, dir_fd=parent_fd)
+    except OSError:
+        return ""
+
+
+def _version(volume_fd: int) -> str:
+    """The name of the directory that holds a volume's files; empty if this is no volume."""
+    target = _link_target(volume_fd, _VOLUME_LINK)
+    return target if re.fullmatch(r"\.\.[^/]+", target) else ""
+
+
+def _is_kubelets(volume_fd: int, part: str) -> bool:
+    """Kubernetes allows no key that starts with two dots."""
+    return part.startswith("..") or _link_target(volume_fd, part) == f"{_VOLUME_LINK}/{part}"

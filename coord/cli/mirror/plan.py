@@ -5,6 +5,7 @@ Both sides name their entries like znodes, relative to the mirrored root, which 
 
 from __future__ import annotations
 
+import fnmatch
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
@@ -13,6 +14,7 @@ from typing import Final, Literal, NamedTuple
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import DATA_BYTES_MAX
 from coord.model.paths import ROOT, check_path, name_of, parent_of
+from coord_client.files import BACKUP_SUFFIX
 
 FILE_NAME_BYTES_MAX: Final = 255
 
@@ -24,6 +26,7 @@ class Special(Enum):
     OVERSIZED = "a file"
     LINK = "a symbolic link"
     OTHER = "a special file"
+    EXCLUDED = "excluded"
 
 
 Files = Mapping[str, bytes | Special]
@@ -56,6 +59,28 @@ def is_reserved(path: str) -> bool:
     return f"{path}/".startswith("/zookeeper/")
 
 
+def is_excluded(name: str, patterns: Iterable[str]) -> bool:
+    """Whether a pattern matches the entry or a directory above it.
+
+    As in .gitignore, a pattern with a slash before its end starts at the root, any other matches a
+    name at any depth, and only ``**`` matches across slashes.
+    """
+    parts = name.split("/")[1:] if name != ROOT else []
+    for pattern in patterns:
+        anchored = pattern if "/" in pattern.rstrip("/") else f"**/{pattern}"
+        if _starts_with(parts, [each for each in anchored.split("/") if each not in {"", "."}]):
+            return bool(parts)
+    return False
+
+
+def _starts_with(parts: list[str], pattern: list[str]) -> bool:
+    if not pattern or not parts:
+        return not pattern
+    if pattern[0] == "**":
+        return _starts_with(parts, pattern[1:]) or _starts_with(parts[1:], pattern)
+    return fnmatch.fnmatchcase(parts[0], pattern[0]) and _starts_with(parts[1:], pattern[1:])
+
+
 def _ancestors(names: Iterable[str]) -> set[str]:
     found = {ROOT}
     for name in names:
@@ -70,9 +95,9 @@ def _deletions(names: Iterable[str]) -> list[Step]:
 
 
 def push(
-    files: Files, znodes: Mapping[str, bytes], ephemeral: set[str], root: str, *, delete: bool
+    files: Files, znodes: Mapping[str, bytes], spared: set[str], root: str, *, delete: bool
 ) -> Plan:
-    """Plan the changes to the subtree whose server path is ``root``."""
+    """Plan the changes to the subtree whose server path is ``root``. ``spared`` is not deleted."""
     plan = Plan()
     contents = {name: entry for name, entry in files.items() if isinstance(entry, bytes)}
     directories = _ancestors(contents)
@@ -96,17 +121,22 @@ def push(
         elif name in contents and contents[name] != znodes[name]:
             plan.steps.append(Step("update", name, contents[name]))
     if delete:
-        kept = ephemeral | skipped | {name for name in znodes if _ancestors([name]) & skipped}
+        kept = spared | skipped | {name for name in znodes if _ancestors([name]) & skipped}
         plan.steps += _deletions(znodes.keys() - wanted - kept - _ancestors(kept))
     return plan
 
 
-def pull(znodes: Mapping[str, bytes], files: Files, *, delete: bool) -> Plan:
-    """Plan the changes to the directory."""
+def pull(
+    znodes: Mapping[str, bytes], files: Files, directories: set[str], *, delete: bool, backup: bool
+) -> Plan:
+    """Plan the changes to the directory. ``directories`` have children that are left out."""
     plan = Plan()
-    if len(znodes) == 1 and znodes[ROOT]:
+    backups = {name + BACKUP_SUFFIX for name in znodes} if backup else set()
+    for name in sorted(backups & znodes.keys()):
+        plan.problems.append(f"{name[1:]} is a znode, so --backup would overwrite its file")
+    if len(znodes) == 1 and znodes[ROOT] and not directories:
         plan.problems.append("PATH has a value and no children; pull its parent instead")
-    parents = _ancestors(znodes)
+    parents = _ancestors(znodes) | directories
     replaced = set()
     for name, data in sorted(znodes.items()):
         entry = files.get(name)
@@ -128,7 +158,11 @@ def pull(znodes: Mapping[str, bytes], files: Files, *, delete: bool) -> Plan:
                 found = entry.value if isinstance(entry, Special) else "a file"
                 needed = "a directory" if is_directory else "a file"
                 plan.problems.append(f"{name[1:]} is {found}; --delete replaces it with {needed}")
-    extra = files.keys() - znodes.keys() if delete else set()
+    excluded = {name for name, entry in files.items() if entry is Special.EXCLUDED}
+    kept = excluded | _ancestors(excluded) | backups
+    for name in sorted(replaced & _ancestors(excluded)):
+        plan.problems.append(f"{name[1:]} must become a file, but it contains excluded entries")
+    extra = files.keys() - znodes.keys() - kept if delete else set()
     first = replaced | {name for name in extra if _ancestors([name]) & replaced}
     plan.steps = _deletions(first) + plan.steps + _deletions(extra - first)
     return plan

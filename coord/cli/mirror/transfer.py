@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from coord.cli.mirror import plan
-from coord.cli.mirror.directory import Directory
+from coord.cli.mirror.directory import Directory, Options
 from coord.cli.mirror.plan import Files, Plan, Step, below
 from coord.model import inherit_rules
 from coord.model.acl import READ, WRITE, Acl
@@ -37,11 +37,11 @@ Acls = dict[str, tuple[Acl, ...]]
 class Transfer(ABC):
     """One direction of a mirror."""
 
-    def __init__(self, client: Client, cache: TreeCache, directory: Path, *, delete: bool) -> None:
+    def __init__(self, client: Client, cache: TreeCache, directory: Path, options: Options) -> None:
         self._client = client
         self._cache = cache
-        self._directory = Directory(directory)
-        self._delete = delete
+        self._directory = Directory(directory, options)
+        self._options = options
 
     def _znodes(self) -> dict[str, CachedNode]:
         prefix = self._cache.path.rstrip("/")
@@ -50,6 +50,9 @@ class Transfer(ABC):
             for path, node in self._cache.snapshot().items()
             if not plan.is_reserved(self._client.server_path(path))
         }
+
+    def _is_excluded(self, name: str) -> bool:
+        return plan.is_excluded(name, self._options.exclude)
 
     @abstractmethod
     async def prepare(self) -> Plan:
@@ -71,8 +74,8 @@ class Transfer(ABC):
 class Pull(Transfer):
     """From the subtree to the directory."""
 
-    def __init__(self, client: Client, cache: TreeCache, directory: Path, *, delete: bool) -> None:
-        super().__init__(client, cache, directory, delete=delete)
+    def __init__(self, client: Client, cache: TreeCache, directory: Path, options: Options) -> None:
+        super().__init__(client, cache, directory, options)
         self._changed = asyncio.Event()
         cache.on_change(lambda _: self._changed.set())
 
@@ -83,12 +86,18 @@ class Pull(Transfer):
 
     def _compare(self) -> Plan:
         znodes = {name: node.data for name, node in self._znodes().items()}
+        excluded = {name for name in znodes if self._is_excluded(name)}
+        # Without its children, a znode would turn into a file.
+        emptied = {parent_of(name) for name in excluded} - excluded
+        znodes = {name: data for name, data in znodes.items() if name not in excluded}
         if not znodes:
             raise NoNodeError(f"znode {self._cache.path} does not exist")
         files: Files = {}
         if self._directory.root.exists():
-            files = self._directory.scan(znodes, enter_all=self._delete)
-        return plan.pull(znodes, files, delete=self._delete)
+            files = self._directory.scan(znodes, enter_all=self._options.delete)
+        return plan.pull(
+            znodes, files, emptied, delete=self._options.delete, backup=self._options.backup
+        )
 
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
         """Replace the files one by one."""
@@ -121,9 +130,13 @@ class Push(Transfer):
         return plan.push(
             self._files,
             {name: node.data for name, node in znodes.items()},
-            {name for name, node in znodes.items() if node.ephemeral_owner},
+            {
+                name
+                for name, node in znodes.items()
+                if node.ephemeral_owner or self._is_excluded(name)
+            },
             self._client.server_path(self._cache.path),
-            delete=self._delete,
+            delete=self._options.delete,
         )
 
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:

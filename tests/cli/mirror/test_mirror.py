@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import json
 import os
+import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -15,7 +17,7 @@ from click.testing import CliRunner
 
 from coord.cli.common import exits
 from coord.cli.mirror.directory import Directory
-from coord.cli.mirror.plan import Step
+from coord.cli.mirror.plan import Step, is_excluded
 from coord.cli.root import root
 from coord.model.acl import ADMIN, ALL, READ
 from coord.model.limits import DATA_BYTES_MAX
@@ -189,6 +191,104 @@ def test_continuous_mirror_starts_without_a_cluster(client, coord_cluster):
             assert any("(retrying)" in line for line in process.stderr)
             coord_cluster.heal()
             asyncio.run(until(Path("out/a").exists))
+        finally:
+            process.terminate()
+    assert read("out") == {"a": b"1"}
+
+
+def update_volume(folder, version, files):
+    """Change a ConfigMap volume in the order that the kubelet does."""
+    top = Path(folder)
+    old = list(top.glob("..2*"))
+    write(top / version, files)
+    (top / "..data_tmp").symlink_to(version)
+    (top / "..data_tmp").replace(top / "..data")
+    for name in {each.split("/")[0] for each in files}:
+        if not (top / name).is_symlink():
+            (top / name).symlink_to(f"..data/{name}")
+    for each in old:
+        shutil.rmtree(each)
+
+
+def test_push_copies_the_files_of_a_volume(client):
+    """At the top and below it, without the kubelet's own entries or links that it left behind."""
+    update_volume("in", "..2030_1", {"a": b"1", "sites/b": b"2", "old": b"3"})
+    update_volume("in/secret", "..2030_1", {"key": b"4"})
+    once("push in /m")
+    update_volume("in", "..2030_2", {"a": b"5", "sites/b": b"2"})
+    assert once("push in /m --delete").output.split() == ["updated", "/m/a", "deleted", "/m/old"]
+    once("pull /m out")
+    assert read("out") == {"a": b"5", "sites/b": b"2", "secret/key": b"4"}
+
+
+def test_a_volume_that_changes_during_a_scan_is_read_again(tmp_path, monkeypatch):
+    """The old version may already have lost files, which --delete would then remove."""
+    update_volume(tmp_path, "..2030_1", {"a": b"1", "b": b"1"})
+    listdir, calls = os.listdir, []
+
+    def list_during_update(fd):
+        calls.append(fd)
+        if len(calls) == 2:
+            update_volume(tmp_path, "..2030_2", {"a": b"2", "b": b"2"})
+        return listdir(fd)
+
+    monkeypatch.setattr(os, "listdir", list_during_update)
+    files = Directory(tmp_path).scan_source()
+    assert (files["/a"], files["/b"], len(files)) == (b"2", b"2", 3)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "excluded", "included"),
+    [
+        ("*.swp", "/a.swp /d/.b.swp /x.swp/y", "/ /a.swpx"),
+        (".git/", "/.git /d/.git/HEAD", "/.gitignore"),
+        ("/local", "/local /local/a", "/d/local"),
+        ("d/*.key", "/d/a.key", "/d /d/e/a.key /e/d/a.key"),
+        ("./d/**/a", "/d/a /d/e/f/a", "/a /d/e"),
+    ],
+)
+def test_patterns(pattern, excluded, included):
+    """They work as in .gitignore."""
+    names = f"{excluded} {included}".split()
+    assert [name for name in names if is_excluded(name, [pattern])] == excluded.split()
+
+
+def test_excluded_entries_are_neither_copied_nor_deleted(client):
+    """On either side, and neither are the directories that hold them."""
+    write("in", {"a": b"1", "big.tmp": bytes(DATA_BYTES_MAX + 1)})
+    client.create("/m/d/theirs.tmp", b"2", make_parents=True)
+    once("push in /m --delete --exclude *.tmp")
+    assert (client.children("/m"), client.children("/m/d")) == (["a", "d"], ["theirs.tmp"])
+    write("out", {"e/mine.tmp": b"3", "e/other": b"4"})
+    once("pull /m out --delete --exclude *.tmp")
+    assert read("out") == {"a": b"1", "e/mine.tmp": b"3"}
+    once("push in /m --exclude /", code=2)
+
+
+def test_pull_in_place_with_backups(client):
+    """--delete spares the backups, and a backup never overwrites a copied file."""
+    client.create("/m/a", b"new", make_parents=True)
+    write("out", {"a": b"previous"})
+    Path("link").hardlink_to("out/a")
+    for _ in range(2):
+        once(f"pull /m out --in-place --backup --delete --owner {os.getuid()}")
+    assert read("out") == {"a": b"new", "a.bak": b"previous"}
+    assert Path("link").read_bytes() == b"new"
+    client.create("/m/a.bak")
+    once("pull /m out --backup", code=exits.of_error(errors.BadArgumentsError("")))
+
+
+@pytest.mark.integration
+def test_sighup_makes_a_pass(client):
+    """It restores a file that was changed locally, and ends nothing."""
+    client.create("/m/a", b"1", make_parents=True)
+    command = [sys.executable, "-m", "coord", "mirror", "pull", "/m", "out"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert "created out/a\n" in process.stdout
+            Path("out/a").write_text("edited")
+            process.send_signal(signal.SIGHUP)
+            assert "updated out/a\n" in process.stdout
         finally:
             process.terminate()
     assert read("out") == {"a": b"1"}

@@ -1,0 +1,59 @@
+"""How ``coord mirror pull`` and ``coord render`` write files."""
+
+from __future__ import annotations
+
+import grp
+import pwd
+from collections.abc import Callable
+from typing import Any, Final
+
+import click
+
+from coord_client.files import BACKUP_SUFFIX, Owner
+
+_ID_MAX: Final = 2**32 - 2
+
+
+def _id(what: str, name: str, look_up: Callable[[str], Any]) -> int:
+    if not name:
+        return -1
+    try:
+        return int(look_up(name)[2])
+    except (KeyError, ValueError):
+        if name.isascii() and name.isdigit() and len(name) <= 10 and int(name) <= _ID_MAX:
+            return int(name)
+        raise click.BadParameter(f"there is no {what} {name!r}") from None
+
+
+def _owner(_context: click.Context, _parameter: click.Parameter, text: str | None) -> Owner | None:
+    if text is None:
+        return None
+    user, _, group = text.partition(":")
+    if not (user or group):
+        raise click.BadParameter("give USER, USER:GROUP or :GROUP")
+    return _id("user", user, pwd.getpwnam), _id("group", group, grp.getgrnam)
+
+
+def file_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``in_place``, ``backup`` and ``owner``."""
+    for option in (
+        click.option(
+            "--owner",
+            metavar="USER[:GROUP]",
+            callback=_owner,
+            help="The owner of written files, by name or number. Default: keep the existing one.",
+        ),
+        click.option(
+            "--backup",
+            is_flag=True,
+            help=f"Keep a file's previous contents as NAME{BACKUP_SUFFIX}.",
+        ),
+        click.option(
+            "--in-place",
+            is_flag=True,
+            help="Write into the existing file, as a bind mount or a hard link needs. This is not"
+            " atomic.",
+        ),
+    ):
+        function = option(function)
+    return function
