@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,10 +15,12 @@ from coord.agent.render.destination import Destination, write
 from coord.agent.render.sources import Sources
 from coord.agent.render.template import Template
 from coord.agent.shell import RETRY_S, failure_of
-from coord.agent.tasks import Report
+from coord.agent.tasks import Metric, Report, Status
 from coord.model.errors import BadArgumentsError, ConfigError, CoordError, StorageError
 from coord.model.instances import SERVICES_ROOT
 from coord_client import Client
+from coord_client.discovery.retention import RETAIN_S
+from coord_client.files import Owner
 
 FIRST_RETRY_S: Final = 0.25
 REJECTED_RETRY_S: Final = 60.0
@@ -39,10 +42,15 @@ class RenderSettings:
     reload_interval_s: float = 1.0
     once: bool = False
     coalesce_s: float = 0.25
-    retain_s: float = 60.0
+    retain_s: float = RETAIN_S
     command_timeout_s: float = 60.0
     mode: int = 0o644
     root: str = SERVICES_ROOT
+    includes: tuple[tuple[str, str], ...] = ()
+    """The names and texts of the templates that ``text`` refers to, directly or not."""
+    owner: Owner | None = None
+    in_place: bool = False
+    backup: bool = False
 
     def __post_init__(self) -> None:
         if not self.dest.parent.is_dir():
@@ -55,7 +63,20 @@ class RenderSettings:
 
     def compile(self) -> Template:
         """The template with its variables."""
-        return Template(self.template, self.text, dict(self.variables))
+        variables, includes = dict(self.variables), dict(self.includes)
+        return Template(self.template, self.text, variables, includes, self.dest)
+
+    def destination(self) -> Destination:
+        """The file, and how to replace it."""
+        return Destination(
+            path=Path(os.path.realpath(self.dest)),
+            mode=self.mode,
+            owner=self.owner,
+            in_place=self.in_place,
+            backup=self.backup,
+            check=self.check,
+            timeout_s=self.command_timeout_s,
+        )
 
 
 async def run(client: Client, settings: RenderSettings, report: Report) -> int:
@@ -63,6 +84,8 @@ async def run(client: Client, settings: RenderSettings, report: Report) -> int:
     renderer = _Renderer(client, settings, report)
     async with contextlib.aclosing(renderer):
         if not settings.once:
+            report.on_status(renderer.status)
+            report.on_reload(renderer.take)
             await renderer.run_forever()
         await renderer.update_file()
         return await renderer.reload()
@@ -70,15 +93,11 @@ async def run(client: Client, settings: RenderSettings, report: Report) -> int:
 
 class _Renderer:
     def __init__(self, client: Client, settings: RenderSettings, report: Report) -> None:
-        self._settings = settings
+        self._settings = self._wanted = settings
         self._report = report
-        self._file = Destination(
-            settings.dest, settings.mode, settings.check, settings.command_timeout_s
-        )
-        self._state = self._file.beside("state")
+        self._file = settings.destination()
         self._saved = b"{}"
-        self._reload_due = self._file.beside("reload")
-        """Exists until a reload has succeeded, so that a restart does not forget it."""
+        self._rendered_at: float | None = None
         self._next_reload_at = 0.0
         """On the monotonic clock. HAProxy ignores a signal that arrives during a reload."""
         self._problems: dict[str, str] = {}
@@ -93,6 +112,43 @@ class _Renderer:
         except (OSError, BadArgumentsError, LookupError, TypeError, ValueError) as error:
             report.warning("state_ignored", f"ignoring {self._state}: {error}")
 
+    @property
+    def _state(self) -> Path:
+        return self._file.beside("state")
+
+    @property
+    def _reload_due(self) -> Path:
+        """Exists until a reload has succeeded, so that a restart does not forget it."""
+        return self._file.beside("reload")
+
+    def take(self, new: RenderSettings) -> bool:
+        """A check or a reload that is running finishes first."""
+        if (new.root, new.destination().path) != (self._settings.root, self._file.path):
+            return False
+        self._wanted = new
+        self._sources.changed.set()
+        return True
+
+    async def _adopt(self) -> None:
+        wanted = self._wanted
+        self._sources.switch(await asyncio.to_thread(wanted.compile), wanted.retain_s)
+        self._settings, self._file = wanted, wanted.destination()
+        if not wanted.reload:
+            self._problems.pop("reload_failed", None)
+
+    def status(self) -> Status:
+        metrics = self._sources.metrics()
+        if self._rendered_at is not None:
+            text = "When the template was last rendered without an error."
+            metrics.append(Metric("render_last_success_timestamp_seconds", text, self._rendered_at))
+        if self._problems:
+            return Status("failing", "; ".join(self._problems.values()), False, metrics)
+        if self._rendered_at is None:
+            return Status("waiting", "nothing has been rendered yet", False, metrics)
+        if self._sources.is_stale:
+            return Status("stale", "the file has the last known state", False, metrics)
+        return Status("current", f"rendered from {self._settings.template}", True, metrics)
+
     async def aclose(self) -> None:
         await self._sources.aclose()
 
@@ -100,8 +156,11 @@ class _Renderer:
         retry_s = FIRST_RETRY_S
         while True:
             limits_s = []
+            while self._wanted is not self._settings:
+                await self._adopt()
             try:
                 await self.update_file()
+                self._rendered_at = time.time()
                 self._problems.pop("not_rendered", None)
             except CoordError as error:
                 self._warn("not_rendered", f"{self._settings.dest} is unchanged: {error}")
@@ -114,7 +173,11 @@ class _Renderer:
             else:
                 retry_s = FIRST_RETRY_S
                 due_s = self._sources.due_at_s
-                await self._wait_changed(None if due_s is None else due_s - time.time())
+                # The wall clock may be corrected during the wait.
+                left_s = (
+                    None if due_s is None else min(due_s - time.time(), self._settings.retain_s)
+                )
+                await self._wait_changed(left_s)
             # Wait before rendering, so that the next reload includes all changes until then.
             await asyncio.sleep(self._next_reload_at - time.monotonic())
 
@@ -133,7 +196,7 @@ class _Renderer:
     async def update_file(self) -> None:
         """Raises CoordError and leaves the last good file in place."""
         try:
-            self._file.roll_back()
+            self._file.prepare()
             data = await self._sources.render()
             state = json.dumps(self._sources.dump()).encode()
             if state != self._saved:
@@ -149,12 +212,14 @@ class _Renderer:
         if self._settings.reload:
             self._reload_due.touch()
         try:
-            await self._file.replace(data)
+            original = await self._file.replace(data)
         except BaseException:
             if not was_due and self._file.read() != data:
                 self._reload_due.unlink(missing_ok=True)
             raise
         path = str(self._settings.dest)
+        if original is not None:
+            self._report("saved", f"saved the previous {path} as {original}", path=str(original))
         self._report("rendered", f"wrote {path}", path=path, bytes=len(data))
 
     async def reload(self) -> int:

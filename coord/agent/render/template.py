@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
+import pwd
 import re
 import shlex
 import traceback
@@ -25,7 +27,9 @@ READERS: Final = ("instances", "services", "get", "children", "resolve")
 """The methods that templates call on the argument of ``Template.render``."""
 
 _OWN_FAULTS: Final = (BadArgumentsError, ConfigError)
-_CODE_NAME: Final = "<template>"
+_CODE_PREFIX: Final = "<template>"
+_HOST: Final = "this_host"
+_REFERENCES: Final = (nodes.Include, nodes.Import, nodes.FromImport, nodes.Extends)
 _WORD: Final = re.compile(r"\w[\w.:@/+=-]*", re.ASCII)
 
 
@@ -40,40 +44,88 @@ def read_template(name: str) -> str:
     return read_text(Path(name))
 
 
+def read_includes(name: str, text: str) -> dict[str, str]:
+    """The texts of the templates that a template refers to, directly or not. Raises ConfigError.
+
+    Names are relative to the directory of the template ``name``. They must be constants, so that
+    no znode can choose a file and a mistake shows before the first rendering.
+    """
+    found: dict[str, str] = {}
+    folder, pending = Path(name).parent, [(name, text)]
+    while pending:
+        parent, source = pending.pop()
+        for node in _parse(parent, source).find_all(_REFERENCES):
+            wanted = getattr(node, "template", None)
+            if not isinstance(wanted, nodes.Const) or not isinstance(wanted.value, str):
+                raise _error(parent, node.lineno, "give the name of the other template in quotes")
+            other, path = wanted.value, folder / wanted.value
+            if Path(other).is_absolute() or ".." in Path(other).parts or "\0" in other:
+                message = f"cannot include {other}: give a name below the template's directory"
+                raise _error(parent, node.lineno, message)
+            is_missing = other not in SHIPPED and not os.path.lexists(path)
+            if other in found or (is_missing and getattr(node, "ignore_missing", False)):
+                continue
+            try:
+                found[other] = read_template(other) if other in SHIPPED else read_text(path)
+            except ConfigError as error:
+                raise _error(parent, node.lineno, f"cannot include {other}: {error}") from None
+            pending.append((other, found[other]))
+    return found
+
+
 class Template:
     """A compiled template with its variables. The constructor raises ConfigError."""
 
-    def __init__(self, name: str, text: str, variables: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        name: str,
+        text: str,
+        variables: Mapping[str, str],
+        includes: Mapping[str, str] | None = None,
+        dest: Path | None = None,
+    ) -> None:
         self._name = name
-        self._variables = variables
+        self._variables = {_HOST: _Host(dest), **variables}
         if not text.strip():  # A truncated template would empty the destination.
-            raise self._error(None, "the file is empty")
-        environment = _environment()
-        try:
-            tree = environment.parse(text)
-            self._compiled = environment.from_string(text)
-            names = jinja2.meta.find_undeclared_variables(tree)
-        except jinja2.TemplateSyntaxError as error:
-            raise self._error(error.lineno, error.message) from None
-        except (RecursionError, SyntaxError):
-            raise self._error(None, "blocks or expressions are nested too deeply") from None
+            raise _error(name, None, "the file is empty")
+        loader = _Loader()
+        environment = _environment(loader)
+        names: set[str] = set()
+        trees: list[tuple[str, nodes.Template]] = []
+        for part, source in ((name, text), *(includes or {}).items()):
+            tree = _parse(part, source)
+            # Without the context, an imported macro could not call the readers.
+            for node in tree.find_all((nodes.Import, nodes.FromImport)):
+                node.with_context = True  # type: ignore[attr-defined]
+            with _naming_faults(part):
+                names |= jinja2.meta.find_undeclared_variables(tree)
+                code = environment.compile(tree, part, _CODE_PREFIX + part)
+            compiled = jinja2.Template.from_code(environment, code, environment.make_globals(None))
+            if trees:
+                loader.templates[part] = compiled
+            else:
+                self._compiled = compiled
+            trees.append((part, tree))
         self._used = names - set(READERS)
         self.lists_services = "services" in names
-        for node in tree.find_all((nodes.Include, nodes.Import, nodes.FromImport, nodes.Extends)):
-            raise self._error(node.lineno, "a template cannot include other files")
         for unused in sorted(variables.keys() - self._used):
             raise ConfigError(f"--var {unused}: the template {name} has no such variable")
-        missing = self._used - variables.keys() - _assigned(tree)
-        for call in tree.find_all(nodes.Call):
-            if isinstance(call.node, nodes.Name) and call.node.name in missing:
-                known = ", ".join(READERS)
-                message = (
-                    f"unknown function {call.node.name!r}; coord's are {known}, endpoint, fail"
-                )
-                raise self._error(call.lineno, message)
-        for read in _always_read(tree):
+        self._check_names(trees)
+
+    def _check_names(self, trees: list[tuple[str, nodes.Template]]) -> None:
+        missing = (self._used - self._variables.keys()).difference(
+            *(_assigned(t) for _, t in trees)
+        )
+        for part, tree in trees:
+            for call in tree.find_all(nodes.Call):
+                if isinstance(call.node, nodes.Name) and call.node.name in missing:
+                    known = ", ".join((*READERS, "endpoint", "fail"))
+                    message = f"unknown function {call.node.name!r}; coord's are {known}"
+                    raise _error(part, call.lineno, message)
+        for read in _always_read(trees[0][1]):
             if read.name in missing:
-                raise self._error(read.lineno, f"{read.name!r} is undefined{_hint(read.name)}")
+                message = f"{read.name!r} is undefined{_hint(read.name)}"
+                raise _error(self._name, read.lineno, message)
 
     def render(self, readers: object) -> bytes:
         """Raises ConfigError for a fault in the template, and the readers' other CoordErrors."""
@@ -83,16 +135,69 @@ class Template:
         except Exception as error:
             if isinstance(error, CoordError) and not isinstance(error, _OWN_FAULTS):
                 raise
-            frames = traceback.extract_tb(error.__traceback__)
-            lines = [frame.lineno for frame in frames if frame.filename == _CODE_NAME]
+            name, line = self._name, None
+            for frame in traceback.extract_tb(error.__traceback__):
+                if frame.filename.startswith(_CODE_PREFIX):
+                    name, line = frame.filename.removeprefix(_CODE_PREFIX), frame.lineno
             message = str(error) or type(error).__name__
             missing = re.fullmatch(r"'(\w+)' is undefined", message)
             if missing and missing[1] in self._used:
                 message += _hint(missing[1])
-            raise self._error(lines[-1] if lines else None, message) from None
+            raise _error(name, line, message) from None
 
-    def _error(self, line: int | None, message: str | None) -> ConfigError:
-        return ConfigError(f"template {self._name}{f', line {line}' if line else ''}: {message}")
+
+class _Loader(jinja2.BaseLoader):
+    """Serves templates that are already compiled, so that a rendering reads no file."""
+
+    def __init__(self) -> None:
+        self.templates: dict[str, jinja2.Template] = {}
+
+    def load(
+        self,
+        environment: jinja2.Environment,  # noqa: ARG002
+        name: str,
+        globals: object = None,  # noqa: ARG002
+    ) -> jinja2.Template:
+        if name not in self.templates:
+            raise jinja2.TemplateNotFound(name)
+        return self.templates[name]
+
+
+class _Host:
+    """What a template may know about this host, to choose its defaults."""
+
+    def __init__(self, dest: Path | None) -> None:
+        self.dest = str(dest.absolute()) if dest else ""
+        self.is_root = os.geteuid() == 0
+
+    def exists(self, path: str) -> bool:
+        return os.path.exists(path)  # noqa: PTH110 - Path raises if permission is denied.
+
+    def has_user(self, name: str) -> bool:
+        try:
+            pwd.getpwnam(name)
+        except KeyError:
+            return False
+        return True
+
+
+def _error(name: str, line: int | None, message: str | None) -> ConfigError:
+    return ConfigError(f"template {name}{f', line {line}' if line else ''}: {message}")
+
+
+@contextlib.contextmanager
+def _naming_faults(name: str) -> Iterator[None]:
+    try:
+        yield
+    except jinja2.TemplateSyntaxError as error:
+        raise _error(name, error.lineno, error.message) from None
+    except (RecursionError, SyntaxError):
+        raise _error(name, None, "blocks or expressions are nested too deeply") from None
+
+
+def _parse(name: str, text: str) -> nodes.Template:
+    with _naming_faults(name):
+        return _environment().parse(text)
 
 
 def _hint(name: str) -> str:
@@ -102,6 +207,9 @@ def _hint(name: str) -> str:
 def _assigned(tree: nodes.Template) -> set[str]:
     """Jinja counts a name that is assigned only in a branch as undeclared."""
     names = {node.name for node in tree.find_all(nodes.Name) if node.ctx != "load"}
+    names |= {node.target for node in tree.find_all(nodes.Import)}
+    for node in tree.find_all(nodes.FromImport):
+        names |= {each if isinstance(each, str) else each[1] for each in node.names}
     return names | {macro.name for macro in tree.find_all(nodes.Macro)}
 
 
@@ -120,8 +228,9 @@ def _always_read(node: nodes.Node) -> Iterator[nodes.Name]:
         yield from _always_read(part)
 
 
-def _environment() -> SandboxedEnvironment:
+def _environment(loader: _Loader | None = None) -> SandboxedEnvironment:
     environment = SandboxedEnvironment(
+        loader=loader,
         undefined=jinja2.StrictUndefined,
         extensions=["jinja2.ext.do", "jinja2.ext.loopcontrols"],
         trim_blocks=True,

@@ -12,19 +12,27 @@ import click
 from coord.agent.render import task
 from coord.agent.render.sources import Sources
 from coord.agent.render.task import RenderSettings
-from coord.agent.render.template import SHIPPED, read_template
+from coord.agent.render.template import SHIPPED, read_includes, read_template
 from coord.agent.tasks import Report, Task
 from coord.cli.agent.runner import TaskCommand
+from coord.cli.agent.services import retain_option
 from coord.cli.common import output
 from coord.cli.common.arguments import DURATION, DURATION_OR_ZERO, PATH
+from coord.cli.mirror.options import file_options
 from coord.model.instances import SERVICES_ROOT
 from coord_client import Client
+
+_FOR_FILES = ("check", "reload", "in_place", "backup", "owner")
 
 
 class TemplatePath(click.Path):
     """A file, or one of ``names``."""
 
     names = SHIPPED
+
+
+class _RenderCommand(TaskCommand):
+    reads_files = True
 
 
 def _show(context: click.Context, _: click.Parameter, name: str | None) -> None:
@@ -49,7 +57,7 @@ async def _print(client: Client, settings: RenderSettings, report: Report) -> No
         output.raw_value(await sources.render())
 
 
-@click.command("render", cls=TaskCommand)
+@click.command("render", cls=_RenderCommand)
 @click.argument("template", type=TemplatePath(dir_okay=False))
 @click.argument("dest", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
 @click.option(
@@ -82,15 +90,7 @@ async def _print(client: Client, settings: RenderSettings, report: Report) -> No
     show_default=True,
     help="Wait until changes pause this long, but at most four times as long. 0 turns this off.",
 )
-@click.option(
-    "--retain",
-    "retain_s",
-    type=DURATION_OR_ZERO,
-    default="60s",
-    show_default=True,
-    help="If most instances lose their sessions, keep them listed until this long after the first"
-    " returns. 0 turns this off.",
-)
+@retain_option
 @click.option(
     "--command-timeout",
     "command_timeout_s",
@@ -102,6 +102,7 @@ async def _print(client: Client, settings: RenderSettings, report: Report) -> No
 @click.option(
     "--mode", default="644", show_default=True, metavar="OCTAL", help="Permissions of a new DEST."
 )
+@file_options
 @click.option(
     "--root", type=PATH, default=SERVICES_ROOT, show_default=True, help="Parent of all services."
 )
@@ -121,7 +122,7 @@ def render_command(
     TEMPLATE is a file or a shipped template: haproxy, nginx, keepalived or prometheus. DEST is
     replaced atomically whenever a service or znode that the template reads has changed. It stays
     as it is if the template or the check fails, or the cluster is unreachable. If DEST is -, the
-    result is printed once.
+    result is printed once. SIGHUP rereads the template.
 
     \b
     Functions in templates:
@@ -137,17 +138,23 @@ def render_command(
     """
     if not re.fullmatch(r"(0o?)?[0-7]{3}", mode):
         raise click.UsageError(f"--mode needs octal permissions such as 640, not {mode!r}")
-    if dest == "-" and (options["check"] or options["reload"]):
-        raise click.UsageError("--check and --reload need a file as DEST")
+    if dest == "-" and any(options[name] for name in _FOR_FILES):
+        flags = "--check, --reload, --in-place, --backup and --owner"
+        raise click.UsageError(f"{flags} need a file as DEST")
     text = read_template(template)
-    if template not in SHIPPED and Path(dest).exists() and Path(dest).samefile(template):
-        raise click.UsageError("DEST must not be the template itself")
+    includes = read_includes(template, text)
+    files = [Path(template).parent / each for each in includes if each not in SHIPPED]
+    files += [] if template in SHIPPED else [Path(template)]
+    if Path(dest).exists() and any(map(Path(dest).samefile, files)):
+        raise click.UsageError("DEST must not be the template itself, or a file that it includes")
     settings = RenderSettings(
         template=template,
         text=text,
+        includes=tuple(includes.items()),
         dest=Path(dest),
         variables=_variables(variables),
         mode=int(mode, 8),
         **options,
     )
-    return Task(_print if dest == "-" else task.run, settings)
+    claims = frozenset({f"file {settings.destination().path}"})
+    return Task(_print if dest == "-" else task.run, settings, claims)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -16,6 +17,7 @@ import click
 from coord.agent.tasks import CONNECTION_VARIABLES, Event, Report, Task
 from coord.cli.common import context, output, tls
 from coord.cli.common.signals import Signals, signals
+from coord.model.errors import CoordError
 from coord.model.text import printable_json
 
 if TYPE_CHECKING:
@@ -29,41 +31,60 @@ class TaskCommand(click.Command):
     function, so the keys in its file are the command's options.
     """
 
+    reads_files = False
+    """Whether calling the function again can give another task."""
+
     def __init__(
         self, name: str, callback: Callable[..., Task], params: list[click.Parameter], **rest: Any
     ) -> None:
         @click.command()
         @context.data_options
         def run(target: context.Target, /, **options: Any) -> None:
-            run_task(target, callback(**options))
+            ctx = click.get_current_context()
+
+            def rebuild() -> Task:
+                with ctx.scope(cleanup=False):
+                    return callback(**options)
+
+            run_task(target, callback(**options), rebuild if self.reads_files else None)
 
         super().__init__(name, callback=run.callback, params=[*params, *run.params], **rest)
         self.build = callback
         self.task_params = params
 
 
-def run_task(target: context.Target, task: Task) -> None:
-    """Run ``task`` until it ends or a signal stops it, and exit with the code that it returns."""
+def run_task(target: context.Target, task: Task, rebuild: Callable[[], Task] | None = None) -> None:
+    """Run ``task`` until it ends or a signal stops it, and exit with the code that it returns.
+
+    SIGHUP stops nothing. It calls ``rebuild``, which rereads the task's files.
+    """
     open_client = context.opener()
+    if rebuild is not None:
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)  # Reloading must also work under nohup.
 
     async def main() -> int | None:
         report = printer(target.as_json)
         export_connection(target)
         with signals() as arrived, client_warnings(report):
             async with open_client(replace(target, background=True)) as client:
-                return await _supervise(client, task, report, arrived)
+                return await _supervise(client, task, report, arrived, rebuild or (lambda: task))
 
     if code := context.run(main()):
         click.get_current_context().exit(code)
 
 
-async def _supervise(client: Client, task: Task, report: Report, arrived: Signals) -> int | None:
+async def _supervise(
+    client: Client, task: Task, report: Report, arrived: Signals, rebuild: Callable[[], Task]
+) -> int | None:
     running = asyncio.create_task(task.run(client, task.settings, report))
 
     async def cancel_on_signals() -> None:
-        while True:  # A second signal interrupts the task's cleanup.
-            _ = await arrived.get()
-            running.cancel()
+        current = task
+        while True:
+            if await arrived.get() == signal.SIGHUP:
+                current = await _reload(current, rebuild, report)
+            else:  # A second signal interrupts the task's cleanup.
+                running.cancel()
 
     def cancel_if_rejected(_state: object) -> None:
         if client.failure is not None and not running.cancelling():
@@ -80,6 +101,23 @@ async def _supervise(client: Client, task: Task, report: Report, arrived: Signal
     if client.failure is not None:
         raise client.failure
     return code
+
+
+async def _reload(old: Task, rebuild: Callable[[], Task], report: Report) -> Task:
+    """Returns the task whose settings are now in effect."""
+    try:
+        new = await asyncio.to_thread(rebuild)
+        if new == old:
+            report("reload_skipped", "received SIGHUP; there is nothing new to load")
+            return old
+        if report.hooks.reload is not None and report.hooks.reload(new.settings):
+            report("updated", "received SIGHUP; applied the changes")
+            return new
+        reason = "the change needs a restart"
+    except Exception as error:  # noqa: BLE001 - No fault of a reload may stop the task.
+        reason = str(error) if isinstance(error, CoordError | click.UsageError) else repr(error)
+    report.warning("reload_failed", f"reload failed, nothing was changed: {reason}", error=reason)
+    return old
 
 
 def export_connection(target: context.Target) -> None:

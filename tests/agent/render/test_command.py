@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -52,6 +56,8 @@ def test_a_copy_of_a_shipped_template_gives_the_same_file(render):
         ("{{ 'a;b' | word }}", "'a;b' is not a single word"),
         ("{{ fail('stop') }}", "stop"),
         ("{% include 'other' %}", "cannot include"),
+        ("{% include get('/name') %}", "in quotes"),
+        ("{% include '../t.j2' %}", "below the template's directory"),
         ("{{ get.__self__ }}", "unsafe"),
         ("{{ endpoint.__globals__ }}", "unsafe"),
         ("{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}", "recursion"),
@@ -78,6 +84,7 @@ def test_template_errors_name_the_line(render, second_line, message):
         ("haproxy no/out", "the directory no does not exist"),
         ("haproxy out --mode rw", "octal"),
         ("haproxy - --reload true", "need a file"),
+        ("haproxy out --owner no-such-user", "there is no user 'no-such-user'"),
         ("t.j2 out", "template t.j2: the file is empty"),
         ("t.j2 ./t.j2", "the template itself"),
     ],
@@ -89,3 +96,74 @@ def test_bad_options_are_explained(render, line, message):
     assert result.exit_code in {2, 78}
     assert message in result.stderr
     assert [path.name for path in Path().iterdir()] == ["t.j2"]
+
+
+def test_includes(render):
+    """They are beside the first template and share its variables. Errors name their file."""
+    Path("in/parts").mkdir(parents=True)
+    files = {
+        "t.j2": '{% extends "base.j2" %}{% block b %}{% include "parts/a.j2" %}{% endblock %}',
+        "base.j2": '[{% block b %}{% endblock %}]{% include "local.j2" ignore missing %}',
+        "parts/a.j2": '{% from "macros.j2" import m %}{{ m() }}{% include "prometheus" %}',
+        "macros.j2": '\n{% macro m() %}{{ get("/none", word ~ "") }}{% endmacro %}',
+    }
+    for name, text in files.items():
+        Path("in", name).write_text(text)
+    assert render("in/t.j2 - --var word=hi").stdout == "[hi[]\n]"
+    assert "template macros.j2, line 2: 'word' is undefined" in render("in/t.j2 -").stderr
+    assert "a file that it includes" in render("in/t.j2 in/base.j2").stderr
+
+
+def test_a_shipped_template_saves_the_file_that_it_replaces(render):
+    """Once, with its permissions. --backup keeps each previous version that was in use."""
+    Path("out").write_text("the distribution's")
+    Path("out").chmod(0o640)
+    for port in 81, 82:
+        render(f"haproxy out --var service=web --var bind=:{port} --backup")
+    assert render("haproxy out --var service=web --backup --check false").exit_code == 78
+    original, backup = Path(".out.coord-original"), Path("out.bak")
+    assert original.read_text() == "the distribution's"
+    assert "bind :81" in backup.read_text()
+    assert {each.stat().st_mode & 0o777 for each in (original, backup)} == {0o640}
+
+
+def test_in_place(render, monkeypatch, tmp_path):
+    """The file keeps its inode, also if a check fails or its directory cannot be written."""
+    Path("etc").mkdir()
+    Path("t.j2").write_text("new{{ instances('web') }}")
+    Path("etc/out").write_text("the old text")
+    Path("link").hardlink_to("etc/out")
+    monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path / "state"))
+    monkeypatch.setattr(os, "access", lambda path, _mode: Path(path).name != "etc")
+    assert render("t.j2 etc/out --in-place --check false").exit_code == 78
+    assert Path("link").read_text() == "the old text"
+    assert render("t.j2 etc/out --in-place --check 'grep new {}' --reload true").exit_code == 0
+    assert Path("link").read_text() == "new[]"
+    assert list(Path("etc").iterdir()) == [Path("etc/out")]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_owner(render):
+    """It also applies if the contents are already right, and an omitted part stays."""
+    for owner, expected in ("12:34", (12, 34)), (":56", (12, 56)), ("root", (0, 56)):
+        assert render(f"prometheus out --owner {owner}").exit_code == 0
+        assert (Path("out").stat().st_uid, Path("out").stat().st_gid) == expected
+
+
+@pytest.mark.integration
+def test_sighup_rereads_the_template(hosts, tmp_path):
+    """And what it includes. A broken template changes nothing and ends nothing."""
+    part, out = tmp_path / "part.j2", tmp_path / "out"
+    (tmp_path / "t.j2").write_text('{% include "part.j2" %}')
+    part.write_text("one")
+    command = [sys.executable, "-m", "coord", "render", tmp_path / "t.j2", out, "--hosts", hosts]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("wrote" in line for line in process.stderr)
+            for text, said, result in ("{% if", "reload failed", "one"), ("two", "wrote", "two"):
+                part.write_text(text)
+                process.send_signal(signal.SIGHUP)
+                assert any(said in line for line in process.stderr)
+                assert out.read_text() == result
+        finally:
+            process.terminate()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
+import pwd
 import socket
 import subprocess
 import sys
@@ -66,7 +68,7 @@ FLEETS = {
 }
 
 
-def rendered(name, fleet, **variables):
+def rendered(name, fleet, dest=None, **variables):
     """The text of a shipped template for these instances."""
     readers = SimpleNamespace(
         instances=lambda *_, **__: fleet,
@@ -75,7 +77,7 @@ def rendered(name, fleet, **variables):
         get=None,
         children=None,
     )
-    return Template(name, read_template(name), variables).render(readers).decode()
+    return Template(name, read_template(name), variables, dest=dest).render(readers).decode()
 
 
 def needs(*tools):
@@ -116,6 +118,50 @@ def test_every_file_is_valid(tool, tmp_path):
         command = CHECK[tool].format(tmp_path / "out.cfg").split()
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, text + done.stdout + done.stderr
+
+
+PACKAGED = {
+    "user haproxy",
+    "group haproxy",
+    "chroot /var/lib/haproxy",
+    "log /dev/log local0",
+    "stats socket /run/haproxy/admin.sock mode 660 level admin",
+}
+
+
+@pytest.mark.parametrize(
+    ("dest", "uid", "variables", "expected"),
+    [
+        ("/etc/haproxy/haproxy.cfg", 1000, {}, PACKAGED),
+        ("/etc/haproxy/haproxy.cfg", 0, {"user": "", "log": ""}, set()),
+        ("haproxy.cfg", 0, {}, {"user haproxy", "group haproxy"}),
+        ("haproxy.cfg", 0, {"user": "nobody"}, set()),
+        ("haproxy.cfg", 1000, {}, set()),
+    ],
+)
+def test_haproxy_keeps_the_packages_protections(monkeypatch, dest, uid, variables, expected):
+    """But not for an HAProxy that an ordinary user starts, which could not apply them."""
+    monkeypatch.setattr(os, "geteuid", lambda: uid)
+    monkeypatch.setattr(os.path, "exists", lambda _: True)
+    monkeypatch.setattr(pwd, "getpwnam", lambda _: None)
+    text = rendered("haproxy", [], Path(dest), service="web", **variables)
+    assert {line.strip() for line in text.splitlines()} & PACKAGED == expected
+
+
+def test_haproxy_keeps_idle_tcp_connections():
+    """For a day, also after a reload, unless a variable says otherwise."""
+    text = rendered("haproxy", [], service="db", mode="tcp")
+    assert "timeout tunnel 24h\n" in text
+    assert "hard-stop-after 24h\n" in text
+    assert "timeout tunnel 5m\n" in rendered("haproxy", [], service="db", idle_timeout="5m")
+
+
+def test_nginx_is_not_hidden_by_the_default_site(monkeypatch):
+    """A server with a name, or on another port, has no such conflict."""
+    monkeypatch.setattr(os.path, "exists", lambda _: True)
+    for variables, expected in ({}, True), ({"server_name": "a"}, False), ({"listen": "81"}, False):
+        text = rendered("nginx", [], Path("/etc/nginx/conf.d/a.conf"), service="web", **variables)
+        assert ("server_name ~^;" in text) is expected
 
 
 def test_keepalived_lists_one_family_with_its_weights():
@@ -167,10 +213,17 @@ def test_names_that_a_rendering_may_not_need_are_accepted():
 def test_prometheus_gets_its_target_groups():
     """An empty list without instances."""
     assert json.loads(rendered("prometheus", [])) == []
-    assert json.loads(rendered("prometheus", [instance("::1", id="a", tags=["x", "y"])])) == [
+    assert json.loads(
+        rendered("prometheus", [instance("::1", id="a", tags=["x", "y"], meta={"a-b": "c"})])
+    ) == [
         {
             "targets": ["[::1]:81"],
-            "labels": {"service": "web", "__meta_coord_id": "a", "__meta_coord_tags": ",x,y,"},
+            "labels": {
+                "service": "web",
+                "__meta_coord_id": "a",
+                "__meta_coord_tags": ",x,y,",
+                "__meta_coord_metadata_a_b": "c",
+            },
         }
     ]
 
