@@ -27,6 +27,8 @@ INTERVAL_S: Final = 2.0
 TIMEOUT_S: Final = 2.0
 RISE: Final = 2
 FALL: Final = 3
+STATUSES: Final = frozenset(range(200, 400))
+_HEADER: Final = re.compile(r"([\w!#$%&'*+.^`|~-]+): *([\t -~]*)", re.ASCII)
 _OUTPUT_BYTES_MAX: Final = 4_096
 _OUTPUT_CHARACTERS_SHOWN: Final = 200
 _BODY_BYTES_MAX: Final = 1 << 20
@@ -42,7 +44,7 @@ class Check:
     tcp: str | None = None
     """``HOST:PORT``, which must accept a connection."""
     http: str | None = None
-    """A URL whose GET must return a status from 200 to 399. Redirects are not followed."""
+    """A URL whose GET must return one of ``statuses``. Redirects are not followed."""
     cmd: str | None = None
     """A shell command, which must exit with status 0."""
     interval_s: float = INTERVAL_S
@@ -51,6 +53,11 @@ class Check:
     """Consecutive passes that make the target healthy, also at the start."""
     fall: int = FALL
     """Consecutive failures that make it unhealthy."""
+    headers: tuple[str, ...] = ()
+    """``Name: value`` lines for ``http``. Each replaces a default header of its name."""
+    statuses: frozenset[int] = STATUSES
+    others: tuple[Check, ...] = ()
+    """Checks that run at the same time and must pass too. Their intervals and counts are unused."""
 
     def __post_init__(self) -> None:
         targets: list[object] = [
@@ -70,12 +77,24 @@ class Check:
             if self.tcp is not None:
                 parse_endpoint(self.tcp)
             elif self.http is not None:
-                _parse_url(self.http)
+                _parse_url(self.http, self.headers)
         except (BadArgumentsError, ValueError) as error:
             raise ConfigError(f"invalid {'TCP' if self.tcp else 'HTTP'} check: {error}") from None
 
 
-def _parse_url(url: str) -> tuple[str, int, bool, bytes]:
+def parse_statuses(text: str) -> frozenset[int]:
+    """Parse a list such as ``200,204,300-399``. Raises ConfigError."""
+    statuses: set[int] = set()
+    for part in text.split(","):
+        found = re.fullmatch(r"\s*([2-5][0-9]{2})(?:\s*-\s*([2-5][0-9]{2}))?\s*", part)
+        if not found or not (more := range(int(found[1]), int(found[2] or found[1]) + 1)):
+            rule = "give statuses from 200 to 599, such as 200,204,300-399"
+            raise ConfigError(f"invalid --check-status {text!r}: {rule}")
+        statuses.update(more)
+    return frozenset(statuses)
+
+
+def _parse_url(url: str, headers: tuple[str, ...]) -> tuple[str, int, bool, bytes]:
     """Return the host, the port, whether to use TLS, and the request. Raises ValueError."""
     parts = urlsplit(url)
     if parts.scheme not in {"http", "https"} or not parts.hostname or parts.port == 0:
@@ -83,7 +102,6 @@ def _parse_url(url: str) -> tuple[str, int, bool, bytes]:
     is_tls = parts.scheme == "https"
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     lines = [
-        f"GET {quote(target, safe='%/:=&?~+!$,;@()*[]')} HTTP/1.1",
         f"Host: {parts.netloc.rpartition('@')[2].encode('idna').decode()}",
         "User-Agent: coord-check",
         "Accept: */*",
@@ -92,18 +110,41 @@ def _parse_url(url: str) -> tuple[str, int, bool, bytes]:
     if parts.username is not None:
         login = unquote(f"{parts.username}:{parts.password or ''}").encode()
         lines.append(f"Authorization: Basic {base64.b64encode(login).decode()}")
-    request = "\r\n".join([*lines, "", ""]).encode()
+    if not all(map(_HEADER.fullmatch, headers)):  # The text is not shown: it may hold a secret.
+        raise ValueError("write each --check-header as 'Name: value', in printable ASCII")
+    given = {each.partition(":")[0].lower() for each in headers}
+    lines = [each for each in lines if each.partition(":")[0].lower() not in given]
+    start = f"GET {quote(target, safe='%/:=&?~+!$,;@()*[]')} HTTP/1.1"
+    request = "\r\n".join([start, *lines, *headers, "", ""]).encode()
     return parts.hostname, parts.port or (443 if is_tls else 80), is_tls, request
 
 
 async def probe(check: Check) -> str | None:
     """Run the check once. Return None if it passed, otherwise the reason on one line."""
-    kind = "TCP" if check.tcp else "HTTP" if check.http else "command"
+    checks = (check, *check.others)
+    kinds = [_kind(each) for each in checks]
+    # Targets may hold passwords, so checks of one kind are told apart by their position.
+    names = [
+        f"{kind} check" + (f" {kinds[: index + 1].count(kind)}" if kinds.count(kind) > 1 else "")
+        for index, kind in enumerate(kinds)
+    ]
+    async with asyncio.TaskGroup() as group:
+        probes = [group.create_task(_probe_one(each)) for each in checks]
+    results = zip(names, (each.result() for each in probes), strict=True)
+    failures = [f"{name}: {failure}" for name, failure in results if failure is not None]
+    return printable("; ".join(failures)) or None
+
+
+def _kind(check: Check) -> str:
+    return "TCP" if check.tcp else "HTTP" if check.http else "command"
+
+
+async def _probe_one(check: Check) -> str | None:
     deadline = asyncio.get_running_loop().time() + check.timeout_s
     failure: str | None
     try:
         if check.http is not None:
-            failure = await _probe_http(check.http, deadline)
+            failure = await _probe_http(check.http, check, deadline)
         else:
             async with asyncio.timeout_at(deadline):
                 failure = await (
@@ -115,7 +156,7 @@ async def probe(check: Check) -> str | None:
         failure = str(error)
     except OSError as error:
         failure = os.strerror(error.errno) if error.errno else str(error)
-    return None if failure is None else printable(f"{kind} check: {failure}")
+    return failure
 
 
 async def _probe_tcp(endpoint: str) -> None:
@@ -129,8 +170,8 @@ def _tls_context() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
-async def _probe_http(url: str, deadline: float) -> str | None:
-    host, port, is_tls, request = _parse_url(url)
+async def _probe_http(url: str, check: Check, deadline: float) -> str | None:
+    host, port, is_tls, request = _parse_url(url, check.headers)
     async with asyncio.timeout_at(deadline):
         context = _tls_context() if is_tls else None
         reader, writer = await asyncio.open_connection(host, port, ssl=context)
@@ -146,7 +187,7 @@ async def _probe_http(url: str, deadline: float) -> str | None:
                 unread = _BODY_BYTES_MAX
                 while unread > 0 and (data := await reader.read(unread)):
                     unread -= len(data)
-        return None if status < 400 else f"status {status}"
+        return None if status in check.statuses else f"status {status}"
     finally:
         writer.transport.abort()
 

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import math
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from coord.agent.checks import Check, Monitor
 from coord.agent.jobs.holding import finish, run_job
 from coord.agent.jobs.job import inherited_environment
-from coord.agent.tasks import Report
+from coord.agent.tasks import Metric, Report, Status
 from coord.model import errors
 from coord.model.instances import SERVICES_ROOT, Instance
 from coord.model.paths import check_path
-from coord_client import Client, Service
+from coord_client import Client, ConnectionState, Service
 
 DRAIN_S: Final = 5.0
 GRACE_S: Final = 10.0
 _PUBLISH_DRAIN_S: Final = 5.0
 """Outlasts an election, without letting an outage block the shutdown."""
 _RETRY_REFUSED_S: Final = 5.0
+_LABELS: Final = ("weight", "tags", "backup", "meta")
+"""The fields of an instance that a reload changes in place."""
 _TEMPORARY_ERRORS: Final = (
     errors.ConnectionLostError,
     errors.NoSpaceError,
@@ -57,10 +60,22 @@ class RegisterSettings:
         if any("\0" in word for word in self.command):
             raise errors.ConfigError("the command contains a NUL character")
 
+    @property
+    def claims(self) -> frozenset[str]:
+        """The znode, and what the next run of the command would compete for."""
+        instance = self.instance
+        claims = {f"instance {self.root} {instance.service} {instance.id}"}
+        if self.command:
+            claims |= {f"endpoint {instance.endpoint}", f"command {self.command}"}
+        return frozenset(claims)
+
 
 async def run(client: Client, settings: RegisterSettings, report: Report) -> int | None:
     """Keep the instance registered until cancelled, or until the command exits with a code."""
-    return await _Registration(client, settings, report).run()
+    registration = _Registration(client, settings, report)
+    report.on_status(registration.status)
+    report.on_reload(registration.take)
+    return await registration.run()
 
 
 def _reason(error: errors.CoordError) -> str:
@@ -86,9 +101,43 @@ class _Registration:
             weight=instance.weight,
             tags=instance.tags,
             backup=instance.backup,
+            meta=instance.meta,
             healthy=self._was_healthy,
             root=settings.root,
         )
+        self._monitor = Monitor(settings.check, self._on_health, self._on_failure)
+        self._unpublished = asyncio.Event()
+        self._new_failure: str | None = None
+
+    def take(self, new: RegisterSettings) -> bool:
+        old, instance = self._settings, new.instance
+        is_same = (
+            instance.endpoint == old.instance.endpoint
+            and (instance.service, instance.id) == (old.instance.service, old.instance.id)
+            and (new.root, new.command) == (old.root, old.command)
+            and (new.grace_s == old.grace_s or not new.command)  # The guardian has the old one.
+        )
+        if is_same:
+            self._settings = new
+            self._monitor.replace(new.check)
+            self._unpublished.set()
+        return is_same
+
+    def status(self) -> Status:
+        is_connected = self._client.state is ConnectionState.CONNECTED
+        is_registered, is_healthy = (
+            is_connected and self._service.is_registered,
+            self._monitor.healthy,
+        )
+        metrics = [
+            Metric("instance_registered", "Whether the instance is registered.", is_registered),
+            Metric("instance_healthy", "Whether the instance's checks pass.", is_healthy),
+        ]
+        if not is_healthy:
+            reason = self._monitor.failure or "its checks have not passed often enough yet"
+            return Status("unhealthy", f"{self._name}: {reason}", False, metrics)
+        state = "healthy" if is_registered else "unregistered"
+        return Status(state, self._name, is_registered, metrics)
 
     async def run(self) -> int | None:
         if self._settings.command and self._settings.check is None:
@@ -99,7 +148,10 @@ class _Registration:
             self._report.warning("no_check", message, **self._fields)
         # The command starts first and independently: it must serve during an outage of coord too.
         job = asyncio.create_task(self._run_command())
-        upkeep = [asyncio.create_task(self._register()), asyncio.create_task(self._follow_check())]
+        upkeep = [
+            asyncio.create_task(self._register()),
+            asyncio.create_task(self._publish_changes()),
+        ]
         try:
             done, _ = await asyncio.wait([job, *upkeep], return_when=asyncio.FIRST_COMPLETED)
             return job.result() if job in done else done.pop().result()
@@ -143,37 +195,36 @@ class _Registration:
         self._report("registered", f"registered {self._name}", **self._fields)
         await asyncio.Event().wait()
 
-    async def _follow_check(self) -> None:
-        changed = asyncio.Event()
-        unpublished: str | None = None
+    def _on_failure(self, failure: str) -> None:
+        self._new_failure = failure
+        self._unpublished.set()
 
-        def on_failure(failure: str) -> None:
-            nonlocal unpublished
-            unpublished = failure
-            changed.set()
+    def _on_health(self, healthy: bool, failure: str) -> None:
+        # A command that is still starting is expected to fail, so those failures are cleared.
+        if not healthy or not self._was_healthy:
+            self._on_failure(failure)
+        self._unpublished.set()
+        self._report_health(healthy, failure)
+        self._was_healthy |= healthy
 
-        def on_change(healthy: bool, failure: str) -> None:
-            # A command that is still starting is expected to fail, so those failures are cleared.
-            if not healthy or not self._was_healthy:
-                on_failure(failure)
-            changed.set()
-            self._report_health(healthy, failure)
-            self._was_healthy |= healthy
-
-        async with Monitor(self._settings.check, on_change, on_failure) as monitor:
-            while await changed.wait():
-                changed.clear()
-                failure, unpublished = unpublished, None
-                # The service publishes its latest health when the cluster returns.
+    async def _publish_changes(self) -> None:
+        async with self._monitor:
+            while await self._unpublished.wait():
+                self._unpublished.clear()
+                failure, self._new_failure = self._new_failure, None
+                wanted = self._settings.instance
+                labels: dict[str, Any] = {name: getattr(wanted, name) for name in _LABELS}
+                # The service publishes its latest record when the cluster returns.
                 try:
-                    await self._service.set_health(monitor.healthy, failure, timeout_s=1)
-                except errors.OperationTimeoutError:
-                    continue
+                    with contextlib.suppress(errors.OperationTimeoutError):
+                        await self._service.set_health(self._monitor.healthy, failure, timeout_s=1)
+                    with contextlib.suppress(errors.OperationTimeoutError):
+                        await self._service.update(**labels, timeout_s=1)
                 except errors.RequestError as error:
-                    message = f"cannot publish the health of {self._name}: {error}"
+                    message = f"cannot update {self._name}: {error}"
                     self._report.warning("publish_failed", message, **self._fields)
                     await asyncio.sleep(_RETRY_REFUSED_S)
-                    changed.set()
+                    self._unpublished.set()
 
     def _report_health(self, healthy: bool, failure: str) -> None:
         if healthy:

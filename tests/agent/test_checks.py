@@ -147,6 +147,66 @@ def test_options():
         given.append(check)
 
     lines = ["", "--check-cmd true --interval 500ms --fall 1", "--rise 1", "--check-tcp 80"]
-    lines.append("--check-cmd true --check-tcp a:1")
+    lines.append("--check-cmd true --check-status 200")
     assert [CliRunner().invoke(command, line).exit_code for line in lines] == [0, 0, 2, 2, 2]
     assert given == [None, Check(cmd="true", interval_s=0.5, fall=1)]
+
+
+def _parsed(*words):
+    """The Check that the options make, or the usage error."""
+    command = click.command()(check_options(lambda check: check))
+    try:
+        return command.main(list(words), standalone_mode=False)
+    except click.UsageError as error:
+        return error.message
+
+
+async def test_all_of_several_checks_must_pass():
+    """The reason names each one that fails."""
+    words = ["--check-timeout", str(PATIENT_S), "--check-cmd", "true", "--check-cmd"]
+    async with serving(b"") as endpoint:
+        assert await probe(_parsed(*words, "true", "--check-tcp", endpoint)) is None
+    failure = await probe(_parsed(*words, "exit 3", "--check-tcp", endpoint))
+    assert failure == "TCP check: Connection refused; command check 2: exit status 3"
+
+
+@pytest.mark.parametrize(("good", "failure"), [("200, 400-404", None), ("200", "status 401")])
+async def test_headers_and_statuses(good, failure):
+    """A header replaces the default of its name."""
+    requests = []
+    async with serving(b"HTTP/1.1 401\r\n\r\n", requests) as endpoint:
+        words = ["--check-http", f"http://{endpoint}/", "--check-timeout", str(PATIENT_S)]
+        headers = ["--check-header", "host: shop", "--check-header", "X-Key: a b"]
+        found = await probe(_parsed(*words, *headers, "--check-status", good))
+    assert found == (failure and f"HTTP check: {failure}")
+    assert requests[0].endswith("\r\nhost: shop\r\nX-Key: a b\r\n\r\n")
+    assert "Host:" not in requests[0]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("--check-header", "secret"),
+        ("--check-header", "A: secret\r\nB: c"),
+        ("--check-status", "2xx"),
+        ("--check-status", "299-200"),
+    ],
+)
+def test_bad_http_options(words):
+    """The error names the option, and does not show a header's value."""
+    message = _parsed("--check-http", "http://127.0.0.1/", *words)
+    assert words[0] in message
+    assert "secret" not in message
+
+
+async def test_a_new_check_starts_from_the_current_health():
+    """Also when a check is added or removed."""
+    tolerated = []
+    async with Monitor(None, on_tolerated=tolerated.append) as monitor:
+        monitor.replace(Check(cmd="false", interval_s=PATIENT_S, timeout_s=PATIENT_S, fall=2))
+        await until(lambda: tolerated)
+        assert monitor.healthy
+        monitor.replace(Check(cmd="false", interval_s=PATIENT_S, timeout_s=PATIENT_S, fall=1))
+        await monitor.wait_unhealthy()
+        monitor.replace(None)
+        await monitor.wait_healthy()

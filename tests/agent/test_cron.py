@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import time
+from dataclasses import replace
 from datetime import datetime
 
 import pytest
@@ -210,3 +211,25 @@ async def test_a_path_with_other_data_is_refused(coord_cluster):
             await task.run(client, settings, Report(print))
 
         assert (await client.get("/job")).data == b"mine"
+
+
+async def test_a_reload_lets_the_active_run_finish(coord_cluster, tmp_path):
+    """The new schedule and command apply to later runs."""
+    events, go = [], tmp_path / "go"
+    report = Report(events.append)
+    script = f"until test -e {go}; do sleep 0.02; done"
+    old = task.CronSettings(EVERY_SECOND, "/job", ("sh", "-c", script), "h")
+    async with connect(coord_cluster.hosts) as client:
+        running = asyncio.create_task(task.run(client, old, report))
+        await until(lambda: any(each.name == "run_started" for each in events))
+        assert report.hooks.status().state == "running"
+        assert not report.hooks.reload(replace(old, path="/other"))
+        schedule = Schedule.parse("0-59 * * * * *")
+        assert report.hooks.reload(replace(old, command=("false",), schedule=schedule))
+        await until(lambda: any(each.name == "schedule_changed" for each in events))
+        go.touch()
+        await until(lambda: any(each.name == "run_failed" for each in events))
+        running.cancel()
+        await asyncio.wait([running])
+    ends = [each.name for each in events if each.name in {"run_succeeded", "run_stopped"}]
+    assert ends[0] == "run_succeeded"

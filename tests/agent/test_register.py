@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import sys
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
@@ -162,3 +163,32 @@ async def test_a_command_without_a_check_gets_a_warning(client, check, warnings)
     async with running(client, command=("true",), check=check) as (task, events):
         await task
     assert sum("add --check-tcp" in each.message for each in events) == warnings
+
+
+async def test_a_reload_keeps_the_instance_available(client, view):
+    """Its labels and its check change in place. Another endpoint or command needs a restart."""
+    report, check = Report(lambda _: None), Check(cmd="true", timeout_s=60, rise=1)
+    old = register.RegisterSettings(instance=INSTANCE, check=check, drain_s=0)
+    labelled = replace(INSTANCE, tags=("x",), weight=2, backup=True, meta={"zone": "a"})
+    task = asyncio.create_task(register.run(client, old, report))
+    await shows(view, "healthy")
+    seen = []
+    view.on_change(lambda state: seen.append(state.available))
+
+    assert not report.hooks.reload(replace(old, instance=replace(INSTANCE, port=81)))
+    assert not report.hooks.reload(replace(old, command=("true",)))
+    assert report.hooks.reload(replace(old, instance=labelled, check=replace(check, rise=99)))
+    await until(lambda: seen)
+    assert (seen, report.hooks.status().state) == ([(labelled,)], "healthy")
+    task.cancel()
+    await asyncio.wait([task])
+
+
+def test_a_lost_instance_can_be_drained(coord_cluster):
+    """Only with --force, because an unknown id is usually a mistake."""
+    words = ["drain", "web", "gone", "--hosts", coord_cluster.hosts]
+    with sync.connect(coord_cluster.hosts) as client, client.service("web", address="a", port=1):
+        assert CliRunner().invoke(services_group, words).exit_code
+        assert CliRunner().invoke(services_group, [*words, "--force"]).exit_code == 0
+        with client.service_view("web") as view:
+            assert view.state.drained == {"gone"}

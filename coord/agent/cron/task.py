@@ -21,7 +21,7 @@ from coord.agent.cron.history import History, Run
 from coord.agent.cron.schedule import Schedule
 from coord.agent.jobs.holding import finish, hold_environment, run_job
 from coord.agent.jobs.job import inherited_environment
-from coord.agent.tasks import Report, connection_environment
+from coord.agent.tasks import Metric, Report, Status, connection_environment
 from coord.model.errors import (
     CompareError,
     ConfigError,
@@ -93,7 +93,10 @@ async def run(
     client: Client, settings: CronSettings, report: Report, clock: Callable[[], float] = time.time
 ) -> None:
     """Take part in the job until cancelled. Raises NoAuthError or ConfigError."""
-    await _Scheduler(client, settings, report, clock).run()
+    scheduler = _Scheduler(client, settings, report, clock)
+    report.on_status(scheduler.status)
+    report.on_reload(scheduler.take)
+    await scheduler.run()
 
 
 class _Scheduler:
@@ -111,13 +114,53 @@ class _Scheduler:
         self._has_joined = False
         self._is_skewed = False
         self._jobs: set[asyncio.Task[None]] = set()
+        self._wanted = settings
+        self._reloaded = asyncio.Event()
+        self._problem: CoordError | None = None
+        self._due = math.inf
+        self._last: Run | None = None
+        """The last run that ended on this host."""
+
+    def take(self, new: CronSettings) -> bool:
+        """An active run continues with the settings that it started with."""
+        if new.path != self._settings.path:
+            return False
+        self._wanted = new
+        self._reloaded.set()
+        return True
+
+    def status(self) -> Status:
+        active = sum(not job.done() for job in self._jobs)
+        metrics = [Metric("cron_active_runs", "Runs that are active on this host.", active)]
+        parts = []
+        if self._due < math.inf:
+            text = "When the next run is due."
+            metrics.append(Metric("cron_next_run_timestamp_seconds", text, self._due))
+            parts.append(f"next run {self._schedule.show(self._due)}")
+        if self._last is not None:
+            text = "Whether the last run on this host succeeded."
+            metrics.append(Metric("cron_last_run_ok", text, self._last.status == "succeeded"))
+            parts.append(f"last run on this host: {self._last.status.replace('_', ' ')}")
+        if self._problem is not None:
+            return Status("waiting", str(self._problem), False, metrics)
+        if not self._has_joined:
+            return Status("waiting", "the job's history has not been read yet", False, metrics)
+        return Status("running" if active else "scheduled", "; ".join(parts), True, metrics)
+
+    def _adopt(self) -> None:
+        """Between steps, so that each step sees one schedule."""
+        self._reloaded.clear()
+        self._settings = self._wanted
+        if self._schedule != self._settings.schedule:
+            self._schedule, self._has_joined = self._settings.schedule, False
+            self._began = time.monotonic()
 
     async def run(self) -> None:
-        problem = None
         try:
             while True:
+                self._adopt()
                 try:
-                    wait_s, problem = await self._directory.run(self._step), None
+                    wait_s, self._problem = await self._directory.run(self._step), None
                 except CompareError:
                     wait_s = 0  # Another host wrote first.
                 except ForeignPathError:
@@ -126,11 +169,13 @@ class _Scheduler:
                 except (NoAuthError, ConfigError):
                     raise
                 except CoordError as error:
-                    if problem is not type(error):
+                    if type(self._problem) is not type(error):
                         text = f"cannot schedule {self._settings.path}: {error}; retrying"
                         self._report.warning("unavailable", text)
-                    wait_s, problem = RETRY_S, type(error)
-                await asyncio.sleep(min(wait_s, SLEEP_MAX_S))
+                    wait_s, self._problem = RETRY_S, error
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(min(wait_s, SLEEP_MAX_S)):
+                        await self._reloaded.wait()
                 for job in [job for job in self._jobs if job.done()]:
                     self._jobs.remove(job)
                     job.result()
@@ -146,8 +191,9 @@ class _Scheduler:
         if await self._remove_abandoned(active):
             return 0
         now, settings = self._clock(), self._settings
-        if self._has_joined and now < (due := self._next(stored.settled)):
-            return due - now
+        self._due = self._next(stored.settled)
+        if self._has_joined and now < self._due:
+            return self._due - now
         now = await self._checked_time()
         checked_at = time.monotonic()
         if self._has_joined and not stored.schedule:
@@ -175,7 +221,8 @@ class _Scheduler:
             except TransactionError as error:
                 raise cause_of(error) from None
         self._announce(stored, history, runs)
-        return self._next(history.settled) - now - (time.monotonic() - checked_at)
+        self._due = self._next(history.settled)
+        return self._due - now - (time.monotonic() - checked_at)
 
     async def _remove_abandoned(self, active: set[int]) -> bool:
         """A claim whose outcome was unknown may have left a znode that blocks every later run."""
@@ -235,6 +282,7 @@ class _Scheduler:
             if run.started is not None:
                 run = replace(run, duration_s=round(time.monotonic() - began, 3))
             self._report_run(run)
+            self._last = run
             # The client owns this task, so that a result survives an outage followed by a reload.
             with contextlib.suppress(CoordError):
                 saving = self._client.spawn(self._save(run, hold), "coord-cron-result")

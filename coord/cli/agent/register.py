@@ -13,11 +13,23 @@ from coord.cli.agent.runner import TaskCommand
 from coord.cli.agent.services import checked, root_option
 from coord.cli.common.arguments import DURATION_OR_ZERO
 from coord.cli.common.checks import Command, check_options
-from coord.model.instances import WEIGHT_MAX, Instance, checked_address, checked_name, checked_tags
+from coord.model.instances import (
+    WEIGHT_MAX,
+    Instance,
+    checked_address,
+    checked_meta,
+    checked_name,
+    checked_tags,
+)
 
 
 def _own_endpoint(given: dict[str, Any]) -> str:
     return Instance(service=given["name"], address=given["address"], port=given["port"]).endpoint
+
+
+def _meta(assignments: tuple[str, ...]) -> dict[str, str]:
+    parts = (each.partition("=") for each in assignments)
+    return checked_meta({name.strip(): value.strip() for name, _, value in parts})
 
 
 def _check_options(function: Command) -> Command:
@@ -62,6 +74,13 @@ def _check_options(function: Command) -> Command:
     metavar="TAG",
     callback=checked(checked_tags),
     help="A label that consumers can select by. Repeatable.",
+)
+@click.option(
+    "--meta",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=checked(_meta),
+    help="Metadata that templates and programs can read. Repeatable.",
 )
 @click.option(
     "--backup", is_flag=True, help="Take requests only when no other instance is healthy."
@@ -116,4 +135,4 @@ def register_command(
         drain_s=drain_s,
         grace_s=grace_s,
     )
-    return Task(register.run, settings)
+    return Task(register.run, settings, settings.claims)

@@ -5,39 +5,43 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import ipaddress
+import itertools
 import os
 import signal
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.core import ParameterSource
 
+from coord.agent import monitoring
+from coord.agent.shell import RETRY_S
+from coord.agent.state import state_directory
 from coord.agent.supervisor import Supervisor
+from coord.agent.tasks import Metric
 from coord.app.supervision import Notifier
 from coord.cli.agent import config
 from coord.cli.agent.runner import client_warnings, export_connection, printer
+from coord.cli.agent.status import status_command
 from coord.cli.common import context, credentials, output
 from coord.cli.common.signals import Signals, signals
-from coord.model.errors import CoordError
-
-if TYPE_CHECKING:
-    from coord_client import Client
+from coord.model.errors import ConfigError, CoordError
+from coord_client import Client, ConnectionState
 
 
-@click.command("agent")
+@click.group("agent", invoke_without_command=True, subcommand_metavar="[status]")
 @click.option(
     "--config",
     "file",
-    required=True,
     envvar="COORD_AGENT_CONFIG",
     type=click.Path(dir_okay=False, path_type=Path),
     help="TOML file of tasks. [COORD_AGENT_CONFIG]",
 )
 @click.option("--check", is_flag=True, help="Check the file and its templates, then exit.")
-def agent_command(file: Path, check: bool, **options: Any) -> None:
+def agent_command(file: Path | None, check: bool, **options: Any) -> None:
     r"""Run register, render, dns, vip, elect and cron tasks from one file.
 
     Each table of the file is a task. Its keys are the options and arguments of the command with the
@@ -55,10 +59,15 @@ def agent_command(file: Path, check: bool, **options: Any) -> None:
       path = "/cron/backup"
       command = ["backup.sh", "--full"]
 
-    SIGHUP reloads the file and restarts only the tasks that changed. An invalid file changes
-    nothing. A task that fails is restarted, and the others keep running.
+    SIGHUP reloads the file. A changed task keeps running if it can, and is restarted otherwise. An
+    invalid file changes nothing. A task that fails is restarted, and the others keep running.
     """
     ctx = click.get_current_context()
+    if ctx.invoked_subcommand:
+        ctx.default_map = {"status": {"file": file, "as_json": options["as_json"]}}
+        return
+    if file is None:
+        raise click.UsageError("Missing option '--config'.")
     ctx.find_root().meta["coord.json"] = options["as_json"]
     user = options.pop("auth_user")
     typed = () if check else credentials.credentials_of(None, user, {})  # A reload cannot prompt.
@@ -67,25 +76,48 @@ def agent_command(file: Path, check: bool, **options: Any) -> None:
 
     def load() -> config.Config:
         found = config.load(file, overrides)
+        _ = _metrics_endpoint(found)
         return found._replace(target=replace(found.target, auth=(*found.target.auth, *typed)))
 
     first = load()
     if not check:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)  # Reloading must also work under nohup.
-        context.run(_Agent(first, load, context.opener()).run())
+        context.run(_Agent(file.absolute(), first, load, context.opener()).run())
     elif first.target.as_json:
         output.json_line({"valid": True, "tasks": [each.name for each in first.tasks]})
     else:
         output.echo(f"{file} is valid: {', '.join(each.name for each in first.tasks)}")
 
 
-agent_command.params += config.CONNECTION_PARAMS
+agent_command.params += [config.METRICS_PARAM, *config.CONNECTION_PARAMS]
+agent_command.add_command(status_command)
+
+
+def _metrics_endpoint(found: config.Config) -> tuple[str, int] | None:
+    if not found.metrics_listen:
+        return None
+    host, _, port = found.metrics_listen.rpartition(":")
+    with contextlib.suppress(ValueError):
+        if 0 < int(port) < 65_536:
+            address = ipaddress.ip_address("127.0.0.1" if host == "localhost" else host.strip("[]"))
+            import prometheus_client  # noqa: F401 - A missing package must show at once.
+
+            return str(address), int(port)
+    raise ConfigError(
+        f"metrics_listen {found.metrics_listen!r} is invalid: give an IP address and a port, such"
+        " as 127.0.0.1:9181"
+    )
 
 
 class _Agent:
     def __init__(
-        self, first: config.Config, load: Callable[[], config.Config], opener: context.Opener
+        self,
+        file: Path,
+        first: config.Config,
+        load: Callable[[], config.Config],
+        opener: context.Opener,
     ) -> None:
+        self._file = file
         self._config = first
         self._load = load
         self._opener = opener
@@ -95,12 +127,17 @@ class _Agent:
         self._supervisor = Supervisor(functools.partial(printer, first.target.as_json))
         self._connections: dict[Client, contextlib.AsyncExitStack] = {}
         self._closing: set[asyncio.Task[None]] = set()
+        self._reload_error = ""
+        self._metrics: asyncio.Task[None] | None = None
+        self._status = contextlib.AsyncExitStack()
 
     async def run(self) -> None:
         with signals() as arrived, client_warnings(self._report):
             try:
                 await self._connect(replace(self._config.target, background=True), arrived)
                 _ = self._supervisor.apply(self._client, self._config.tasks)
+                await self._serve_status()
+                await self._serve_metrics(_metrics_endpoint(self._config))
                 names = [each.name for each in self._config.tasks]
                 self._report("started", f"agent started: {', '.join(names)}", tasks=names)
                 self._notifier.tell("READY=1")
@@ -123,6 +160,72 @@ class _Agent:
         self._supervisor.stop()
         await asyncio.gather(*self._closing, *map(self._disconnect, list(self._connections)))
         hurrying.cancel()
+        await self._serve_metrics(None)
+        await self._status.aclose()
+
+    def _describe(self) -> dict[str, Any]:
+        everyone = (*self._supervisor.tasks, *self._supervisor.stopping)
+        statuses = [(each.named.name, each.status) for each in everyone]
+        is_connected = self._client.state is ConnectionState.CONNECTED
+        return {
+            "pid": os.getpid(),
+            "config": str(self._file),
+            "hosts": self._config.target.hosts,
+            "connected": is_connected,
+            "reload_error": self._reload_error,
+            "ok": is_connected and all(status.ok for _, status in statuses),
+            "tasks": [
+                {"name": name, "state": it.state, "ok": it.ok, "summary": it.summary}
+                for name, it in statuses
+            ],
+        }
+
+    def _collect(self) -> list[Metric]:
+        is_connected = self._client.state is ConnectionState.CONNECTED
+        return [
+            Metric("connected", "Whether the agent is connected to the cluster.", is_connected),
+            Metric("last_reload_ok", "Whether the last reload worked.", not self._reload_error),
+            *(
+                replace(metric, labels={"task": task.named.name, **metric.labels})
+                for task in self._supervisor.tasks
+                for metric in monitoring.task_metrics(task)
+            ),
+        ]
+
+    async def _serve_status(self) -> None:
+        directory = state_directory()
+        try:
+            await self._status.enter_async_context(
+                monitoring.serving_status(directory, self._describe)
+            )
+        except OSError as error:
+            text = (
+                f"'coord agent status' cannot reach this agent: no socket in {directory}:"
+                f" {error.strerror or error}; set STATE_DIRECTORY to another directory"
+            )
+            self._report.warning("status_unavailable", text)
+
+    async def _serve_metrics(self, endpoint: tuple[str, int] | None) -> None:
+        """A port that is taken must not stop the tasks, so binding is retried."""
+
+        async def serve(address: str, port: int) -> None:
+            where = self._config.metrics_listen
+            for attempt in itertools.count():
+                try:
+                    async with monitoring.serving_metrics(address, port, self._collect):
+                        self._report("metrics", f"serving metrics at http://{where}/metrics")
+                        await asyncio.Event().wait()
+                except OSError as error:
+                    if not attempt:
+                        reason = os.strerror(error.errno) if error.errno else error
+                        text = f"cannot serve metrics on {where}: {reason}; retrying"
+                        self._report.warning("metrics_unavailable", text)
+                await asyncio.sleep(RETRY_S)
+
+        if self._metrics is not None:
+            self._metrics.cancel()
+            await asyncio.wait([self._metrics])
+        self._metrics = asyncio.create_task(serve(*endpoint)) if endpoint else None
 
     async def _connect(self, target: context.Target, arrived: Signals) -> None:
         connection = contextlib.AsyncExitStack()
@@ -152,12 +255,15 @@ class _Agent:
             reason = str(error) if isinstance(error, CoordError) else repr(error)
             text = f"reload failed, nothing was changed: {reason}"
             self._report.warning("reload_failed", text, error=reason)
+            self._reload_error = reason
             return
-        self._config = new
+        self._config, self._reload_error = new, ""
         counts = self._supervisor.apply(self._client, new.tasks)
         if old_client is not self._client:
             closing = asyncio.create_task(self._disconnect(old_client))
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
+        if new.metrics_listen != old.metrics_listen:
+            await self._serve_metrics(_metrics_endpoint(new))
         summary = ", ".join(f"{count} {what}" for what, count in counts.items())
         self._report("reloaded", f"configuration reloaded; tasks: {summary}", **counts)

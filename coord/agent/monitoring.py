@@ -1,0 +1,167 @@
+"""Serve the agent's status on a Unix socket, and its metrics over HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import json
+import os
+import re
+import socket
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.agent.tasks import Metric
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric as Family
+
+    from coord.agent.supervisor import Supervised
+
+TIMEOUT_S: Final = 5.0
+_CONNECTIONS_MAX: Final = 64
+"""The tasks share the process's descriptors."""
+
+_Handler = Callable[[asyncio.StreamReader], Awaitable[bytes]]
+
+
+def task_metrics(task: Supervised) -> Iterator[Metric]:
+    """What every task has, and then its own."""
+    status = task.status
+    yield Metric("task_ok", "Whether the task is doing its job.", status.ok)
+    yield Metric("task_state", "The task's current state.", 1, {"state": status.state})
+    failures = task.events["task_failed", "warning"]
+    yield Metric("task_failures_total", "How often the task has failed.", failures)
+    for (event, level), count in task.events.items():
+        labels = {"event": event, "level": level}
+        yield Metric("events_total", "Events that the task has logged.", count, labels)
+    yield from status.metrics
+
+
+def exposition(metrics: Sequence[Metric]) -> bytes:
+    """Prometheus's text format."""
+    import prometheus_client  # noqa: PLC0415 - Most agents serve no metrics.
+
+    families: dict[str, Family] = {}
+    for each in metrics:
+        name = f"coord_agent_{each.name}"
+        if name not in families:
+            kind = "counter" if name.endswith("_total") else "gauge"
+            families[name] = prometheus_client.Metric(name.removesuffix("_total"), each.help, kind)
+        families[name].add_sample(name, dict(each.labels), float(each.value))
+
+    class Collector:
+        def collect(self) -> list[Family]:
+            return list(families.values())
+
+    return prometheus_client.generate_latest(Collector())
+
+
+@contextlib.asynccontextmanager
+async def serving_metrics(
+    address: str, port: int, collect: Callable[[], Sequence[Metric]]
+) -> AsyncIterator[None]:
+    """Answer ``GET /metrics`` until the block ends. Raises OSError."""
+
+    async def respond(reader: asyncio.StreamReader) -> bytes:
+        found = re.match(rb"(GET|HEAD) /metrics[ ?]", await reader.readuntil(b"\r\n\r\n"))
+        body = exposition(collect()) if found else b"The metrics are at /metrics.\n"
+        head = (
+            f"HTTP/1.1 {'200 OK' if found else '404 Not Found'}\r\n"
+            "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+            f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+        )
+        return head.encode() + (b"" if found and found[1] == b"HEAD" else body)
+
+    start = functools.partial(asyncio.start_server, host=address, port=port)
+    async with _serving(start, respond):
+        yield
+
+
+@contextlib.asynccontextmanager
+async def serving_status(
+    directory: Path, describe: Callable[[], dict[str, Any]]
+) -> AsyncIterator[None]:
+    """Send ``describe()`` as JSON to whoever connects to a new socket. Raises OSError."""
+
+    async def respond(_reader: asyncio.StreamReader) -> bytes:
+        return json.dumps(describe()).encode()
+
+    # On a shared home directory, the sockets of other hosts look abandoned too.
+    prefix = f"agent-{zlib.crc32(os.fsencode(socket.gethostname())):08x}"
+    path = directory / f"{prefix}{os.urandom(4).hex()}.sock"
+    await asyncio.to_thread(_tidy, directory, prefix)
+    try:
+        async with _serving(functools.partial(asyncio.start_unix_server, path=path), respond):
+            path.chmod(0o600)
+            yield
+    finally:
+        with contextlib.suppress(OSError):
+            path.unlink()
+
+
+def _tidy(directory: Path, prefix: str) -> None:
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for path in directory.glob(f"{prefix}*.sock"):
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            try:
+                probe.connect(str(path))
+            except ConnectionRefusedError:
+                path.unlink()
+
+
+def ask_agents(directory: Path) -> Iterator[dict[str, Any]]:
+    """The status of each agent that has a socket in ``directory``. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        for path in sorted(directory.iterdir()):
+            if path.match("agent-*.sock") and (reply := _ask(path)):
+                yield json.loads(reply)
+
+
+def _ask(path: Path) -> bytes:
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(TIMEOUT_S)
+        try:
+            connection.connect(str(path))
+            with connection.makefile("rb") as stream:
+                return stream.read()
+        except (ConnectionError, FileNotFoundError):
+            return b""  # That agent has stopped or was killed.
+        except TimeoutError:
+            raise TimeoutError(0, f"no answer within {TIMEOUT_S:g} s", str(path)) from None
+
+
+@contextlib.asynccontextmanager
+async def _serving(
+    start: Callable[..., Awaitable[asyncio.Server]], respond: _Handler
+) -> AsyncIterator[None]:
+    """One reply for each connection."""
+    active: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.transport.set_write_buffer_limits(0)  # So that nothing is unsent when it closes.
+        with contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
+            async with asyncio.timeout(TIMEOUT_S):
+                writer.write(await respond(reader))
+                await writer.drain()
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if len(active) >= _CONNECTIONS_MAX:
+            writer.transport.abort()
+            return
+        task = asyncio.create_task(serve(reader, writer))
+        active[task] = writer
+        task.add_done_callback(lambda done: active.pop(done).transport.abort())
+
+    server = await start(accept)
+    try:
+        yield
+    finally:
+        server.close()
+        for task in active:
+            task.cancel()
+        await asyncio.gather(*active, return_exceptions=True)

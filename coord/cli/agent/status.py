@@ -1,0 +1,85 @@
+"""``coord agent status``: ask the agents on this host what their tasks are doing."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from coord.agent.monitoring import ask_agents
+from coord.agent.state import state_directory
+from coord.cli.common import exits, output
+
+SERVICE_DIRECTORY: Final = Path("/var/lib/coord-agent")
+"""The state directory of the shipped systemd unit."""
+
+
+class _NoAgentError(click.ClickException):
+    exit_code = exits.UNAVAILABLE
+
+
+@click.command("status")
+@click.option(
+    "--config",
+    "file",
+    envvar="COORD_AGENT_CONFIG",
+    type=click.Path(dir_okay=False, readable=False, path_type=Path),
+    help="Show only the agent that runs this file. [COORD_AGENT_CONFIG]",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print one line of JSON for each agent.")
+def status_command(file: Path | None, as_json: bool) -> None:
+    """Show the tasks of the agents that run on this host.
+
+    It asks the agents, so it also works while the cluster is down. Run it as the agent's user, or
+    as root for the systemd service. The exit code is 1 if an agent is disconnected or a task is not
+    doing its job, and 69 if no agent answers.
+    """
+    ctx = click.get_current_context()
+    ctx.find_root().meta["coord.json"] = as_json
+    agents = _find(file)
+    for number, agent in enumerate(agents):
+        if as_json:
+            output.json_line(agent)
+        else:
+            if number:
+                output.echo("")
+            _show(agent)
+    ctx.exit(0 if all(agent["ok"] for agent in agents) else 1)
+
+
+def _find(file: Path | None) -> list[dict[str, Any]]:
+    directories = list(dict.fromkeys((state_directory(), SERVICE_DIRECTORY)))
+    agents: list[dict[str, Any]] = []
+    refusals = ""
+    for directory in directories:
+        try:
+            agents += ask_agents(directory)
+        except PermissionError:
+            refusals += f"; permission to use {directory} was denied"
+        except (OSError, ValueError) as error:
+            reason = getattr(error, "strerror", None) or error
+            text = f"cannot ask an agent in {directory}: {reason}"
+            raise _NoAgentError(text) from None
+    if file is not None:
+        agents = [it for it in agents if os.path.realpath(it["config"]) == os.path.realpath(file)]
+    if not agents:
+        which = f"no agent for {file}" if file else "no agent"
+        text = f"{which} has a socket in {' or '.join(map(str, directories))}{refusals}"
+        raise _NoAgentError(text)
+    return agents
+
+
+def _show(agent: dict[str, Any]) -> None:
+    connection = "connected to" if agent["connected"] else "not connected to"
+    output.echo(
+        f"Agent {agent['pid']} runs {agent['config']} and is {connection} {agent['hosts']}."
+    )
+    if agent["reload_error"]:
+        output.echo(f"The last reload failed: {agent['reload_error']}")
+    table = output.Table(("task", "state", "details"))
+    for task in agent["tasks"]:
+        state = output.Cell(task["state"], output.GOOD if task["ok"] else output.BAD)
+        table.add(task["name"], state, task["summary"].strip().split("\n")[-1])
+    table.show()
