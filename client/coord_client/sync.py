@@ -18,7 +18,7 @@ import os
 import ssl
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
@@ -33,6 +33,7 @@ from coord_client.caches import ChildrenCache, LiveConfig, NodeCache, TreeCache
 from coord_client.caches.config import NO_DEFAULT, Format
 from coord_client.client import REQUEST_TIMEOUT_S, Client
 from coord_client.discovery import SERVICES_ROOT, Catalog, Service, ServiceView
+from coord_client.discovery.retention import RETAIN_S
 from coord_client.recipes import (
     Barrier,
     Counter,
@@ -479,6 +480,7 @@ class SyncClient:
         healthy: bool = True,
         root: str = SERVICES_ROOT,
         acl: Iterable[Acl] | None = None,
+        meta: Mapping[str, str] | None = None,
     ) -> SyncService:
         """See coord_client.Service."""
         background, inner = self._started()
@@ -494,18 +496,21 @@ class SyncClient:
             healthy=healthy,
             root=root,
             acl=acl,
+            meta=meta,
         )
         return SyncService(background, inner, service)
 
-    def service_view(self, name: str, *, root: str = SERVICES_ROOT) -> SyncServiceView:
+    def service_view(
+        self, name: str, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
+    ) -> SyncServiceView:
         """See coord_client.ServiceView."""
         background, inner = self._started()
-        return SyncServiceView(background, ServiceView(inner, name, root=root))
+        return SyncServiceView(background, ServiceView(inner, name, root=root, retain_s=retain_s))
 
-    def catalog(self, *, root: str = SERVICES_ROOT) -> SyncCatalog:
+    def catalog(self, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S) -> SyncCatalog:
         """See coord_client.Catalog."""
         background, inner = self._started()
-        return SyncCatalog(background, Catalog(inner, root=root))
+        return SyncCatalog(background, Catalog(inner, root=root, retain_s=retain_s))
 
     def barrier(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncBarrier:
         """See coord_client.Barrier."""

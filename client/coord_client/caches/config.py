@@ -236,7 +236,8 @@ class LiveConfig(Generic[T]):
         while (data := self._data) is not None and data != self._saved:
             try:
                 await asyncio.to_thread(file.parent.mkdir, parents=True, exist_ok=True)
-                await asyncio.to_thread(replace_file, file, data, mode=0o600)
+                real = await asyncio.to_thread(os.path.realpath, file)  # Keeps a symbolic link.
+                await asyncio.to_thread(replace_file, Path(real), data, mode=0o600)
             except OSError as error:
                 self._report(error)
                 return

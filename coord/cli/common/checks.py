@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 import click
@@ -34,21 +35,34 @@ def check_options(
 
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        names = (*_TARGETS, *(name for _, name, *_ in _TUNING))
+        names = (*_TARGETS, "header", "status", *(name for _, name, *_ in _TUNING))
         fields = {name: kwargs.pop(f"check_{name}") for name in names}
-        if fields["tcp"] == "" and own_endpoint is not None:
-            fields["tcp"] = own_endpoint(kwargs)
+        if own_endpoint is not None:
+            fields["tcp"] = [each or own_endpoint(kwargs) for each in fields["tcp"]]
         return function(*args, check=_check_of(fields), **kwargs)
 
     tcp: dict[str, Any] = {"metavar": "HOST:PORT", "help": "Check that a TCP connection succeeds."}
     if own_endpoint is not None:
         tcp["help"] += " The default is the instance's address and port."
         tcp |= {"metavar": "[HOST:PORT]", "is_flag": False, "flag_value": ""}
-    http = "Check that GET returns a status from 200 to 399."
+    repeatable = functools.partial(click.option, multiple=True)
     options = [
-        click.option("--check-tcp", **tcp),
-        click.option("--check-http", metavar="URL", help=http),
-        click.option("--check-cmd", metavar="CMD", help="Check that a shell command exits with 0."),
+        repeatable("--check-tcp", **tcp),
+        repeatable("--check-http", metavar="URL", help="Check that GET returns a good status."),
+        repeatable(
+            "--check-cmd",
+            metavar="CMD",
+            help="Check that a shell command exits with 0. The three checks can be repeated and"
+            " combined; all must pass.",
+        ),
+        repeatable(
+            "--check-header", metavar="'NAME: VALUE'", help="A header for HTTP checks. Repeatable."
+        ),
+        repeatable(
+            "--check-status",
+            metavar="LIST",
+            help="The good statuses, such as 200,204.  [default: 200-399]",
+        ),
         *(
             click.option(
                 flag, f"check_{name}", type=kind, default=default, show_default=True, help=text
@@ -63,16 +77,23 @@ def check_options(
 
 
 def _check_of(fields: dict[str, Any]) -> checks.Check | None:
-    given = sum(fields[name] is not None for name in _TARGETS)
-    if given > 1:
-        raise click.UsageError("give only one of --check-tcp, --check-http and --check-cmd")
-    if not given:
+    headers, statuses = fields.pop("header"), fields.pop("status")
+    for flag, values in (("--check-header", headers), ("--check-status", statuses)):
+        if values and not fields["http"]:
+            raise click.UsageError(f"{flag} needs --check-http")
+    targets = [{kind: each} for kind in _TARGETS for each in fields.pop(kind)]
+    if not targets:
         context = click.get_current_context()
         for flag, name, *_ in _TUNING:
             if context.get_parameter_source(f"check_{name}") is ParameterSource.COMMANDLINE:
                 raise click.UsageError(f"{flag} needs --check-tcp, --check-http or --check-cmd")
         return None
     try:
-        return checks.Check(**fields)
+        good = checks.parse_statuses(",".join(statuses)) if statuses else checks.STATUSES
+        first, *others = (
+            checks.Check(**target, **fields, headers=tuple(headers), statuses=good)
+            for target in targets
+        )
+        return replace(first, others=tuple(others))
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
