@@ -16,7 +16,7 @@ import asyncio
 import os
 import ssl
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -48,6 +48,7 @@ from coord_client.discovery import (
     ServiceState,
     ServiceView,
 )
+from coord_client.discovery.retention import RETAIN_S
 from coord_client.operations import OperationCancelledError
 from coord_client.processes import PerProcess, close_at_exit, forget, per_process
 from coord_client.recipes import (
@@ -579,6 +580,7 @@ class SyncClient:
         healthy: bool = True,
         root: str = SERVICES_ROOT,
         acl: Iterable[Acl] | None = None,
+        meta: Mapping[str, str] | None = None,
     ) -> SyncService:
         """See coord_client.Service."""
         background, inner = self._started()
@@ -594,18 +596,21 @@ class SyncClient:
             healthy=healthy,
             root=root,
             acl=acl,
+            meta=meta,
         )
         return SyncService(background, inner, service)
 
-    def service_view(self, name: str, *, root: str = SERVICES_ROOT) -> SyncServiceView:
+    def service_view(
+        self, name: str, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
+    ) -> SyncServiceView:
         """See coord_client.ServiceView."""
         background, inner = self._started()
-        return SyncServiceView(background, ServiceView(inner, name, root=root))
+        return SyncServiceView(background, ServiceView(inner, name, root=root, retain_s=retain_s))
 
-    def catalog(self, *, root: str = SERVICES_ROOT) -> SyncCatalog:
+    def catalog(self, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S) -> SyncCatalog:
         """See coord_client.Catalog."""
         background, inner = self._started()
-        return SyncCatalog(background, Catalog(inner, root=root))
+        return SyncCatalog(background, Catalog(inner, root=root, retain_s=retain_s))
 
     def barrier(self, path: str, *, acl: Iterable[Acl] | None = None) -> SyncBarrier:
         """See coord_client.Barrier."""

@@ -55,7 +55,7 @@ def _toml(data: bytes) -> Any:
 
 def _write(file: Path, data: bytes) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(file, data, mode=0o600)
+    replace_file(file.resolve(), data, mode=0o600)  # Keeps a symbolic link.
 
 
 _DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {"json": json.loads, "toml": _toml}
