@@ -1,0 +1,78 @@
+"""Run a server one iteration of its event loop at a time, and measure the work of each."""
+
+from __future__ import annotations
+
+from coord.model import requests as rq
+from coord.model.acl import Acl
+from coord.protocol.native.client import StreamPush
+from tests.node.single import create
+
+MEGABYTE = bytes(1_000_000)
+INHERIT = (Acl(1, "inherit", "creators"),)
+
+
+def iterate(single):
+    """Run one iteration of the loop, and finish one log write. False if there was nothing to do."""
+    hands = single.hands
+    had_work = bool(hands.soon or hands.writes)
+    for _ in range(len(hands.soon)):
+        hands.soon.popleft()()
+    if hands.writes:
+        write, done = hands.writes.popleft()
+        single.store.log.write([write])
+        done(None)
+    return had_work
+
+
+def growth(single, measure):
+    """How much ``measure()`` grows in each iteration until the server is idle."""
+    steps, before = [], measure()
+    while iterate(single):
+        steps.append(measure() - before)
+        before += steps[-1]
+    return steps
+
+
+def write(peer, *operations):
+    """Commit a transaction."""
+    (xid,) = peer.send(rq.Multi(operations), acked=peer.seq)
+    peer.single.run()
+    assert peer.reply(xid).code == 0
+
+
+def fill(peer, count, data=b""):
+    """Create /d with children, and return their names."""
+    names = [f"{n:05}" for n in range(count)]
+    peer.call(create("/d"))
+    for at in range(0, count, 500):
+        write(peer, *(create(f"/d/{name}", data) for name in names[at : at + 500]))
+    return names
+
+
+def changes(peer):
+    """The changes that a client's streams have received."""
+    return [c for it in peer.link.received if isinstance(it, StreamPush) for c in it.changes]
+
+
+def large_values(single, count):
+    """A client that has stored flushed values of 1 MB, and the requests that delete them."""
+    writer = single.client()
+    writer.call(create("/d"))
+    for number in range(count):
+        writer.call(create(f"/d/{number}", bytes([number]) * 1_000_000))
+    single.store.machine.fold()
+    return writer, [rq.Delete(f"/d/{number}", -1) for number in range(count)]
+
+
+def count_calls(monkeypatch, module, name):
+    """A function that returns how often ``module.name`` has been called."""
+    calls, function = [], getattr(module, name)
+    monkeypatch.setattr(module, name, lambda *it: calls.append(None) or function(*it))
+    return calls.__len__
+
+
+def count_entries(monkeypatch, module, name):
+    """A function that returns the total length of the last arguments of ``module.name``."""
+    sizes, function = [], getattr(module, name)
+    monkeypatch.setattr(module, name, lambda *it: sizes.append(len(it[-1])) or function(*it))
+    return lambda: sum(sizes)
