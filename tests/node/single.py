@@ -42,6 +42,11 @@ class Hands:
         self._elapsed_ms += self.step_ms
         return self._elapsed_ms
 
+    def take_ms(self, duration_ms: int) -> None:
+        """Let the running step take that long."""
+        self.now_ms += duration_ms
+        self._elapsed_ms += duration_ms
+
     def monotonic_ms(self) -> int:
         """Time moves with ``Single.run``."""
         return self.now_ms
@@ -237,9 +242,10 @@ class Moved:
 class Single(Moved):
     """Alone in its cluster, and so its leader."""
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, step_ms: int = 0, **settings: Any) -> None:
         super().__init__(NoPeers(), (), **settings)
         self.pass_ms(2_000)
+        self.hands.step_ms = step_ms
         assert self.node.driver.accepts_proposals
 
     def client(self) -> Peer:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.protocol.native.client import StreamPush
-from tests.node.single import create
+from tests.node.single import Peer, create
 
+ONE_STEP = 3
+"""The ``step_ms`` that ends every time slice after one step."""
 MEGABYTE = bytes(1_000_000)
 INHERIT = (Acl(1, "inherit", "creators"),)
 
@@ -76,3 +78,27 @@ def count_entries(monkeypatch, module, name):
     sizes, function = [], getattr(module, name)
     monkeypatch.setattr(module, name, lambda *it: sizes.append(len(it[-1])) or function(*it))
     return lambda: sum(sizes)
+
+
+def until(single, condition):
+    """Iterate until the condition holds."""
+    while not condition():
+        assert iterate(single), "the server went idle first"
+
+
+def open_sessions(single, count, timeout_ms=60_000):
+    """Connect many native clients at once."""
+    peers = [Peer(single) for _ in range(count)]
+    for peer in peers:
+        peer.send(rq.Connect(0, b"", timeout_ms, 0, "test"))
+    single.run()
+    assert all(peer.conn.session for peer in peers)
+    return peers
+
+
+def use_up_slice(single):
+    """Leave no time to serve requests on arrival until the next iteration."""
+    step_ms, single.hands.step_ms = single.hands.step_ms, ONE_STEP
+    while single.node.scheduler.has_time():
+        pass
+    single.hands.step_ms = step_ms

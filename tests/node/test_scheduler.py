@@ -1,0 +1,249 @@
+"""How the scheduler shares the iterations of the event loop between jobs."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.node.scheduler import END_SLICE, JobQueue, Priority, Scheduler, named, one_step
+from tests.node import zookeeper as zk
+from tests.node.single import Hands, Single, create
+from tests.node.stepping import ONE_STEP, fill, iterate
+
+SLICE_MS = 10
+"""A step that takes this long uses up any slice, and is not yet slow."""
+
+
+class Loop:
+    """A scheduler whose jobs record their steps."""
+
+    def __init__(self):
+        self.hands = Hands()
+        self.scheduler = Scheduler(self.hands, self.hands.stopwatch)
+        self.ran = []
+
+    def job(self, name, steps=1_000, step_ms=SLICE_MS, pause=None):
+        """It yields ``pause`` between its steps."""
+        for number in range(steps):
+            if number:
+                yield pause
+            self.ran.append(name)
+            self.hands.take_ms(step_ms)
+
+    def add(self, name, priority=Priority.BACKGROUND, **options):
+        """Queue a job."""
+        self.scheduler.add(self.job(name, **options), named(name), priority)
+
+    def iterations(self, count):
+        """Run the loop, and return the names of the steps of each iteration."""
+        found = []
+        for _ in range(count):
+            self.ran.clear()
+            for _ in range(len(self.hands.soon)):
+                self.hands.soon.popleft()()
+            found.append("".join(self.ran))
+        return found
+
+
+@pytest.fixture
+def loop():
+    """It has no jobs yet."""
+    return Loop()
+
+
+def test_each_priority_gets_a_slice_in_every_iteration(loop):
+    """Heartbeats come first, whatever the order of arrival."""
+    loop.add("a", Priority.APPLY)
+    loop.add("b", Priority.BACKGROUND)
+    loop.add("f", Priority.FOREGROUND, steps=1)
+    loop.add("c", Priority.CONTROL)
+
+    assert loop.iterations(3) == ["cfba", "cba", "cba"]
+
+
+def test_jobs_of_one_priority_take_turns(loop):
+    """The loop is idle once they have ended."""
+    for name, steps in ("a", 3), ("b", 1), ("c", 2):
+        loop.add(name, steps=steps)
+    assert loop.scheduler.waiting() == 3
+
+    assert loop.iterations(6) == list("abcaca")
+    assert (loop.scheduler.waiting(), len(loop.hands.soon)) == (0, 0)
+
+
+def test_quick_steps_share_a_slice(loop):
+    """Its length is measured, and does not depend on the number of steps or jobs."""
+    for name in "ab":
+        loop.add(name, steps=100, step_ms=0)
+    loop.add("c", Priority.APPLY, step_ms=1)
+
+    (ran,) = loop.iterations(1)
+
+    assert ran.rstrip("c") == "a" * 100 + "b" * 100
+    assert 1 < ran.count("c") <= SLICE_MS
+
+
+def test_a_foreground_job_gets_one_step_and_then_waits_with_the_long_ones(loop):
+    """A short request therefore waits neither for long jobs nor for a pipeline ahead of it."""
+    loop.add("x")
+    loop.add("y")
+    loop.add("p", Priority.FOREGROUND, steps=3, step_ms=0)
+    loop.add("s", Priority.FOREGROUND, steps=1, step_ms=0)
+
+    assert loop.iterations(3) == ["psx", "y", "ppx"]
+
+
+def test_a_job_can_end_its_slice_early(loop):
+    """The other priorities keep their slices."""
+    loop.add("a", steps=2, step_ms=0, pause=END_SLICE)
+    loop.add("b", steps=1, step_ms=0)
+    loop.add("c", Priority.APPLY, steps=1)
+
+    assert loop.iterations(2) == ["ac", "ba"]
+
+
+def test_a_sleeping_job_leaves_the_loop_idle(loop):
+    """Other jobs get the rest of its slice, and it keeps its priority."""
+    loop.add("a", Priority.CONTROL, steps=2, step_ms=0, pause=50)
+    loop.add("b", Priority.CONTROL, steps=1, step_ms=0)
+
+    assert loop.iterations(1) == ["ab"]
+    assert not loop.hands.soon
+    ((due_ms, _, wake, _),) = loop.hands.later
+    assert due_ms == loop.hands.now_ms + 50
+
+    loop.add("x")
+    wake()
+    assert loop.iterations(1) == ["ax"]
+
+
+def test_requests_are_served_on_arrival_for_one_slice_per_iteration(loop):
+    """Time that passes between two iterations does not count."""
+    for _ in range(2):
+        assert loop.scheduler.has_time()
+        assert loop.scheduler.has_time()
+        loop.hands.take_ms(SLICE_MS)
+        assert not loop.scheduler.has_time()
+        loop.iterations(1)
+        loop.hands.take_ms(1_000)
+
+
+def test_run_takes_steps_while_there_is_time_and_queues_the_rest(loop):
+    """A job that finds no time takes no step yet."""
+    loop.scheduler.run(loop.job("a", steps=3, step_ms=0), dict)
+    loop.scheduler.run(loop.job("b", steps=2), dict)
+    loop.scheduler.run(one_step(lambda: loop.ran.append("c")), dict)
+
+    assert "".join(loop.ran) == "aaab"
+    assert loop.iterations(2) == ["b", "c"]
+
+
+def test_start_gives_a_slice_although_requests_have_used_theirs(loop):
+    """It gives the requests no more time."""
+    loop.scheduler.run(loop.job("r", steps=1), dict)
+
+    loop.scheduler.start(loop.job("a", steps=3, step_ms=0), dict, Priority.APPLY)
+    assert not loop.scheduler.has_time()
+    loop.scheduler.start(loop.job("b", steps=2), dict, Priority.APPLY)
+
+    assert "".join(loop.ran) == "raaab"
+    assert loop.iterations(2) == ["b", ""]
+
+
+def test_only_control_jobs_overlap_a_job_that_runs_alone(loop):
+    """No request is served on arrival either. Everything continues when it has ended."""
+    loop.add("b")
+    loop.add("f", Priority.FOREGROUND, steps=1)
+    loop.scheduler.run_alone(loop.job("X", steps=3), dict)
+    loop.add("c", Priority.CONTROL, steps=1)
+    loop.scheduler.start(loop.job("a"), dict, Priority.APPLY)
+    loop.scheduler.start(loop.job("p", steps=1), dict, Priority.CONTROL)
+
+    assert loop.ran == ["p"]
+    assert loop.iterations(3) == ["X", "c", "X"]
+    assert not loop.scheduler.has_time()
+    assert loop.iterations(1) == ["Xfba"]
+    assert loop.scheduler.has_time()
+
+
+def test_the_job_that_starts_one_to_run_alone_stops_at_once(loop):
+    """Apply must not begin the next batch, although its slice has time left."""
+
+    def apply():
+        loop.scheduler.run_alone(loop.job("X", steps=2), dict)
+        yield
+        loop.ran.append("a")
+
+    loop.scheduler.add(apply(), dict, Priority.APPLY)
+
+    assert loop.iterations(3) == ["", "X", "Xa"]
+
+
+def test_a_job_that_raises_does_not_stop_the_others(loop):
+    """The error reaches the event loop."""
+    loop.scheduler.add(one_step(lambda: 1 // 0), dict)
+    loop.add("a", steps=2)
+
+    with pytest.raises(ZeroDivisionError):
+        loop.iterations(1)
+
+    assert loop.iterations(2) == ["a", "a"]
+
+
+def test_a_job_queue_runs_its_jobs_in_order_with_the_share_of_one(loop):
+    """It starts again after it has run empty."""
+    queue = JobQueue(loop.scheduler)
+    for name in "abc":
+        queue.add(loop.job(name, steps=2), dict)
+    loop.add("x", steps=6)
+
+    assert "".join(loop.iterations(13)) == "axaxbxbxcxcx"
+    assert loop.scheduler.waiting() == 0
+    queue.add(loop.job("d", steps=1), dict)
+    assert loop.iterations(1) == ["d"]
+
+
+def test_a_job_may_add_to_its_own_queue(loop):
+    """The new job runs once, after the one that added it."""
+    queue = JobQueue(loop.scheduler)
+
+    def first():
+        queue.add(loop.job("b", steps=2), dict)
+        yield from loop.job("a", steps=2)
+
+    queue.add(first(), dict)
+
+    assert "".join(loop.iterations(6)) == "aabb"
+
+
+def test_slow_slices_are_counted_and_logged_at_a_limited_rate(loop, caplog):
+    """The warning names the job that was slow, also in a job queue."""
+    queue = JobQueue(loop.scheduler)
+    for name, step_ms in ("a", SLICE_MS), ("b", 300), ("c", 300), ("d", 5_000):
+        queue.add(loop.job(name, steps=1, step_ms=step_ms), named(name))
+
+    loop.iterations(5)
+
+    logged = [(it.message, it.request, it.duration_ms) for it in caplog.records]
+    assert logged == [("slow time slice", "b", 300), ("slow time slice", "d", 5_000)]
+    assert loop.scheduler.slow_slices == 3
+
+
+def test_no_number_of_requests_starves_apply():
+    """A write needs no more iterations beside hundreds of long reads than it does alone."""
+    single = Single()
+    writer, readers = single.client(), [zk.zoo(single) for _ in range(200)]
+    fill(writer, 600)
+    single.hands.step_ms = ONE_STEP
+
+    def iterations_for(write):
+        (xid,) = writer.send(write)
+        return next(n for n in range(1_000) if not iterate(single) or writer.reply(xid))
+
+    alone = iterations_for(create("/a"))
+    single.run()
+    for peer in readers:
+        peer.send(zk.count("/d"))
+
+    assert iterations_for(create("/b")) <= alone + 1
+    assert single.node.reader.stat("/b")
+    assert single.node.scheduler.waiting() > 100
