@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from coord.model import requests as rq
+from coord.model.errors import AuthFailedError, NoAuthError
 from coord.model.features import FEATURE_LEVEL
 from tests.node.single import Peer
 
 REQUIRED = {"feature_level": FEATURE_LEVEL, "auth_required": True}
+ANN = b"ann:open sesame"
+DENIED = NoAuthError.code
+FAILED = AuthFailedError.code
 
 
 def auth(credential):

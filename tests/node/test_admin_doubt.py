@@ -7,37 +7,35 @@ from typing import Any, cast
 
 from coord.model import requests as rq
 from coord.model.errors import ConnectionLostError
-from coord.node.admin.requests import Admin
+from coord.node.admin.peer_calls import PeerCalls
 from coord.node.gateway.base.connection import Connection
+from coord.raft import NodeId
 
 
-def passing() -> tuple[Admin, list[Any]]:
-    """(a follower's admin, with a call under way to the leader, what the caller was told)."""
-    driver: Any = SimpleNamespace(
-        is_leader=False, raft=SimpleNamespace(leader=2), post=lambda *_: None
-    )
-    nothing: Any = None
-    admin = Admin(driver, nothing, nothing, nothing, nothing, nothing, "", nothing)
+def passing() -> tuple[PeerCalls, list[Any]]:
+    """A follower's calls, one of which is on its way to the leader, and that call's answers."""
+    driver: Any = SimpleNamespace(post=lambda *_: None)
+    calls = PeerCalls(driver)
     told: list[Any] = []
     request = rq.Admin(rq.MEMBER_CHANGE, {"action": "remove", "id": 3})
-    admin.ask_leader(cast("Connection", object()), request, told.append)
+    calls.ask(cast("Connection", object()), NodeId(2), request, told.append)
     assert not told
-    return admin, told
+    return calls, told
 
 
 def test_silence_of_the_leader_leaves_doubt() -> None:
     """No answer in time: it may still happen."""
-    admin, told = passing()
-    admin.expire()  # The call is younger than one period.
+    calls, told = passing()
+    calls.expire()  # The call is younger than one period.
     assert not told
-    admin.expire()
+    calls.expire()
     doubtful(told)
 
 
 def test_a_new_leader_leaves_doubt() -> None:
     """The old one may have done it."""
-    admin, told = passing()
-    admin.on_leadership()
+    calls, told = passing()
+    calls.on_leadership()
     doubtful(told)
 
 

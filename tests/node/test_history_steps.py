@@ -9,20 +9,20 @@ import pytest
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
-from coord.model.steps import to_end
 from coord.model.errors import CompactedError
+from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.node.admin import requests as admin
 from coord.node.admin import subtree_history
 from coord.node.core.lock_paths import CONTENDER, keep_lock_path
-from coord.node.gateway.watches import history_cache as watch_replay
+from coord.node.gateway.watches import history_cache
 from coord.server.http.backend import as_of
 from coord.server.http.backend.read_checks import ReadChecks
 from coord.server.http.ui import feed
 from coord.store.query import history, last_acls
 from coord.store.query.reader import TreeReader
-from tests.node.gateway.test_time_slices import changes
 from tests.node.single import Single, create, put
+from tests.node.stepping import changes
 from tests.store.query import test_large_deletes
 from tests.store.query.test_large_deletes import (
     PATHS,
@@ -55,7 +55,7 @@ def reads(monkeypatch):
 @pytest.fixture
 def node(log, reads, monkeypatch):
     """A server for ``as_of``. ``steps`` has the number of ``reads`` before each pause."""
-    made = SimpleNamespace(reader=log.reader, gateway=SimpleNamespace(slices=None), steps=[])
+    made = SimpleNamespace(reader=log.reader, scheduler=None, steps=[])
     made.on_pause = lambda: None
 
     async def pause(*_arguments):
@@ -64,7 +64,7 @@ def node(log, reads, monkeypatch):
         made.on_pause()
 
     monkeypatch.setattr("coord.server.http.common.waiting.take_turn", pause)
-    monkeypatch.setattr(as_of.Pace, "pause", pause)
+    monkeypatch.setattr(as_of, "take_turn", pause)
     monkeypatch.setattr(as_of, "SCANNED_WORK", 1)
     return made
 
@@ -90,7 +90,7 @@ def large_blocks(log, count):
 
 def replay(log, revision, found):
     """The steps that add all later changes below /d to ``found``."""
-    past, end = watch_replay.Past(list.clear), log.reader.revision
+    past, end = history_cache.HistoryCache(), log.reader.revision
     while revision < end:
         missed = past.after(log.reader, revision, "/d")
         found += [it.path for it in missed.changes if it.path != "/"]
@@ -181,7 +181,7 @@ def test_a_replay_counts_rows_without_changes(usual, reads):
 
 def test_a_replay_reads_a_long_revision_record_by_record(log, monkeypatch):
     """A step is limited by the size of the changes as well as by their number."""
-    monkeypatch.setattr(watch_replay, "LONG_REVISION_BYTES", 1_000)
+    monkeypatch.setattr(history_cache, "LONG_REVISION_BYTES", 1_000)
     seen, found = delete_all(log).revision - 1, []
     records = results_of(monkeypatch, history.JournalReader, "_spilled")
 
@@ -192,7 +192,7 @@ def test_a_replay_reads_a_long_revision_record_by_record(log, monkeypatch):
 @pytest.mark.parametrize("is_closed", [False, True])
 def test_an_unreadable_long_revision_does_not_affect_other_streams(log, is_closed):
     """All streams share the revision that is being read."""
-    revision, past = delete_all(log).revision, watch_replay.Past(list.clear)
+    revision, past = delete_all(log).revision, history_cache.HistoryCache()
     log.create("/x")
     assert past.after(log.reader, revision - 1, "/").end == revision - 1
     if is_closed:

@@ -9,16 +9,15 @@ import pytest
 
 from coord.model import acl as acls
 from coord.model.acl import ALL, OPEN, READ, Acl
-from coord.model.steps import to_end
 from coord.model.errors import CompactedError, NoAuthError
 from coord.model.requests import HISTORY, Admin, Create, Delete, SetAcl
+from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.node.admin import subtree_history
 from coord.node.admin.subtree_history import _revision_at, changed_since, changed_since_in_steps
 from coord.store.query import history
-from tests.node.gateway.test_long_requests import count_entries
-from tests.node.gateway.test_time_slices import growth
 from tests.node.single import Single, create
+from tests.node.stepping import ONE_STEP, count_entries, growth
 from tests.store.tree_fixtures import Log, make_memory
 
 PATHS = [f"/n{number}" for number in range(900)]
@@ -103,7 +102,7 @@ def test_entries_without_a_time_do_not_mislead_the_search():
 
 def below_containers(entries):
     """A client, and the revision before it created NEW. No ACL of CONTAINERS is cached."""
-    peer = Single(feature_level=2).client()
+    peer = Single(step_ms=ONE_STEP, feature_level=2).client()
     for number, path in enumerate(reversed(CONTAINERS)):
         acl = (*(Acl(ALL, "digest", f"{number}-{n}:x") for n in range(entries)), *OPEN)
         peer.call(Create(path, b"", acl, int(CreateMode.CONTAINER), 0))

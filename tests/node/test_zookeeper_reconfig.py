@@ -9,9 +9,9 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, MembershipError
+from coord.node.admin.reconfig import is_in_force, wanted
 from coord.node.core.replacement import Addresses
 from coord.node.gateway.auth.identity import digest_of
-from coord.node.admin.reconfig import is_in_force, wanted
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
 from tests.node.core.test_replacement import MEMBERS, hello, keeper, propose
 from tests.node.single import Single

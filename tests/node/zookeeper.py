@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.errors import ProtocolError
-from coord.model.limits import TICK_MS
+from coord.model.limits import MIB
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from tests.protocol import jute
 from tests.protocol.jute import flag, i32, i64, text, texts
@@ -133,7 +133,7 @@ class ZooPeer:
         try:
             items = self._codec.feed(data)
         except ProtocolError as error:
-            gateway.end(self.conn, "protocol", str(error))
+            gateway.replies.end(self.conn, "protocol", str(error))
         else:
             gateway.receive(self.conn, items)
             if self.conn.waiting:
@@ -147,8 +147,6 @@ class ZooPeer:
         """Open or attach."""
         self.shake(session, password, **others)
         self.single.run()
-        if self.link.handshake is None:
-            self.single.pass_ms(TICK_MS)  # After a burst of handshakes, the next waits for a tick.
         assert self.link.handshake is not None
         return self.link.handshake
 
@@ -214,6 +212,13 @@ def zoo(single: Single, address: str = ADDRESS, **codec: Any) -> ZooPeer:
     """A client with a session."""
     peer = ZooPeer(single, address, **codec)
     assert peer.connect().session > 0
+    return peer
+
+
+def roomy_client(single: Single) -> ZooPeer:
+    """A client of a server with a raised request limit."""
+    peer = zoo(single)
+    peer._codec._max = 20 * MIB
     return peer
 
 
@@ -329,3 +334,5 @@ PING: Final = Request(11, b"", -2)
 WHO_AM_I: Final = Request(107, b"")
 CLOSE: Final = Request(-11, b"")
 UNKNOWN: Final = Request(999, b"")
+VALUE: Final = bytes(range(256)) * (5 * MIB // 256)
+"""A write of this value is sent in parts."""

@@ -8,8 +8,8 @@ import pytest
 
 from coord.model.limits import MIB
 from coord.store.engine.lmdb_kv import LmdbEnvironment, LmdbWriteTxn
-from tests.node.gateway.test_time_slices import MEGABYTE, iterate
 from tests.node.single import Single, create, put
+from tests.node.stepping import MEGABYTE, iterate
 from tests.store.tree_fixtures import Log, make_lmdb
 
 pytestmark = pytest.mark.uncompiled

@@ -21,11 +21,12 @@ PEER = NodeId(2)
 
 
 class FakeRaft:
-    """The two facts that the forwarder asks for."""
+    """The facts that the forwarder asks for."""
 
     def __init__(self) -> None:
         self.leader = NO_NODE
         self.term = 1
+        self.commit = self.applied_index = 0
 
 
 class FakeDriver:
@@ -83,9 +84,15 @@ def scheduler() -> FakeScheduler:
 
 
 @pytest.fixture
-def forwarder(driver: FakeDriver, scheduler: FakeScheduler) -> Forwarder:
+def unapplied() -> list[bytes]:
+    """The commands that the gateway keeps."""
+    return []
+
+
+@pytest.fixture
+def forwarder(driver, scheduler, unapplied) -> Forwarder:
     """The forwarder under test."""
-    return Forwarder(driver, scheduler)  # type: ignore[arg-type]  # fakes of what it uses
+    return Forwarder(driver, scheduler, lambda: unapplied)
 
 
 def test_the_leaders_own_commands_are_proposed_as_one_batch(
@@ -127,11 +134,11 @@ def test_a_large_batch_is_cut_and_keeps_its_order(forwarder: Forwarder, driver: 
 
 
 def test_commands_without_a_leader_go_out_when_there_is_one(
-    forwarder: Forwarder, driver: FakeDriver
+    forwarder: Forwarder, driver: FakeDriver, unapplied: list[bytes]
 ) -> None:
     """The gateway keeps them; a resend after the election sends everything unapplied."""
     kept = [b"old", b"new"]
-    forwarder.bind(lambda: kept)
+    unapplied += kept
     forwarder.forward(b"new")
     forwarder.flush()
     assert driver.posted == []
@@ -144,11 +151,11 @@ def test_commands_without_a_leader_go_out_when_there_is_one(
 
 
 def test_a_refusal_by_the_leader_leads_to_a_later_resend(
-    forwarder: Forwarder, driver: FakeDriver, scheduler: FakeScheduler
+    forwarder: Forwarder, driver: FakeDriver, unapplied: list[bytes], scheduler: FakeScheduler
 ) -> None:
     """And a refusal by somebody who is not the leader any more does not."""
     driver.raft.leader = PEER
-    forwarder.bind(lambda: [b"1"])
+    unapplied += [b"1"]
     forwarder.on_refused(NodeId(3))
     assert scheduler.later == []
 
@@ -161,10 +168,12 @@ def test_a_refusal_by_the_leader_leads_to_a_later_resend(
     assert driver.posted == [(PEER, Forward([b"1"]))]
 
 
-def test_no_progress_between_two_checks_resends(forwarder: Forwarder, driver: FakeDriver) -> None:
+def test_no_progress_between_two_checks_resends(
+    forwarder: Forwarder, driver: FakeDriver, unapplied: list[bytes]
+) -> None:
     """A batch lost on the way goes out again; one that moves does not."""
     driver.raft.leader = PEER
-    forwarder.bind(lambda: [b"1"])
+    unapplied += [b"1"]
     forwarder.progress += 1
     forwarder.check_progress()
     forwarder.flush()
@@ -176,10 +185,12 @@ def test_no_progress_between_two_checks_resends(forwarder: Forwarder, driver: Fa
     assert driver.posted == [(PEER, Forward([b"1"]))]
 
 
-def test_what_is_long_has_time_to_arrive(forwarder: Forwarder, driver: FakeDriver) -> None:
+def test_what_is_long_has_time_to_arrive(
+    forwarder: Forwarder, driver: FakeDriver, unapplied: list[bytes]
+) -> None:
     """Sent again it would only wait behind itself, on a link that is slow already."""
     driver.raft.leader = PEER
-    forwarder.bind(lambda: [bytes(LOST_BYTES)] * 2)
+    unapplied += [bytes(LOST_BYTES)] * 2
     for _ in range(2):
         forwarder.check_progress()
     assert forwarder.resends == 0
@@ -199,8 +210,7 @@ def test_who_cannot_propose_says_so(forwarder: Forwarder, driver: FakeDriver) ->
 def test_a_write_that_fills_the_link_is_not_resent_at_once(driver, size, delay_ms):
     """Each copy would fill the queue again and cause the next drop."""
     timers = Mock()
-    forwarder = Forwarder(driver, timers)
-    forwarder.bind(lambda: [bytes(size)])
+    forwarder = Forwarder(driver, timers, lambda: [bytes(size)])
 
     forwarder.on_dropped()
     forwarder.on_dropped()
@@ -209,3 +219,19 @@ def test_a_write_that_fills_the_link_is_not_resent_at_once(driver, size, delay_m
     assert delay == delay_ms
     resend()
     assert forwarder.commands == [bytes(size)]
+
+
+def test_commands_are_not_resent_while_committed_entries_wait_for_apply(
+    forwarder, driver, unapplied
+):
+    """They may be among those entries. Later commits do not put off the resend again."""
+    unapplied.append(b"1")
+    driver.raft.commit = 5
+    for _ in range(3):
+        forwarder.check_progress()
+    assert forwarder.resends == 0
+
+    driver.raft.applied_index, driver.raft.commit = 5, 9
+    forwarder.check_progress()
+
+    assert forwarder.resends == 1

@@ -10,7 +10,6 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.limits import TICK_MS
-from coord.node.core.apply_cost import ApplyCost
 from coord.node.core.housekeeping import REAP_BATCH, Housekeeping
 from coord.node.node import UPKEEP_MS
 from tests.node.single import Peer, Single, create
@@ -71,7 +70,6 @@ def test_what_an_earlier_leadership_proposed_is_proposed_again() -> None:
 
     driver: Any = SimpleNamespace(
         accepts_proposals=True,
-        applier=SimpleNamespace(cost=ApplyCost()),
         log_now_ms=10,
         raft=SimpleNamespace(term=1),
         propose=propose,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -24,6 +23,7 @@ from coord.raft import (
 )
 from coord.raft import messages as m
 from tests.node.single import Moved
+from tests.node.stepping import ONE_STEP
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 
@@ -107,9 +107,8 @@ def test_a_refused_snapshot_loses_no_committed_entry(monkeypatch: pytest.MonkeyP
     hear(m.AppendEntries(NodeId(1), *_head(), before, term, Index(0), run))
     follower.run()
     hear(m.Heartbeat(NodeId(1), *_head(), Index(last), TERM, 0))
-    with monkeypatch.context() as patch:
-        patch.setattr(hands, "monotonic_ms", time.monotonic_ns)  # each step takes long
-        hands.soon.popleft()()
+    hands.step_ms = ONE_STEP
+    hands.soon.popleft()()
     assert machine.applied_index < last
     meta = SnapshotMeta(Index(last + 5_000), TERM, follower.membership, b"s" * 32, LENGTH)
     hear(m.InstallSnapshot(NodeId(1), *_head(), meta, LENGTH, 0, b""))

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
-from unittest.mock import Mock
 
 import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import LimitError, NotReadyError, SessionExpiredError
-from coord.model.limits import TICK_MS
 from coord.node.gateway.sessions import attach
-from coord.node.gateway.sessions.attach import HANDSHAKE_BURST, HANDSHAKES_IN_FLIGHT_MAX, HANDSHAKES_PER_TICK
 from tests.node.single import Peer, Single, create
 from tests.node.zookeeper import ZooPeer
 
@@ -116,6 +114,10 @@ def test_a_lagging_server_expires_no_session(monkeypatch) -> None:
     assert zookeeper.shaken() is None
 
 
+def _lose_commands(forwarder):
+    forwarder.commands.clear()
+
+
 def _crowd(single, count):
     peers = [Peer(single) for _ in range(count)]
     for peer in peers:
@@ -124,54 +126,50 @@ def _crowd(single, count):
     return peers
 
 
-def test_a_crowd_opens_its_sessions_at_a_limited_rate():
-    """In order, each once, and not for clients that have gone meanwhile."""
+def test_a_crowd_opens_its_sessions_in_order():
+    """Each gets one, although all are sent twice, and a client that has gone keeps none."""
     single = Single()
-    peers = _crowd(single, 600)
-    assert len(single.store.machine.sessions) == HANDSHAKE_BURST
+    single.hands.disk_works = False
+    peers = _crowd(single, 300)
     single.node.gateway.lost(peers.pop().conn)
-
-    single.pass_ms(100)
-    assert (
-        0
-        < len(single.store.machine.sessions) - HANDSHAKE_BURST
-        <= 100 // TICK_MS * HANDSHAKES_PER_TICK
-    )
     single.node.forwarder.resend()
-    single.pass_ms(300)
+    single.run()
+
+    single.hands.disk_works = True
+    single.pass_ms(100)
 
     assert [peer.conn.session for peer in peers] == single.store.machine.sessions.ids()
 
 
 @pytest.mark.uncompiled
 def test_a_session_does_not_expire_while_its_handshake_waits(monkeypatch):
-    """Nor does the handshake time out."""
+    """The command that attaches it is lost on its way to the leader for several timeouts."""
     single = Single()
     first = Peer(single)
     session, secret = first.connect(timeout_ms=1_000).body[:2]
     single.node.gateway.lost(first.conn)
-    monkeypatch.setattr(attach, "HANDSHAKES_PER_TICK", 0)
-    _crowd(single, HANDSHAKE_BURST)
+    forwarder = single.node.forwarder
+    monkeypatch.setattr(forwarder, "flush", partial(_lose_commands, forwarder))
     second = Peer(single)
     (xid,) = second.send(rq.Connect(session, secret, 60_000, 0, "test"))
 
-    single.pass_ms(attach.HANDSHAKE_MS_MAX + 1_000)
+    single.pass_ms(8_000)
     assert second.reply(xid) is None
     monkeypatch.undo()
-    single.pass_ms(40)
+    single.pass_ms(1_000)
 
     assert (second.reply(xid).code, second.conn.session) == (0, session)
 
 
 def test_waiting_handshakes_do_not_exceed_the_limit_on_sessions():
-    """There was room when they arrived. Only those of one tick can overshoot."""
+    """None of them is applied yet when the others arrive."""
     single = Single(sessions_max=200)
     peers = _crowd(single, 600)
 
     single.pass_ms(400)
 
     opened = len(single.store.machine.sessions)
-    assert 200 <= opened <= 200 + HANDSHAKES_PER_TICK
+    assert opened == 200
     assert [peer.reply(1).code for peer in peers[opened:]] == [LimitError.code] * (600 - opened)
     assert not list(single.node.gateway.attachments.unapplied())
 
@@ -179,7 +177,6 @@ def test_waiting_handshakes_do_not_exceed_the_limit_on_sessions():
 def test_the_socket_of_a_waiting_zookeeper_handshake_is_read():
     """Otherwise the server would not notice that its client has given up."""
     single = Single()
-    _crowd(single, HANDSHAKE_BURST)
     peer = ZooPeer(single)
     peer.shake(0, bytes(16))
     assert (peer.conn.session, peer.conn.paused) == (0, False)
@@ -189,34 +186,20 @@ def test_the_socket_of_a_waiting_zookeeper_handshake_is_read():
     assert peer.conn.session in single.store.machine.sessions.ids()
 
 
-def test_few_handshakes_are_proposed_while_none_is_applied():
-    """All that arrived during an election used to enter the log in one burst."""
+@pytest.mark.uncompiled
+def test_handshakes_time_out_together_without_a_leader(monkeypatch):
+    """Each gets its whole time, and none is sent again afterwards."""
     single = Single()
-    single.hands.disk_works = False
-    peers = _crowd(single, 1_000)
-    single.pass_ms(400)
-    assert len(list(single.node.gateway.attachments.unapplied())) == HANDSHAKES_IN_FLIGHT_MAX
-
-    single.hands.disk_works = True
-    single.pass_ms(600)
-
-    assert [peer.conn.session for peer in peers] == single.store.machine.sessions.ids()
-
-
-def test_a_queue_of_handshakes_times_out_together_without_a_leader(monkeypatch):
-    """Not one window of them per timeout. One that is proposed still gets its whole time."""
-    single = Single()
-    monkeypatch.setattr(single.node.gateway.attachments, "_forwarder", Mock(progress=0))
-    single.node.forwarder.bind(tuple)
+    forwarder = single.node.forwarder
+    monkeypatch.setattr(forwarder, "flush", partial(_lose_commands, forwarder))
     peers = _crowd(single, 1_000)
 
-    single.pass_ms(attach.HANDSHAKE_MS_MAX + 1_500)
+    single.pass_ms(attach.HANDSHAKE_MS_MAX - 100)
+    assert not any(peer.reply(1) for peer in peers)
+    single.pass_ms(1_000)
 
-    proposed = len(list(single.node.gateway.attachments.unapplied()))
-    assert 0 < proposed <= HANDSHAKES_IN_FLIGHT_MAX
-    assert sum(peer.reply(1) is None for peer in peers) == proposed
-    single.pass_ms(attach.HANDSHAKE_MS_MAX)
     assert [peer.reply(1).code for peer in peers] == [NotReadyError.code] * 1_000
+    assert not single.node.gateway.attachments.unapplied()
 
 
 @pytest.mark.parametrize("is_reached", [True, False])
@@ -239,5 +222,5 @@ def test_handshakes_ahead_of_the_server_are_reviewed_in_steps(is_reached):
     attachments.review_behind = counted
     single.pass_ms(attach.CATCH_UP_MS_MAX + 500)
 
-    assert max(steps) == attach.REVIEWED_AT_ONCE
+    assert 0 < max(steps) < len(peers) // 3
     assert {peer.reply(1).code for peer in peers} == {0 if is_reached else NotReadyError.code}

@@ -12,25 +12,17 @@ from coord.node.gateway.auth.audit import Audit
 from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.server import NativeCodec
 from tests.node import zookeeper as zk
+from tests.node.audit import Records
 from tests.node.single import Single, create, get, put
 
 PRIVATE = (Acl(31, "digest", digest_of("ann:hunter2")),)
 
 
-class Records(list):
-    """A sink in memory."""
-
-    write = list.append
-
-    def outline(self):
-        """(op, path, result) of each record."""
-        return [(one["op"], one.get("path"), one["result"]) for one in self]
-
-
 def _audited(*, reads=False, **settings):
-    single, records = Single(**settings), Records()
+    records = Records()
+    single = Single(audit=Audit(records, reads=reads), **settings)
     assert single.client().call(rq.Create("/private", b"", PRIVATE, 0, 0)).code == 0
-    single.node.gateway.audit = Audit(records, reads=reads)
+    records.clear()
     return single, records
 
 

@@ -153,7 +153,7 @@ def test_the_quota_check_sees_earlier_writes_of_the_session(owner, outsider):
 @pytest.mark.uncompiled
 def test_apply_accepts_an_unchecked_quota(owner, outsider, monkeypatch):
     """An entry proposed by a server without the check keeps its result."""
-    monkeypatch.setattr("coord.node.gateway.gateway.affects_quota", lambda _: False)
+    monkeypatch.setattr("coord.node.gateway.writes.encoding.affects_quota", lambda _: False)
     ok(outsider, create(LIMITS, ONE_ZNODE), create(STATS))
 
     assert owner.call(create("/app/child")).code == QuotaExceededError.code

@@ -12,29 +12,29 @@ from coord.model.acl import ALL, READ
 from coord.model.errors import LimitError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import MIB
-from coord.node.gateway.watches import delivery
-from coord.node.gateway.output import publication
 from coord.node.gateway.base.connection import Pause
-from coord.node.gateway.gateway import ADMIN_WORK
-from coord.node.scheduler import INLINE_WORK, TURN_WORK
+from coord.node.gateway.output import event_queues
 from coord.protocol.native.client import StreamPush
 from coord.store.query.reader import TreeReader
 from coord.watch import matching, tables
 from coord.watch.tables import WATCH_BYTES, Usage, WatchTable
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_time_slices import changes, fill, growth, iterate, large_values
 from tests.node.single import Peer, Single, create, get, put
+from tests.node.stepping import ONE_STEP, changes, fill, growth, iterate, large_values, until
 
 pytestmark = pytest.mark.uncompiled
-ITERATION_WORK = INLINE_WORK + 2 * TURN_WORK
 PING = zk.Request(11, b"", -2)
 
 
 @pytest.fixture
 def tiny_slices(monkeypatch):
-    """A few watches take several iterations to match, and a few events to send."""
+    """A few watches take several iterations to match."""
     monkeypatch.setattr(matching, "STEP_ITEMS", 4)
-    monkeypatch.setattr(publication, "EVENT_WORK", 2_000)
+
+
+def queued_bytes(single):
+    """The memory of undelivered events."""
+    return single.node._event_queues._size
 
 
 def heard(peer):
@@ -42,17 +42,10 @@ def heard(peer):
     return [it.path for it in peer.link.received if isinstance(it, zk.Event)]
 
 
-def until(single, condition):
-    """Iterate until the condition holds."""
-    while not condition():
-        assert iterate(single), "the server went idle first"
-
-
 def test_a_crowd_is_notified_in_slices(monkeypatch):
     """All watchers of a znode used to be notified in one step. Others are served meanwhile."""
     monkeypatch.setattr(matching, "STEP_ITEMS", 50)
-    monkeypatch.setattr(delivery, "SEND_WORK", 200)
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer, peers = single.client(), [zk.zoo(single) for _ in range(300)]
     for peer in peers:
         peer.call(zk.exists("/a", watch=True))
@@ -62,15 +55,14 @@ def test_a_crowd_is_notified_in_slices(monkeypatch):
     until(single, lambda: writer.reply(second))
     assert sum(len(heard(peer)) for peer in peers) < 150
 
-    assert max(growth(single, lambda: sum(len(heard(it)) for it in peers))) <= ITERATION_WORK // 200
+    assert max(growth(single, lambda: sum(len(heard(it)) for it in peers))) < 30
     assert all(heard(peer) == ["/a"] for peer in peers)
 
 
 def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch):
     """One-shot, persistent and recursive watches and a stream each receive every change once."""
     monkeypatch.setattr(matching, "STEP_ITEMS", 200)
-    monkeypatch.setattr(publication, "EVENT_WORK", 100)
-    single = Single(feature_level=FEATURE_LEVEL)
+    single = Single(step_ms=ONE_STEP, feature_level=FEATURE_LEVEL)
     paths = [f"/d/{name}" for name in fill(single.client(), 1_500)]
     writer, once, persistent, recursive = (zk.zoo(single) for _ in range(4))
     once.ok(zk.set_watches(1 << 40, data=paths))
@@ -89,7 +81,7 @@ def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch
     while iterate(single):
         now = sum(len(heard(peer)) for peer in peers)
         assert work[0] - matched <= 202
-        assert now - sent <= ITERATION_WORK // 100
+        assert now - sent < 150
         matched, sent = work[0], now
 
     assert [heard(peer) for peer in peers] == [paths] * 3
@@ -103,7 +95,7 @@ def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch
 def test_order_holds_whenever_a_request_arrives(seed):
     """No reply, not even to a ping, names a revision whose events the client has not received. A
     watch fires for the first change after the read that set it, and for no earlier one."""
-    single, noise = Single(), random.Random(seed)
+    single, noise = Single(step_ms=ONE_STEP), random.Random(seed)
     paths = [f"/d/{name}" for name in fill(single.client(), 12)]
     writer, reader, follower = (zk.zoo(single) for _ in range(3))
     follower.ok(zk.add_watch("/d", 1))
@@ -140,15 +132,15 @@ def test_order_holds_whenever_a_request_arrives(seed):
 @pytest.mark.usefixtures("tiny_slices")
 def test_a_ping_is_answered_while_a_batch_is_matched():
     """Apply waits for matching, but sessions must not."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     paths = [f"/d/{name}" for name in fill(single.client(), 20)]
     peer = zk.zoo(single)
     before = peer.ok(zk.add_watch("/d", 1)).zxid
     peer.send(zk.multi(*map(zk.delete, paths)))
-    until(single, lambda: single.node.slices.is_exclusive)
+    until(single, single.node.holds_apply)
     peer.send(PING)
 
-    assert single.node.driver.applier.is_held
+    assert single.node.holds_apply()
     assert peer.link.trace[-1] == (False, before)
     assert peer.reply(-2) is not None
 
@@ -156,7 +148,7 @@ def test_a_ping_is_answered_while_a_batch_is_matched():
 @pytest.mark.usefixtures("tiny_slices")
 def test_a_closing_session_receives_its_events_and_then_its_reply():
     """The socket stays open until the queue is sent."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer, paths = zk.zoo(single), [f"/{n:02}" for n in range(20)]
     peer.ok(zk.multi(*(zk.create(it, flags=1) for it in paths)))
     peer.ok(zk.add_watch("/", 1))
@@ -171,7 +163,7 @@ def test_a_closing_session_receives_its_events_and_then_its_reply():
 @pytest.mark.usefixtures("tiny_slices")
 def test_queued_events_are_checked_against_the_acl_of_their_revision():
     """Opening a znode later does not reveal the changes that it had while it was protected."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer, watcher = zk.zoo(single), zk.zoo(single)
     closed = [(ALL - READ, "world", "anyone")]
     watcher.ok(zk.add_watch("/", 1))
@@ -189,8 +181,8 @@ def test_queued_events_are_checked_against_the_acl_of_their_revision():
 
 def test_a_stream_that_is_far_behind_replays_history(monkeypatch):
     """A client that does not read holds a bounded amount of memory, and still misses nothing."""
-    monkeypatch.setattr(delivery, "BEHIND_BYTES", 1 * MIB)
-    single = Single()
+    monkeypatch.setattr(event_queues, "BEHIND_BYTES", 1 * MIB)
+    single = Single(step_ms=ONE_STEP)
     writer, slow = single.client(), single.client()
     writer.call(create("/a"))
     for _ in range(3):
@@ -198,7 +190,7 @@ def test_a_stream_that_is_far_behind_replays_history(monkeypatch):
     single.node.gateway.congested(slow.conn)
     for number in range(8):
         writer.call(put("/a", bytes([number]) * 500_000))
-    assert single.node.gateway._delivery._size < 2 * MIB
+    assert queued_bytes(single) < 2 * MIB
     single.node.gateway.drained(slow.conn)
     single.pass_ms(50)
 
@@ -209,24 +201,24 @@ def test_a_stream_that_is_far_behind_replays_history(monkeypatch):
 
 def test_a_client_that_does_not_read_cannot_stop_apply(monkeypatch):
     """Above the bound its events go to its socket, whose own limit disconnects it."""
-    monkeypatch.setattr(delivery, "QUEUED_BYTES_MAX", 10_000)
-    single = Single()
+    monkeypatch.setattr(event_queues, "QUEUED_BYTES_MAX", 10_000)
+    single = Single(step_ms=ONE_STEP)
     writer, stuck = zk.zoo(single), zk.zoo(single)
     stuck.ok(zk.add_watch("/", 1))
     single.node.gateway.congested(stuck.conn)
     for number in range(30):
         writer.ok(zk.multi(zk.create(f"/a{number}"), zk.create(f"/b{number}")))
-        assert single.node.gateway._delivery._size <= 10_000
+        assert queued_bytes(single) <= 10_000
     assert len(heard(stuck)) > 40
 
     single.node.gateway.lost(stuck.conn)
     single.run()
-    assert single.node.gateway._delivery._size == 0
+    assert queued_bytes(single) == 0
 
 
 def test_watches_are_limited_per_server():
     """The refusal is counted, and closing a connection makes room again."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     single.node.registry._bytes_max = 3 * WATCH_BYTES
     full, other = zk.zoo(single), single.client()
     full.ok(zk.set_watches(0, exist=["/a"], persistent=["/b"], recursive=["/c"]))
@@ -235,6 +227,7 @@ def test_watches_are_limited_per_server():
     assert other.call(rq.Watch("/", 1, False, None)).code == LimitError.code
     assert single.node.gateway.traffic.limits.counts == {"watch_bytes": 2}
     single.node.gateway.close(full.conn)
+    single.run()
     assert other.call(get("/", watch=True)).code == 0
 
 
@@ -257,22 +250,22 @@ def test_no_index_of_watches_is_one_large_dict(monkeypatch):
 )
 def test_pipelined_admin_calls_are_answered_in_slices(request_):
     """They ran all at once. Without a session, those that had to wait were once refused."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     single.client().call(create("/a"))
     peer = Peer(single)
     xids = peer.send(*[request_] * 150)
 
     steps = [len(peer.link.received), *growth(single, lambda: len(peer.link.received))]
 
-    assert max(steps) <= ITERATION_WORK // ADMIN_WORK
+    assert max(steps) < 15
     assert [(it.xid, it.code) for it in peer.link.received] == [(xid, 0) for xid in xids]
 
 
 def test_a_reply_that_is_already_queued_keeps_a_stream_from_switching_to_replay(monkeypatch):
     """If matching took several slices, the write's reply arrived before its replayed events."""
-    monkeypatch.setattr(delivery, "BEHIND_BYTES", 0)
+    monkeypatch.setattr(event_queues, "BEHIND_BYTES", 0)
     monkeypatch.setattr(matching, "STEP_ITEMS", 4)
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer, other = single.client(), single.client()
     peer.call(rq.Watch("/", 2, False, None))
     single.node.gateway.congested(peer.conn)
@@ -290,20 +283,19 @@ def test_a_reply_that_is_already_queued_keeps_a_stream_from_switching_to_replay(
 
 def test_a_client_with_too_many_events_is_closed_instead_of_holding_apply(monkeypatch):
     """One that read promptly could stop all writes for as long as its events took to encode."""
-    monkeypatch.setattr(delivery, "QUEUED_BYTES_MAX", 4 * MIB)
-    monkeypatch.setattr(delivery, "BEHIND_BYTES", 64 * MIB)
-    monkeypatch.setattr(publication, "EVENT_WORK", 4_000)
-    single = Single()
+    monkeypatch.setattr(event_queues, "QUEUED_BYTES_MAX", 4 * MIB)
+    monkeypatch.setattr(event_queues, "BEHIND_BYTES", 64 * MIB)
+    single = Single(step_ms=1)
     writer, greedy, modest = (single.client() for _ in range(3))
     for _ in range(300):
         greedy.call(rq.Watch("/", 2, False, None))
     modest.call(rq.Watch("/", 2, False, None))
     sent = writer.send(*(create(f"/{n}", bytes(900_000)) for n in range(8)))
-    until(single, lambda: single.node.driver.applier.is_held)
-    single.hands.now_ms += delivery.HOLD_MS
+    until(single, lambda: queued_bytes(single) > 4 * MIB)
+    single.hands.now_ms += event_queues.HOLD_MS
     single.hands.later[-1][2]()
 
-    assert not single.node.driver.applier.is_held
+    assert not single.node.holds_apply()
     single.run()
     assert [greedy.link.is_closed, modest.link.is_closed] == [True, False]
     assert len(changes(greedy)) < 300
@@ -316,7 +308,7 @@ def test_a_client_with_too_many_events_is_closed_instead_of_holding_apply(monkey
 @pytest.mark.parametrize("is_late", [False, True])
 def test_an_old_value_that_history_has_dropped_is_never_left_out(is_late, monkeypatch):
     """It is read while the tree still has it. If that is too late, the connection is closed."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     (writer, deletes), watcher = large_values(single, 2), single.client()
     watcher.call(rq.Watch("/d", 2, True, None))
     single.node.gateway.congested(watcher.conn)
@@ -334,9 +326,9 @@ def test_an_old_value_that_history_has_dropped_is_never_left_out(is_late, monkey
     assert single.node.registry.total() == (not is_late)
 
 
-def test_an_iteration_that_applies_and_matches_many_changes_sends_fewer_events():
-    """Sending has only the rest of the budget."""
-    single = Single()
+def test_the_iteration_that_applies_many_changes_does_not_send_all_their_events():
+    """Sending shares the time slice with applying."""
+    single = Single(step_ms=ONE_STEP)
     paths = [f"/d/{name}" for name in fill(single.client(), 500)]
     writer, *peers = (zk.zoo(single) for _ in range(11))
     for peer in peers:

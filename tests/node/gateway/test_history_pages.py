@@ -10,14 +10,14 @@ from coord.node.admin import requests as admin
 from coord.protocol.native.long_replies import packed_in_steps
 from coord.protocol.native.server import NativeCodec
 from coord.store.query import history
-from tests.node.gateway.test_time_slices import iterate
 from tests.node.single import Single, create, put
+from tests.node.stepping import ONE_STEP, iterate
 
 
 @pytest.mark.uncompiled
 def test_a_step_reads_one_record_of_a_large_entry(monkeypatch):
     """No change is lost between pages."""
-    single, paths = Single(), [f"/{n}" for n in range(200)]
+    single, paths = Single(step_ms=ONE_STEP), [f"/{n}" for n in range(200)]
     peer = single.client()
     batches = [tuple(map(create, paths)), *[tuple(put(it, b"x") for it in paths)] * 3]
     revisions = [peer.call(rq.Multi(it)).revision for it in batches]
@@ -45,7 +45,7 @@ def test_a_step_reads_one_record_of_a_large_entry(monkeypatch):
 
 def repeated_sets():
     """A server on which one transaction, and then one write, has changed /a."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer = single.client()
     peer.call(create("/a"))
     revision = peer.call(rq.Multi(tuple(put("/a", b"%d" % n) for n in range(1_000)))).revision
@@ -100,7 +100,7 @@ def test_a_page_that_is_encoded_in_steps_can_hold_the_largest_value():
 
 def test_the_identities_of_writers_count_toward_a_page():
     """A writer can have 256, of 500 bytes each."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer = single.client()
     for number in range(200):
         assert peer.call(rq.Auth("digest", b"%0500d:password" % number)).code == 0

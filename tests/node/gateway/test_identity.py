@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from coord.model.acl import ALL, OPEN, READ, SUPER, WRITE, Acl
 from coord.model.authorization import redacted
-from coord.model.steps import to_end
 from coord.model.errors import AuthFailedError
 from coord.model.limits import ACL_ENTRIES_MAX
+from coord.model.steps import to_end
 from coord.node.gateway.auth.identity import (
     USER_BYTES_MAX,
     digest_of,

@@ -9,30 +9,21 @@ from coord.model import commands, passwords
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.errors import (
-    AuthFailedError,
     BadArgumentsError,
-    NoAuthError,
     NodeExistsError,
     NoNodeError,
     NotReadyError,
     OverloadedError,
     UnimplementedError,
 )
-from coord.node.gateway.auth import hashing
-from coord.node.gateway.auth import throttle
+from coord.node.gateway.auth import hashing, throttle
 from coord.node.gateway.auth.identity import digest_of
 from coord.node.gateway.auth.logins import LOGIN_MS_MAX
-from coord.node.scheduler import FIRST_SLICE_WORK, INLINE_WORK
 from coord.protocol.zookeeper.sasl import password_hashes
 from tests.node import zookeeper as zk
-from tests.node.accounts import auth, change, logged_in, request
-from tests.node.gateway.test_long_requests import count_entries
-from tests.node.gateway.test_time_slices import growth
+from tests.node.accounts import ANN, DENIED, FAILED, auth, change, logged_in, request
 from tests.node.single import Peer, Single, create, get, put
-
-ANN = b"ann:open sesame"
-DENIED = NoAuthError.code
-FAILED = AuthFailedError.code
+from tests.node.stepping import ONE_STEP, count_entries, growth, use_up_slice
 
 
 def attempt(world, credential, address="203.0.113.1:1"):
@@ -100,6 +91,7 @@ def test_the_long_acl_of_an_ancestor_is_loaded_in_steps(world, monkeypatch, last
     assert world.root.call(rq.SetAcl("/t", acl + last, -1)).code == 0
     acls._large.clear()
     loaded = count_entries(monkeypatch, acls, "_add_to_index")
+    world.single.hands.step_ms = ONE_STEP
     xids = ann.send(rq.Exists("/t", False, 1), rq.Exists("/t/app", False, 1))
     assert ann.reply(xids[1]) is None
     assert 0 < max([loaded(), *growth(world.single, loaded)]) < 3_000
@@ -365,7 +357,8 @@ def test_other_names_stay_digest_identities_unless_login_is_required(world):
     assert Peer(single).call(auth(b"bob:any")).code == attempt(world, b"bob:any") == FAILED
 
 
-@pytest.mark.parametrize("left", [0, 1, FIRST_SLICE_WORK, INLINE_WORK])
+@pytest.mark.parametrize("step_ms", [0, 1, 2, 3])
+@pytest.mark.parametrize("is_late", [False, True])
 @pytest.mark.parametrize(
     ("credentials", "codes"),
     [
@@ -375,10 +368,12 @@ def test_other_names_stay_digest_identities_unless_login_is_required(world):
         ([], [DENIED]),
     ],
 )
-def test_a_handshake_keeps_its_order_on_a_busy_server(world, left, credentials, codes):
+def test_a_handshake_keeps_its_order_on_a_busy_server(world, step_ms, is_late, credentials, codes):
     """The connect overtook a postponed login, so a client with the right password was refused."""
     peer = Peer(world.single)
-    world.single.node.gateway.slices.left = left
+    world.single.hands.step_ms = step_ms
+    if is_late:
+        use_up_slice(world.single)
     connect = rq.Connect(0, b"", 10_000, 0, "test")
     xids = peer.send(rq.Admin(rq.STATUS, {}), *map(auth, credentials), connect)
     world.single.run()
@@ -397,11 +392,12 @@ def test_an_admin_call_waits_for_a_login_behind_a_write(world, login, code):
     assert [peer.reply(xid).code for xid in xids] == [0, 0, code]
 
 
-@pytest.mark.parametrize("left", [0, INLINE_WORK])
-def test_requests_without_a_session_are_answered_after_the_login(world, left):
+@pytest.mark.parametrize("is_late", [False, True])
+def test_requests_without_a_session_are_answered_after_the_login(world, is_late):
     """The protocol allows who_am_i without a session, but it was refused."""
     peer = Peer(world.single)
-    world.single.node.gateway.slices.left = left
+    if is_late:
+        use_up_slice(world.single)
     xids = peer.send(auth(ANN), get("/t/app"), rq.WhoAmI())
     world.single.run()
 

@@ -1,26 +1,23 @@
-"""Long ACLs, long multis and large values are decoded, encoded, applied and read in steps."""
+"""Long ACLs and multis are decoded, encoded, applied and read in steps."""
 
 from __future__ import annotations
-
-from io import BytesIO
 
 import pytest
 
 from coord.model import acl as acls
-from coord.model import authorization, commands, copying
+from coord.model import authorization, commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.authorization import redacted
-from coord.model.steps import COPIED_AT_ONCE
 from coord.model.errors import InvalidAclError, NoAuthError, NoNodeError, TooLargeError
 from coord.model.limits import MIB
 from coord.model.null_data import NULL_DATA
+from coord.model.steps import to_end
 from coord.node.gateway.auth import acls as auth
 from coord.node.gateway.auth import identity
-from coord.node.gateway.reads import long_reads as queries
 from coord.node.gateway.auth.audit import Audit
+from coord.node.gateway.reads import long_reads as queries
 from coord.node.ports import Codec
-from coord.node.scheduler import TURN_WORK, TimeSlices
 from coord.protocol.native import requests as native
 from coord.protocol.native import server as native_server
 from coord.protocol.native.client import StreamPush, encode_request
@@ -30,41 +27,27 @@ from coord.protocol.zookeeper.jute import packed_acl
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.raft.types import EntryKind
 from coord.store.apply import long_acls, long_commands, multi, state_machine
-from coord.store.lookahead.lookahead import Lookahead
 from coord.store.tables import write_behind, znode_record
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_audit import Records
-from tests.node.gateway.test_large_writes import VALUE, roomy_client
-from tests.node.gateway.test_time_slices import changes, growth, iterate
-from tests.node.single import Hands, Single, create, get, put
+from tests.node.audit import Records
+from tests.node.single import Single, create, get, put
+from tests.node.stepping import (
+    INHERIT,
+    MEGABYTE,
+    ONE_STEP,
+    changes,
+    count_calls,
+    count_entries,
+    growth,
+    iterate,
+)
+from tests.node.zookeeper import VALUE, roomy_client
 from tests.protocol import jute
 from tests.store.tree_fixtures import Log, contents, make_memory, slices_of
 
 pytestmark = pytest.mark.uncompiled
 ACL = (*(Acl(ALL, "digest", f"user-{n}:x") for n in range(8_000)), *OPEN)
 SECRET_ACL = tuple(Acl(ALL, "digest", f"user-{n}:hash") for n in range(8_000))
-INHERIT = (Acl(1, "inherit", "creators"),)
-
-
-def count_calls(monkeypatch, module, name):
-    """A function that returns how often ``module.name`` has been called."""
-    calls, function = [], getattr(module, name)
-    monkeypatch.setattr(module, name, lambda *it: calls.append(None) or function(*it))
-    return calls.__len__
-
-
-@pytest.fixture
-def copied(monkeypatch):
-    """A function that returns the bytes that were copied in steps."""
-    sizes = []
-
-    class Counted(BytesIO):
-        def write(self, data):
-            sizes.append(len(data))
-            return super().write(data)
-
-    monkeypatch.setattr(copying, "BytesIO", Counted)
-    return lambda: sum(sizes)
 
 
 def in_slices(codec, data, measure):
@@ -113,14 +96,14 @@ def test_a_long_native_acl_is_decoded_in_steps(monkeypatch, write):
     ],
     ids=["set", "create", "bad name", "bad path", "multi", "truncated"],
 )
-def test_a_large_zookeeper_frame_is_copied_in_steps(copied, request_):
-    """It was copied twice in one iteration."""
+def test_a_large_zookeeper_frame_is_decoded_alike_in_slices(request_):
+    """The request after it keeps its place."""
     data = jute.handshake() + jute.request(1, *request_[:2]) + jute.request(2, *zk.get("/")[:2])
 
-    items, most = in_slices(ZooKeeperCodec(20 * MIB, in_slices=True), data, copied)
+    items, _ = in_slices(ZooKeeperCodec(20 * MIB, in_slices=True), data, int)
 
-    assert items == in_slices(ZooKeeperCodec(20 * MIB), data, copied)[0]
-    assert 0 < most <= COPIED_AT_ONCE
+    assert items == in_slices(ZooKeeperCodec(20 * MIB), data, int)[0]
+    assert len(items) == 3
 
 
 @pytest.mark.parametrize(
@@ -153,28 +136,27 @@ def test_encoding_pauses_by_acl_entries_and_not_after_each_operation(operations,
 
 def test_a_long_multi_is_encoded_in_steps_and_keeps_its_place(monkeypatch):
     """Encoding 20,000 operations took 30 ms."""
-    monkeypatch.setattr(commands, "ENCODED_AT_ONCE", 400)
-    single, encoded = Single(feature_level=2), count_calls(monkeypatch, commands, "_fields")
+    monkeypatch.setattr(commands, "ENCODED_AT_ONCE", 100)
+    single, encoded = (
+        Single(step_ms=ONE_STEP, feature_level=2),
+        count_calls(monkeypatch, commands, "_fields"),
+    )
     peer = zk.zoo(single)
     peer.send(zk.create("/a"), zk.multi(*[zk.put("/a", b"1")] * 1_200), zk.put("/a", b"2", 1_200))
 
     assert not encoded()
-    assert max(growth(single, encoded)) == 400
+    assert 0 < max(growth(single, encoded)) < 400
     assert [it.err for it in peer.replies()] == [0, 0, 0]
 
 
 @pytest.mark.parametrize(("module", "name"), [(identity, "_is_valid"), (znode_record, "_is_entry")])
 def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
     """Each took 20 ms for an ACL of 1 MiB."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peer, checked = single.client(), count_calls(monkeypatch, module, name)
-    monkeypatch.setattr(single.hands, "monotonic_ms", lambda: single.hands.now_ms + checked() // 99)
     peer.send(rq.Create("/a", b"", (*ACL, ACL[0]), 0, 0))
 
-    steps = []
-    for _ in range(10):
-        steps += growth(single, checked)
-        single.pass_ms(20)
+    steps = growth(single, checked)
 
     assert 0 < max(steps) <= 2_000
     assert single.store.reader().acl("/a")[0] == ACL
@@ -182,7 +164,7 @@ def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
 
 def test_a_long_write_to_a_quota_is_still_authorized():
     """Only the write that was encoded in steps skips the check the second time."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peer = zk.zoo(single)
     peer.ok(zk.create("/locked", acl=[(1, "world", "anyone")]))
     quota = [zk.create("/zookeeper/quota/locked", acl=[(1, "world", "anyone")])]
@@ -238,7 +220,7 @@ def test_long_acls_in_a_multi_are_encoded_and_decoded_in_steps():
         (lambda: commands.encode_in_steps(write, 1, 1, 1, 0, None), command),
         (lambda: long_commands.fields_in_steps(command), fields),
     ):
-        assert copying.to_end(steps()) == result
+        assert to_end(steps()) == result
         assert len(list(steps())) >= 2 * len(ACL) // 2_000
 
 
@@ -260,32 +242,33 @@ def test_a_large_commit_is_merged_in_steps(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("is_flushed", [False, True])
-def test_a_large_value_is_written_and_read_in_steps(copied, is_flushed):
-    """Clients that ask for the same value share one read."""
-    single = Single(feature_level=2)
+def test_a_large_value_is_read_for_one_client_at_a_time(is_flushed):
+    """Later requests wait for it."""
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peers, reader = [roomy_client(single) for _ in range(3)], single.client()
     peers[0].ok(zk.create("/a", VALUE))
-    assert copied() > 3 * len(VALUE)
     if is_flushed:
         single.store.machine.fold()
 
     sent = [peer.send(zk.get("/a"), zk.exists("/a")) for peer in peers]
+    pairs = list(zip(peers, sent, strict=True))
     (xid,) = reader.send(get("/a"))
-    steps = growth(single, copied)
+    steps = growth(single, lambda: sum(bool(it.reply(xids[0])) for it, xids in pairs))
 
-    assert (max(steps), sum(steps)) == (COPIED_AT_ONCE, len(VALUE))
+    assert max(steps) == 1
     assert reader.reply(xid).body[0] == VALUE
-    for peer, xids in zip(peers, sent, strict=True):
+    for peer, xids in pairs:
         assert [it.xid for it in peer.replies()[-2:]] == xids
         assert peer.reply(xids[0]).reader().buffer() == VALUE
 
 
-def test_a_large_value_that_changes_while_it_is_read_is_served_as_it_is_then(monkeypatch):
+def test_a_large_value_that_changes_while_its_read_waits_is_served_as_it_is_then():
     """The watch is set together with the reply, so the client misses no change."""
-    monkeypatch.setattr(copying, "COPIED_AT_ONCE", 100_000)
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     reader, writer = single.client(), roomy_client(single)
     writer.ok(zk.create("/a", VALUE))
+    for _ in range(50):  # The read waits behind these jobs.
+        single.node.scheduler.add(iter([None]), dict)
     (xid,) = reader.send(get("/a", watch=True))
     iterate(single)
 
@@ -296,27 +279,25 @@ def test_a_large_value_that_changes_while_it_is_read_is_served_as_it_is_then(mon
     assert reader.reply(xid).body[0] == b"new"
 
 
-def test_streams_receive_large_values_that_are_read_in_steps(copied):
-    """Live, the old value is read once for all streams. Replay reads both values."""
-    single = Single(feature_level=2)
+def test_streams_receive_large_values():
+    """Both get the old value from the flushed tree, live and in a replay."""
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     writer, live, late = roomy_client(single), [single.client(), single.client()], single.client()
     start = writer.ok(zk.create("/a", VALUE)).zxid
     single.store.machine.fold()
     for peer in live:
         peer.call(rq.Watch("/a", 1, True, None))
-    before = copied()
 
     writer.ok(zk.put("/a", b"new"))
-    assert copied() - before == len(VALUE)
     late.send(rq.Watch("/a", 1, True, (single.store.machine.history_id, start)))
-    assert max(growth(single, copied)) == COPIED_AT_ONCE
+    single.run()
 
     for peer in (*live, late):
         assert [(it.data, it.prev_data) for it in changes(peer)] == [(b"new", VALUE)]
         assert all(it.complete for it in peer.link.received if isinstance(it, StreamPush))
 
 
-@pytest.mark.parametrize("disturbance", ["flush", "begin flush", "pin", "look ahead", "abort"])
+@pytest.mark.parametrize("disturbance", ["flush", "begin flush", "pin", "abort"])
 def test_nothing_between_two_steps_changes_a_large_commit(tmp_path, monkeypatch, disturbance):
     """A flush during the last steps, as for ``mntr``, left a wrong digest."""
     monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 100)
@@ -359,16 +340,14 @@ def disturb(log, how, steps):
         pinned = log.reader.pin()
         assert pinned.children("/")[0] == ["kept", "old", "zookeeper"]
         pinned.close()
-    elif how == "look ahead":
-        assert Lookahead(log.machine, log.env).reader.get("/old")[0] == b"1"
     else:
         steps.close()
 
 
 def test_a_large_get_is_audited():
     """The audit log's codec lacked the method for it."""
-    single, records = Single(feature_level=2), Records()
-    single.node.gateway.audit = Audit(records, reads=True)
+    records = Records()
+    single = Single(step_ms=ONE_STEP, feature_level=2, audit=Audit(records, reads=True))
     peer = roomy_client(single)
     peer.ok(zk.create("/a", VALUE))
 
@@ -380,24 +359,21 @@ def test_a_large_get_is_audited():
 
 
 @pytest.mark.parametrize("is_inherited", [False, True])
-def test_a_long_write_that_waited_in_line_sees_the_current_acls(is_inherited):
-    """It kept the quota check and the inherited ACL from before it waited."""
-    single = Single(feature_level=2)
-    writer, owner = single.client() if is_inherited else zk.zoo(single), single.client()
-    owner.call(create("/q"))
-    admission, later = single.node.gateway.window, (Acl(5, "world", "anyone"),)
-    admission.bytes_in_flight += MIB
+def test_a_long_write_that_waited_for_the_window_sees_the_acls_set_before_it(is_inherited):
+    """The quota check and the inherited ACL reflect the write that its session sent first."""
+    single = Single(step_ms=ONE_STEP, feature_level=2)
+    writer, flood = single.client() if is_inherited else zk.zoo(single), single.client()
+    flood.call(create("/q"))
+    later = (Acl(5, "world", "anyone"),)
+    flood.send(*[put("/", MEGABYTE)] * 3)
     if is_inherited:
-        writer.send(rq.Multi((rq.SetAcl("/", ACL, -1), create("/q/a")._replace(acl=INHERIT))))
+        long = rq.Multi((rq.SetAcl("/", ACL, -1), create("/q/a")._replace(acl=INHERIT)))
+        writer.send(rq.SetAcl("/q", later, -1), long)
     else:
         quota = zk.create("/zookeeper/quota/q", acl=[(1, "world", "anyone")])
-        writer.send(zk.multi(quota, *[zk.put("/", b"")] * 1_200))
-    single.pass_ms(30)
-    assert writer.conn.waiting
+        writer.send(zk.set_acl("/q", later), zk.multi(quota, *[zk.put("/", b"")] * 1_200))
 
-    assert owner.call(rq.SetAcl("/q", later, -1)).code == 0
-    admission.bytes_in_flight -= MIB
-    single.pass_ms(500)
+    single.run()
 
     assert not writer.conn.backlog
     if is_inherited:
@@ -409,7 +385,7 @@ def test_a_long_write_that_waited_in_line_sees_the_current_acls(is_inherited):
 @pytest.mark.parametrize("iterations", range(8))
 def test_no_write_overtakes_one_that_is_being_checked_when_the_client_hangs_up(iterations):
     """The checked write was dropped, and the one behind it was proposed."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peer = zk.zoo(single)
     peer.ok(zk.create("/q"))
     peer.send(zk.create("/zookeeper/quota/q", acl=[(1, "world", "anyone")]), zk.create("/after"))
@@ -425,7 +401,10 @@ def test_no_write_overtakes_one_that_is_being_checked_when_the_client_hangs_up(i
 
 def test_a_long_acl_is_not_resolved_in_one_step_when_its_client_hangs_up(monkeypatch):
     """That took 760 ms. The write is dropped, and so is the one behind it."""
-    single, checked = Single(feature_level=2), count_calls(monkeypatch, identity, "_is_valid")
+    single, checked = (
+        Single(step_ms=ONE_STEP, feature_level=2),
+        count_calls(monkeypatch, identity, "_is_valid"),
+    )
     peer = single.client()
     peer.send(rq.Create("/a", b"", ACL, 0, 0), create("/after"))
 
@@ -440,7 +419,10 @@ def test_a_long_acl_is_not_resolved_in_one_step_when_its_client_hangs_up(monkeyp
 def test_the_expansion_of_auth_stops_at_the_size_of_a_write(monkeypatch, entries):
     """Thirty ACLs of 2,001 entries for 32 identities took 325 MB before they were refused."""
     monkeypatch.setattr(auth, "WRITE_BYTES_MAX", 100_000)
-    single, checked = Single(feature_level=2), count_calls(monkeypatch, identity, "Acl")
+    single, checked = (
+        Single(step_ms=ONE_STEP, feature_level=2),
+        count_calls(monkeypatch, identity, "Acl"),
+    )
     peer = zk.zoo(single)
     peer.conn.identities = tuple(("digest", f"user-{n}:x") for n in range(8))
     acl = [(perms, "auth", "") for perms in range(entries)]
@@ -453,45 +435,16 @@ def test_the_expansion_of_auth_stops_at_the_size_of_a_write(monkeypatch, entries
     peer.ok(zk.create("/next"))
 
 
-def test_a_crowd_and_long_jobs_share_one_turn_and_raft_goes_first():
-    """With a budget each, and Raft after them, a small write waited 100 ms during reconnects."""
-    hands, ran = Hands(), []
-    slices = TimeSlices(hands, hands)
-    slices.before_turn = lambda: ran.append("raft")
-
-    def job(name):
-        slices.charge(80)
-        return ran.append(name) is None
-
-    for _ in range(100):
-        slices.defer(lambda: job("crowd"), dict, is_crowd=True)
-        slices.add(lambda: job("long"), dict)
-    hands.soon.popleft()()
-    assert ran == ["raft", "crowd", "long"]  # Reading the crowd has used up this turn.
-    ran.clear()
-    hands.soon.popleft()()
-
-    share = TURN_WORK // 2 // 100
-    assert ran == ["raft", *["crowd"] * share, *["long"] * share]
-
-
 @pytest.fixture
 def cold_acls():
     """A function that empties the caches of long ACLs."""
     return lambda: (acls._large.clear(), acls._indexes.clear())
 
 
-def count_entries(monkeypatch, module, name):
-    """A function that returns the total length of the last arguments of ``module.name``."""
-    sizes, function = [], getattr(module, name)
-    monkeypatch.setattr(module, name, lambda *it: sizes.append(len(it[-1])) or function(*it))
-    return lambda: sum(sizes)
-
-
 @pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
 def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls, perms):
     """Together they took 50 ms. The reply is the one that a single step would give."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peer, acl = single.client(), (*SECRET_ACL, Acl(perms, "world", "anyone"))
     peer.call(rq.Create("/a", b"", acl, 0, 0))
     cold_acls()
@@ -505,7 +458,7 @@ def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls,
 
     steps = growth(single, lambda: sum(count() for count in counts))
 
-    assert max(steps) == acls.LOADED_AT_ONCE
+    assert max(steps) < len(acl) // 3
     assert sum(steps) == len(acl) * (2 if perms == ALL else 3)
     assert packed() < 100 or perms == READ
     entries, stat = peer.reply(xid).body
@@ -517,7 +470,7 @@ def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls,
 @pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
 def test_a_long_acl_reaches_a_zookeeper_client(monkeypatch, perms):
     """Its entries are encoded in steps, and not as msgpack."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     acl = (*SECRET_ACL, Acl(perms, "world", "anyone"))
     single.client().call(rq.Create("/a", b"", acl, 0, 0))
 
@@ -525,7 +478,7 @@ def test_a_long_acl_reaches_a_zookeeper_client(monkeypatch, perms):
 
     (xid,) = peer.send(zk.get_acl("/a"))
 
-    assert max(growth(single, packed)) == acls.LOADED_AT_ONCE
+    assert 0 < max(growth(single, packed)) < len(acl) // 3
     expected = packed_acl(acl if perms == ALL else redacted(acl))
     assert peer.reply(xid).body == expected + single.store.reader().stat("/a")
 
@@ -542,7 +495,7 @@ def test_a_long_acl_reaches_a_zookeeper_client(monkeypatch, perms):
 )
 def test_a_long_acl_that_changes_while_it_is_loaded_is_not_served(monkeypatch, write, code):
     """The reply and the permission are those of the revision in the reply."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     reader, writer = single.client(), single.client()
     writer.call(rq.Create("/a", b"", (*SECRET_ACL, *OPEN), 0, 0))
 
@@ -564,17 +517,14 @@ def test_a_long_acl_that_changes_while_it_is_loaded_is_not_served(monkeypatch, w
 
 def test_a_replaced_long_acl_is_loaded_in_steps(monkeypatch, cold_acls):
     """Apply checks the write against it."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peer = single.client()
     peer.call(rq.Create("/a", b"", ACL, 0, 0))
     cold_acls()
     loaded = count_entries(monkeypatch, acls, "_add_to_index")
-    monkeypatch.setattr(single.hands, "monotonic_ms", lambda: single.hands.now_ms + loaded() // 50)
     (xid,) = peer.send(rq.SetAcl("/a", ACL[1:], -1))
 
-    steps = []
-    for _ in range(20):
-        steps += growth(single, loaded)
-        single.pass_ms(20)
+    steps = growth(single, loaded)
 
-    assert (max(steps), peer.reply(xid).code) == (acls.LOADED_AT_ONCE, 0)
+    assert 0 < max(steps) < len(ACL) // 2
+    assert peer.reply(xid).code == 0

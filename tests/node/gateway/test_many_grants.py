@@ -7,12 +7,10 @@ import pytest
 from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.acl import READ
-from coord.node.gateway.reads.confined_reads import LOOKUP_WORK
-from coord.node.scheduler import INLINE_WORK, TURN_WORK
 from coord.store.query.reader import TreeReader
 from tests.node.accounts import change, logged_in
-from tests.node.gateway.test_time_slices import growth, iterate, write
 from tests.node.single import Single, create
+from tests.node.stepping import ONE_STEP, growth, iterate, write
 
 pytestmark = pytest.mark.uncompiled
 
@@ -36,17 +34,18 @@ def test_grants_below_a_path_exclude_those_of_its_siblings():
     assert [it for it in asked if authorization.leads_to_grant(it, who)] == ["/", "/a", "/a/x-1"]
 
 
-def test_pipelined_reads_of_an_ancestor_use_the_budget(world, monkeypatch):
+def test_pipelined_reads_of_an_ancestor_are_served_in_slices(world, monkeypatch):
     """A listing looks up each granted child, and ``exists`` looks up none."""
     for number in range(200):
         change(world.root, "grant", role="app", access="read", path=f"/t/{number}")
     ann, stats = logged_in(world.single, world.token), calls_of(monkeypatch, "stat")
     assert (ann.call(rq.Exists("/t", False, 1)).code, stats) == (0, [])
 
+    world.single.hands.step_ms = ONE_STEP
     xids = ann.send(*[rq.Children("/t", False, 1, "", 0, 0)] * 100)
     steps = [len(stats), *growth(world.single, lambda: len(stats))]
 
-    assert max(steps) <= (INLINE_WORK + 2 * TURN_WORK) // LOOKUP_WORK
+    assert max(steps) < sum(steps) // 10
     assert [list(ann.reply(xid).body[0]) for xid in xids] == [["app"]] * 100
 
 
@@ -71,6 +70,7 @@ def test_a_listing_of_many_grants_takes_steps_and_is_current_at_its_end(world, m
         change(world.root, "grant", role="app", access="read", path=f"/t/{number}")
     write(world.root, create("/t/10"), create("/t/50"))
     ann, stats = logged_in(world.single, world.token), calls_of(monkeypatch, "stat")
+    world.single.hands.step_ms = ONE_STEP
     (xid,) = ann.send(rq.Children("/t", False, 1, "", 0, 0))
     while not stats:
         assert iterate(world.single)

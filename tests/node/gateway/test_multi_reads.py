@@ -6,12 +6,10 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
-from coord.node.gateway.reads.multi_reads import SLICE_WORK
-from coord.node.gateway.reads.short_reads import READ_WORK
 from coord.store.query.reader import TreeReader
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_time_slices import growth, iterate
 from tests.node.single import Single, create, put
+from tests.node.stepping import ONE_STEP, growth, iterate
 
 pytestmark = pytest.mark.uncompiled
 
@@ -38,12 +36,12 @@ def results(reply):
 
 @pytest.mark.parametrize(
     ("value", "count", "most"),
-    [(b"old", 5_000, SLICE_WORK // READ_WORK), (bytes(1_000_000), 20, 2)],
+    [(b"old", 5_000, 500), (bytes(1_000_000), 20, 2)],
     ids=["many", "large"],
 )
 def test_slices_are_bounded_and_show_one_revision(gets, value, count, most):
     """A write that is applied between two slices is not seen."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer, peer = single.client(), zk.zoo(single)
     writer.call(create("/a", value))
     writer.call(rq.Create("/private", b"", (Acl(ALL, "ip", "192.0.2.9"),), 0, 0))
@@ -60,7 +58,7 @@ def test_slices_are_bounded_and_show_one_revision(gets, value, count, most):
 
 def test_long_ones_share_one_pin_and_keep_session_order():
     """A connection that closes in the middle releases the pin for the next."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     single.client().call(create("/a", b"x"))
     long = zk.multi_read(*[zk.get("/a")] * 1_000)
     quitter, *peers = [zk.zoo(single) for _ in range(4)]

@@ -6,7 +6,7 @@ from puresasl.client import SASLClient
 
 from coord.node.gateway.auth.audit import Audit
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_audit import Records
+from tests.node.audit import Records
 from tests.node.single import Single
 from tests.protocol import jute
 
@@ -32,8 +32,8 @@ def test_nothing_is_served_after_a_failure():
 
 def test_guessing_is_rate_limited_and_audited():
     """Once limited, a client is disconnected without the final AuthFailed."""
-    single, records = Single(), Records()
-    single.node.gateway.audit = Audit(records, reads=False)
+    records = Records()
+    single = Single(audit=Audit(records, reads=False))
     answers = []
     for number in range(30):
         peer = zk.zoo(single)

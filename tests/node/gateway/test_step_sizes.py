@@ -10,10 +10,10 @@ import pytest
 
 from coord.model import acl as acls
 from coord.model import requests as rq
-from coord.model.steps import to_end
 from coord.model.limits import SESSION_FOLD_ENTRIES
+from coord.model.steps import to_end
 from coord.model.znode import CreateMode
-from coord.node.admin.requests import SESSIONS_AT_ONCE, Admin
+from coord.node.admin.requests import Admin
 from coord.node.gateway.watches import catch_up
 from coord.protocol.native.long_replies import ITEMS_AT_ONCE, packed_in_steps
 from coord.protocol.native.server import NativeCodec
@@ -21,9 +21,8 @@ from coord.server.http.ui.feed import LOOK_MAX, gather_steps
 from coord.store.apply import retention
 from coord.store.apply.batch import STEP_OPERATIONS
 from coord.store.query import ephemerals, history
-from tests.node.gateway.test_crowds import _sessions
-from tests.node.gateway.test_time_slices import growth, write
 from tests.node.single import Single, create, put
+from tests.node.stepping import ONE_STEP, growth, open_sessions, write
 
 pytestmark = pytest.mark.uncompiled
 
@@ -31,7 +30,7 @@ pytestmark = pytest.mark.uncompiled
 @pytest.fixture
 def single():
     """A server."""
-    return Single()
+    return Single(step_ms=ONE_STEP)
 
 
 @pytest.fixture
@@ -63,7 +62,7 @@ def _owner(single, count):
 
 def test_changed_sessions_are_checkpointed_in_steps(single, calls):
     """All servers stopped for it at the same index."""
-    peers = _sessions(single, 3 * STEP_OPERATIONS)
+    peers = open_sessions(single, 3 * STEP_OPERATIONS)
     while (single.store.machine.applied_index + 1) % SESSION_FOLD_ENTRIES:
         peers[0].send(put("/", b""), acked=peers[0].seq)
         single.run()
@@ -79,11 +78,11 @@ def test_changed_sessions_are_checkpointed_in_steps(single, calls):
 
 def test_sessions_are_listed_in_steps(single, calls):
     """The page is as long as before."""
-    peers = _sessions(single, 3 * SESSIONS_AT_ONCE)
+    peers = open_sessions(single, 900)
     listed = calls(Admin, "_open_session")
     (xid,) = peers[0].send(rq.Admin(rq.SESSIONS, {}))
 
-    assert max(len(listed), *growth(single, listed.__len__)) <= SESSIONS_AT_ONCE
+    assert max(len(listed), *growth(single, listed.__len__)) < len(peers) // 2
     assert len(peers[0].reply(xid).body[0]) == len(peers)
 
 
@@ -104,7 +103,7 @@ def test_a_replayed_session_end_is_checked_in_steps(single, calls):
     checked = calls(catch_up.HistoryAccess, "may_replay")
     watcher.send(rq.Watch("/", 2, False, (single.store.machine.history_id, seen)))
 
-    assert max(growth(single, checked.__len__)) == catch_up.DELETED_AT_ONCE
+    assert max(growth(single, checked.__len__)) < len(paths) // 4
     assert len(checked) == len(paths)
 
 

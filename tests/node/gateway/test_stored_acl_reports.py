@@ -8,14 +8,14 @@ from coord.model import acl as acls
 from coord.model import requests as rq
 from coord.model.acl import OPEN, READ, Acl
 from coord.model.authorization import redacted, visible_paths, with_current_grants
-from coord.model.steps import to_end
 from coord.model.errors import NoAuthError
 from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS
+from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.node.admin import requests as admin
 from coord.node.core.lock_paths import IDLE_MS, LockPathSweeper
-from tests.node.gateway.test_stored_acls import DENIED, ENTRIES, PATHS, World
 from tests.node.single import create, get
+from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
 
 pytestmark = pytest.mark.uncompiled
 

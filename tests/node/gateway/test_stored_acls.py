@@ -9,44 +9,23 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
-from coord.store.apply.subtree_counts import SubtreeCounts
+from coord.store.apply import multi
 from tests.node import zookeeper as zk
-from tests.node.gateway.test_long_requests import INHERIT, count_calls, count_entries
-from tests.node.gateway.test_time_slices import changes, growth, iterate
 from tests.node.single import Single, create, get, put
+from tests.node.stepping import (
+    INHERIT,
+    ONE_STEP,
+    changes,
+    count_calls,
+    count_entries,
+    growth,
+    iterate,
+    use_up_slice,
+)
+from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
 from tests.store.tree_fixtures import Log, make_memory
 
 pytestmark = pytest.mark.uncompiled
-ENTRIES = 3_000
-PATHS = [f"/d/{n}" for n in range(10)]
-DENIED = "/d/denied"
-
-
-class World:
-    """A server with PATHS, which anyone may use, and DENIED. Each has a child."""
-
-    def __init__(self, monkeypatch):
-        self.single = single = Single(feature_level=2)
-        self.native, self.zoo = single.client(), zk.zoo(single)
-        self.native.call(create("/d"))
-        for path in (*PATHS, DENIED):
-            acl = tuple(Acl(ALL, "digest", f"{path}-{n}:x") for n in range(ENTRIES))
-            self.native.call(rq.Multi((create(path), create(f"{path}/child"))))
-            self.native.call(rq.SetAcl(path, acl if path == DENIED else acl + OPEN, -1))
-        acls._large.clear()
-        self.loaded = count_entries(monkeypatch, acls, "_add_to_index")
-        self._monkeypatch, self._before = monkeypatch, 0
-
-    def settle(self):
-        """Finish all requests, and check that no iteration has loaded a whole ACL."""
-        hands, steps = self.single.hands, [self.loaded() - self._before]
-        # Apply ends its slice by the clock, which here advances with the work.
-        self._monkeypatch.setattr(
-            hands, "monotonic_ms", lambda: hands.now_ms + self.loaded() // 500
-        )
-        steps += growth(self.single, self.loaded)
-        self._before = self.loaded()
-        assert 0 < max(steps) < ENTRIES
 
 
 @pytest.fixture
@@ -86,7 +65,7 @@ def users(name, count):
 
 def test_requests_that_finish_each_others_loads_are_all_answered():
     """Each ACL is evicted again before its own request has a turn."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peers = [single.client() for _ in range(100)]
     for number, peer in enumerate(peers):
         peer.call(rq.Create(f"/{number}", b"", users(number, 250 if number else 600), 0, 0))
@@ -98,7 +77,7 @@ def test_requests_that_finish_each_others_loads_are_all_answered():
 
 def test_a_replay_catches_up_with_a_writer():
     """The requests behind it wait until it has."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     writer, watcher = single.client(), single.client()
     since = writer.call(rq.Create("/a", b"", users("a", 3_500), 0, 0)).revision
     written = writer.call(put("/a", b"")).xid
@@ -114,7 +93,7 @@ def test_a_replay_catches_up_with_a_writer():
 
 def test_a_multi_does_not_pause_between_a_load_and_its_check(tmp_path, monkeypatch):
     """Reads can evict the ACL while a quota's subtree is counted."""
-    log, measure, counts = Log(make_memory(tmp_path)), SubtreeCounts.measure, []
+    log, measure, counts = Log(make_memory(tmp_path)), multi.measure_ahead, []
     log.apply(commands.raise_feature_level(2))
     log.write(rq.Create("/zookeeper/quota/a", b"", users("quota", 300), 0, 0))
 
@@ -123,8 +102,9 @@ def test_a_multi_does_not_pause_between_a_load_and_its_check(tmp_path, monkeypat
         assert len(counts) <= 2
         return measure(*arguments)
 
-    monkeypatch.setattr(SubtreeCounts, "measure", evicting)
+    monkeypatch.setattr(multi, "measure_ahead", evicting)
     assert log.multi(create("/zookeeper/quota/a/zookeeper_stats")).code == 0
+    assert counts
 
 
 def test_the_message_of_a_failed_write_loads_no_long_acl(world):
@@ -142,7 +122,7 @@ def test_the_message_of_a_failed_write_loads_no_long_acl(world):
 
 def test_the_messages_of_one_batch_load_few_acls(monkeypatch):
     """Each of these is short enough for one step."""
-    single = Single(feature_level=2)
+    single = Single(step_ms=ONE_STEP, feature_level=2)
     peer, paths = single.client(), [f"/{n}" for n in range(30)]
     for path in paths:
         peer.call(rq.Create(path, b"", users(path, 100), 0, 0))
@@ -163,41 +143,14 @@ def test_failed_writes_that_read_long_records_end_their_batch(world, write):
     assert world.native.link.writes - writes >= 8
 
 
-def test_a_small_write_passes_a_backlog_of_writes_on_long_acls(world, monkeypatch):
-    """At a millisecond each, none of them is a long command."""
-    single, small = world.single, world.single.client()
-    hands, machine = single.hands, single.store.machine
-    small.call(create("/small"))
-    first = machine.applied_index
-    monkeypatch.setattr(hands, "monotonic_ms", lambda: hands.now_ms + machine.current_index - first)
-    world.native.send(*[create(PATHS[0])] * 200)
-    (xid,) = small.send(put("/small", b"x"))
-    while small.reply(xid) is None:
-        iterate(single)
-    assert small.reply(xid).revision == first + 201
-    assert machine.applied_index < first + 50
-
-
 def test_a_probe_overtakes_a_read_that_loads_an_acl(world):
-    """Also if the budget is spent. The client would otherwise take the server for dead."""
+    """Also if the time slice is used up. The client would otherwise take the server for dead."""
     (read,) = world.native.send(get(PATHS[0]))
-    world.single.node.gateway.slices.left = 0
+    use_up_slice(world.single)
     (probe,) = world.native.send(rq.Admin(rq.MEMBERS, {}))
     assert (world.native.reply(probe).code, world.native.reply(read)) == (0, None)
     world.settle()
     assert world.native.reply(read).code == 0
-
-
-@pytest.mark.parametrize(("entries", "is_long"), [(30, False), (200, True)])
-def test_only_long_acls_make_a_backlog_long_work(entries, is_long):
-    """Early replies would execute the writes on shorter ones a second time."""
-    single = Single(feature_level=2)
-    peer, paths = single.client(), [f"/{n}" for n in range(20)]
-    for path in paths:
-        peer.call(rq.Create(path, b"", users(path, entries), 0, 0))
-    peer.send(*(put(path, b"") for path in paths + paths[:1] * 40 * is_long))
-    single.run()
-    assert single.store.machine.meets_long_acls == is_long
 
 
 def test_multi_read(world):
@@ -246,7 +199,10 @@ def test_a_listing_of_nested_long_acls(world):
 
 def test_a_shared_acl_of_usual_size_causes_no_pause():
     """Nor does it end a page."""
-    single, acl = Single(), (*(Acl(ALL, "digest", f"{n}:{'x' * 28}") for n in range(10)), *OPEN)
+    single, acl = (
+        Single(step_ms=ONE_STEP),
+        (*(Acl(ALL, "digest", f"{n}:{'x' * 28}") for n in range(10)), *OPEN),
+    )
     paths = ["/d", *(f"/d/{n}" for n in range(300))]
     single.client().call(rq.Multi(tuple(rq.Create(it, b"", acl, 0, 0) for it in paths)))
     assert len(single.node.reader.look("/d", "", 400)[0]) == len(paths)

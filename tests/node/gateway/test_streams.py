@@ -10,12 +10,12 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import NoAuthError, TooLargeError
 from coord.node.gateway.watches import streams
-from coord.node.gateway.watches.history_cache import REPLAY_CHANGES
 from coord.protocol.native.client import OneShotPush, StreamPush
 from coord.store.query.history import JournalReader
 from coord.store.query.reader import TreeReader
 from coord.store.tables.journal_rows import ChangeRow, Row
 from tests.node.single import Peer, Single, create, put
+from tests.node.stepping import ONE_STEP
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -102,6 +102,7 @@ def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPa
     single = Single()
     seen = busy(single, 1_000)
     peers = [single.client() for _ in range(50)]
+    single.hands.step_ms = ONE_STEP
     read = 0
     changes_after = TreeReader.changes_after
 
@@ -119,8 +120,8 @@ def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPa
     while single.hands.soon:
         before, heard = read, sum(len(told(peer)) for peer in peers)
         single.hands.soon.popleft()()
-        assert read - before <= 2 * REPLAY_CHANGES
-        assert sum(len(told(peer)) for peer in peers) - heard <= 2 * REPLAY_CHANGES
+        assert read - before <= 300
+        assert sum(len(told(peer)) for peer in peers) - heard <= 300
 
     assert 1_000 <= read <= 1_100
     assert len([push for push in told(peers[25]) if push.changes]) == 1_000 - 25
@@ -132,6 +133,7 @@ def test_a_stream_that_is_cut_off_has_got_somewhere() -> None:
     single = Single()
     seen = busy(single, 1_000)
     peer = single.client()
+    single.hands.step_ms = ONE_STEP
     peer.send(rq.Watch("/quiet", 1, False, seen))
     single.hands.soon.popleft()()
     single.node.gateway.lost(peer.conn)
@@ -178,23 +180,25 @@ def test_bookmarks_examine_streams_in_steps(monkeypatch: pytest.MonkeyPatch) -> 
     """Busy streams count towards a step, and streams may close between steps."""
     single, count = Single(), streams.BOOKMARKS_AT_ONCE
     registry, idle_streams = single.node.registry, streams.idle_streams
-    busy, idle, gone = (single.client().conn for _ in range(3))
+    peers = [single.client() for _ in range(3)]
+    busy, idle, gone = (peer.conn for peer in peers)
     for watch_id in range(1, count + 2):
         registry.add_stream(busy, watch_id, "/a", 1).revision = 1_000
         registry.add_stream(idle, watch_id, "/a", 1)
     registry.add_stream(gone, 1, "/a", 1)
-    examined, sent = [], []
+    examined = []
     monkeypatch.setattr(
         streams,
         "idle_streams",
         lambda some, at: examined.append(len(some)) or idle_streams(some, at),
     )
 
-    single.node.gateway.streams.bookmark(lambda conn, _frame: sent.append(conn))
+    single.hands.step_ms = ONE_STEP
+    single.node.gateway.streams.bookmark()
     assert examined == [count]
     for conn in (busy, idle, gone):
         registry.remove_stream(conn, 1)
     single.pass_ms(100)
 
     assert examined == [count, count, 1]
-    assert sent == [idle] * count
+    assert [len(told(peer)) for peer in peers] == [0, count, 0]

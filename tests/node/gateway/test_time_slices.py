@@ -8,71 +8,27 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
-from coord.model.events import Change
 from coord.model.limits import MIB
 from coord.node.gateway.reads import long_reads as queries
-from coord.node.gateway.writes.window import MEDIUM_PASSING_MAX, WINDOW_BYTES
-from coord.node.gateway.disposal import FREED_AT_ONCE
-from coord.node.gateway.reads.listings import LISTED_AT_ONCE, LISTED_BYTES_AT_ONCE
-from coord.node.gateway.reads.short_reads import READ_WORK
-from coord.node.gateway.watches.streams import DROPPED_AT_ONCE
-from coord.node.gateway.watches.subtrees import ENTRIES_AT_ONCE
-from coord.node.gateway.watches.history_cache import LONG_REVISION_CHANGES
-from coord.node.scheduler import INLINE_WORK, REST_MS, SLOW_SLICE_MS, TURN_WORK, TimeSlices
-from coord.protocol.native.client import StreamPush
 from coord.store.apply import quotas
 from coord.store.query import history
 from coord.store.query.reader import TreeReader
 from coord.store.tables import write_behind
 from coord.store.tables.records import Records
 from tests.node import zookeeper as zk
-from tests.node.single import Hands, Peer, Single, create, get, put
+from tests.node.single import Peer, Single, create, get, put
+from tests.node.stepping import (
+    MEGABYTE,
+    ONE_STEP,
+    changes,
+    fill,
+    growth,
+    iterate,
+    large_values,
+    write,
+)
 
 pytestmark = pytest.mark.uncompiled
-MEGABYTE = bytes(1_000_000)
-
-
-def iterate(single):
-    """Run one iteration of the loop, and finish one log write. False if there was nothing to do."""
-    hands = single.hands
-    had_work = bool(hands.soon or hands.writes)
-    for _ in range(len(hands.soon)):
-        hands.soon.popleft()()
-    if hands.writes:
-        write, done = hands.writes.popleft()
-        single.store.log.write([write])
-        done(None)
-    return had_work
-
-
-def growth(single, measure):
-    """How much ``measure()`` grows in each iteration until the server is idle."""
-    steps, before = [], measure()
-    while iterate(single):
-        steps.append(measure() - before)
-        before += steps[-1]
-    return steps
-
-
-def write(peer, *operations):
-    """Commit a transaction."""
-    (xid,) = peer.send(rq.Multi(operations), acked=peer.seq)
-    peer.single.run()
-    assert peer.reply(xid).code == 0
-
-
-def fill(peer, count, data=b""):
-    """Create /d with children, and return their names."""
-    names = [f"{n:05}" for n in range(count)]
-    peer.call(create("/d"))
-    for at in range(0, count, 500):
-        write(peer, *(create(f"/d/{name}", data) for name in names[at : at + 500]))
-    return names
-
-
-def changes(peer):
-    """The changes that a client's streams have received."""
-    return [c for it in peer.link.received if isinstance(it, StreamPush) for c in it.changes]
 
 
 @pytest.fixture
@@ -89,39 +45,6 @@ def scanned(monkeypatch):
     return sizes
 
 
-def test_a_short_job_does_not_wait_for_long_ones():
-    """Long jobs rotate, one slice per iteration; deferred work runs before all of them."""
-    hands, ran = Hands(), []
-    slices = TimeSlices(hands, hands)
-    for name in "abc":
-        slices.add(lambda name=name: ran.append(name), dict)
-    hands.soon.popleft()()
-    slices.defer(lambda: ran.append("short") is None, dict)
-    for _ in range(3):
-        hands.soon.popleft()()
-
-    assert ran == ["a", "short", "b", "c", "a"]
-
-
-def test_long_jobs_rest_after_a_slice_that_overran():
-    """Deferred work goes on meanwhile, so a write does not meet such a slice at every step."""
-    hands, ran = Hands(), []
-    slices = TimeSlices(hands, hands)
-
-    def slow():
-        hands.now_ms += REST_MS
-        return ran.append("slow")
-
-    slices.add(slow, dict)
-    hands.soon.popleft()()
-    slices.defer(lambda: ran.append("short") is None, dict)
-    hands.soon.popleft()()
-    assert (ran, len(hands.soon)) == (["slow", "short"], 0)
-    hands.later.pop()[2]()
-    hands.soon.popleft()()
-    assert ran == ["slow", "short", "slow"]
-
-
 def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
     """The log names the session, the request and the path, and the lag reaches the histogram."""
     single = Single()
@@ -130,7 +53,7 @@ def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
     children = TreeReader.children
 
     def slow(*arguments):
-        single.hands.now_ms += 3 * SLOW_SLICE_MS
+        single.hands.take_ms(300)
         return children(*arguments)
 
     monkeypatch.setattr(TreeReader, "children", slow)
@@ -140,7 +63,7 @@ def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
     (record,) = [it for it in caplog.records if it.message == "slow time slice"]
     assert (record.request, record.path, record.duration_ms) == ("Children", "/d", 300)
     assert record.session == hex(peer.conn.session)
-    assert 0.25 < single.node.slices.lag_s.total < 0.35
+    assert 0.25 < single.node.scheduler.lag_s.total < 0.35
 
 
 @pytest.mark.parametrize(
@@ -151,47 +74,50 @@ def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
     ],
     ids=["acl", "multi"],
 )
-def test_every_slice_of_a_queued_read_names_its_session(read, named):
+def test_every_slice_of_a_queued_read_names_its_session(read, named, caplog):
     """Such reads share one job, whose warning gave only the kind of request."""
-    single, logged = Single(feature_level=2), []
+    single = Single(feature_level=2)
     acl = (Acl(ALL, "world", "anyone"), *(Acl(ALL, "digest", f"{n:0200}:x") for n in range(2_000)))
     single.client().call(rq.Create("/a", b"", acl, 0, 0))
     peer = zk.zoo(single)
-    single.node.slices.report = lambda _took_ms, describe: logged.append(describe())
+    single.hands.step_ms = 1_000
 
     assert peer.call(read).err == 0
 
+    logged = [vars(it) for it in caplog.records if it.message == "slow time slice"]
     assert len(logged) > 1
     expected = {"session": hex(peer.conn.session), "address": peer.conn.address, **named}
-    assert logged == [expected] * len(logged)
+    assert all(it.items() >= expected.items() for it in logged)
 
 
 def test_reads_that_waited_for_a_round_are_served_in_slices():
     """Confirming one round used to serve every waiting read of every connection at once."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peers = [single.client() for _ in range(10)]
-    sent = [peer.send(*[get("/", 0)] * 600) for peer in peers]
+    sent = [peer.send(*[get("/", 0)] * 100) for peer in peers]
 
     steps = growth(single, lambda: sum(len(peer.link.received) for peer in peers))
 
-    assert 0 < max(steps) <= (INLINE_WORK + 3 * TURN_WORK) // READ_WORK < sum(steps)
+    assert 0 < max(steps) < sum(steps) // 10
     for peer, xids in zip(peers, sent, strict=True):
         assert [reply.xid for reply in peer.link.received[1:]] == xids
 
 
-def test_a_herd_of_views_shares_one_listing(scanned):
+def test_a_herd_of_views_shares_one_listing(scanned, monkeypatch):
     """Even while the group changes: each view gets a listing and then exactly what followed it."""
     single = Single()
     writer = single.client()
     names = fill(writer, 1_000, b"x")
     peers = [single.client() for _ in range(20)]
+    look = TreeReader.look  # Only this takes time, so all requests arrive in one slice.
+    monkeypatch.setattr(TreeReader, "look", lambda *it: single.hands.take_ms(5) or look(*it))
     xids = [peer.send(rq.ListWatch("/d", True, True))[0] for peer in peers]
     for number in range(10):
         writer.send(create(f"/d/new-{number}"), acked=writer.seq)
         names.append(f"new-{number}")
         before = len(scanned)
         iterate(single)
-        assert len(scanned) - before <= ENTRIES_AT_ONCE + 1
+        assert len(scanned) - before < 500
     single.run()
 
     assert len(scanned) < 1_100
@@ -203,7 +129,7 @@ def test_a_herd_of_views_shares_one_listing(scanned):
 
 def test_a_shared_listing_shows_each_client_what_it_may_read():
     """In either order of asking, and a change makes the next listing a new one."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     owner, other = single.client(), Peer(single, "192.0.2.9:1")
     other.connect()
     fill(owner, 500)
@@ -222,7 +148,7 @@ def test_a_changing_directory_is_read_once_in_slices(seed, scanned, monkeypatch)
     """Reading used to start over after each change, and then read everything in one step."""
     monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 40)
     monkeypatch.setattr("coord.node.gateway.reads.listings.CHUNK_NAMES", 2)
-    single, dice = Single(), random.Random(seed)
+    single, dice = Single(step_ms=ONE_STEP), random.Random(seed)
     writer, peer, native = single.client(), zk.zoo(single), single.client()
     names = set(fill(writer, 400))
     history = {single.node.reader.revision: sorted(names)}
@@ -253,18 +179,18 @@ def test_a_changing_directory_is_read_once_in_slices(seed, scanned, monkeypatch)
 
 def test_listing_slices_are_bounded_by_bytes(scanned):
     """Children with large records make for fewer names per slice."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer = single.client()
-    names = fill(peer, 1_500, bytes(1_000))
+    names = fill(peer, 3_000, bytes(1_000))
     (xid,) = peer.send(rq.Children("/d", False, 1, "", 0, 0))
 
-    assert max(growth(single, lambda: sum(scanned))) < LISTED_BYTES_AT_ONCE + 5_000
+    assert max(growth(single, lambda: sum(scanned))) < 1_500_000
     assert peer.reply(xid).body[0] == names
 
 
 def test_long_pages_and_multi_reads_are_read_in_slices(scanned):
     """Pages show the first page's revision, and pinning it does not flush the tree."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer, other = single.client(), zk.zoo(single)
     names = fill(peer, 5_000)
     folds = single.store.machine.folds
@@ -273,25 +199,16 @@ def test_long_pages_and_multi_reads_are_read_in_slices(scanned):
     (xid,) = peer.send(rq.Children("/d", False, 1, page[-1], 10_000, revision))
     (read,) = other.send(zk.multi_read(zk.children("/d"), zk.get("/d")))
 
-    assert max(growth(single, lambda: len(scanned))) <= LISTED_AT_ONCE + 1
+    steps = growth(single, lambda: len(scanned))
+    assert max(steps) < len(names)
     assert (more, page + peer.reply(xid).body[0]) == (True, names)
     assert other.reply(read).err == 0
     assert (single.store.machine.folds, single.store.tree.pins) == (folds, set())
 
 
-def large_values(single, count):
-    """A client that has stored flushed values of 1 MB, and the requests that delete them."""
-    writer = single.client()
-    writer.call(create("/d"))
-    for number in range(count):
-        writer.call(create(f"/d/{number}", bytes([number]) * 1_000_000))
-    single.store.machine.fold()
-    return writer, [rq.Delete(f"/d/{number}", -1) for number in range(count)]
-
-
 def test_deleted_values_are_not_read_unless_watched(monkeypatch):
     """Deleting used to load every value, and so did resuming any stream afterwards."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer, deletes = large_values(single, 3)
     watcher, seen = single.client(), single.node.reader.revision
     watcher.call(rq.Watch("/d", 2, False, None))
@@ -314,7 +231,7 @@ def test_deleted_values_are_not_read_unless_watched(monkeypatch):
 @pytest.mark.parametrize("by_itself", [False, True])
 def test_a_watcher_of_values_gets_every_deleted_value(by_itself):
     """A few megabytes per iteration, also if its own write waits for the events."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer, deletes = large_values(single, 8)
     watcher = writer if by_itself else single.client()
     watcher.call(rq.Watch("/d", 2, True, None))
@@ -330,7 +247,7 @@ def test_a_watcher_of_values_gets_every_deleted_value(by_itself):
 
 def test_a_large_value_reaches_a_crowd_in_slices():
     """Each stream hears each change once and in order, live or from history."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer = single.client()
     writer.call(create("/a"))
     peers = [single.client() for _ in range(30)]
@@ -347,7 +264,7 @@ def test_a_large_value_reaches_a_crowd_in_slices():
 def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
     """It was bounded by 128 records, which can be 128 MB."""
     monkeypatch.setattr(write_behind, "EARLY_FOLD_BYTES", 8 * MIB)
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer = single.client()
     for number in range(5):
         writer.call(create(f"/{number}", MEGABYTE))
@@ -363,89 +280,10 @@ def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
     assert max(steps) < 2 * MIB < sum(steps)
 
 
-@pytest.mark.parametrize(
-    "heavy",
-    [put("/a", MEGABYTE), rq.Multi((put("/a", b""),) * 1_000)],
-    ids=["large values", "long transactions"],
-)
-def test_a_small_write_does_not_queue_behind_a_flood(heavy):
-    """Heavy writers take turns, in order and without errors, and the small write passes them."""
-    single = Single()
-    small, floods = single.client(), [single.client() for _ in range(3)]
-    start = small.call(create("/a")).revision
-    sent = [peer.send(*[heavy] * 4) for peer in floods]
-    assert single.node.gateway.window.bytes_in_flight < WINDOW_BYTES + MIB
-
-    assert small.call(put("/a", b"x")).revision <= start + 4
-
-    pairs = zip(floods, sent, strict=True)
-    revisions = [[peer.reply(xid).revision for xid in xids] for peer, xids in pairs]
-    assert {reply.code for peer in floods for reply in peer.link.received} == {0}
-    assert all(own == sorted(own) for own in revisions)
-    assert revisions[2][0] < revisions[1][-1]
-    assert single.node.gateway.window.bytes_in_flight == 0
-
-
-@pytest.mark.parametrize(("size", "passed"), [(100, 8), (5_000, 1), (15_000, 1)])
-def test_few_bytes_of_a_pipeline_pass_a_full_window(size, passed):
-    """Eight writes of any size below 16 KiB did: 12 MB from a hundred connections."""
-    single = Single()
-    flood, peer = single.client(), single.client()
-    peer.call(create("/a"))
-    flood.send(put("/a", MEGABYTE))
-
-    xids = peer.send(*[put("/a", bytes(size))] * 10)
-
-    assert len(peer.conn.in_flight) == passed
-    single.pass_ms(10)
-    assert [peer.reply(xid).code for xid in xids] == [0] * 10
-
-
-@pytest.mark.parametrize("pipelined", [1, 2])
-def test_a_crowd_of_medium_writes_takes_turns(pipelined):
-    """A small write passes them, and they go on although other writes keep the window full."""
-    single = Single()
-    small, peers = single.client(), [single.client() for _ in range(100)]
-    start = small.call(create("/a")).revision
-    single.node.gateway.window.writes_in_flight += 1_000
-
-    sent = [peer.send(*[put("/a", bytes(15_000))] * pipelined) for peer in peers]
-
-    assert small.call(put("/a", b"x")).revision == start + MEDIUM_PASSING_MAX + 1
-    revisions = [peer.reply(xids[-1]).revision for peer, xids in zip(peers, sent, strict=True)]
-    assert revisions == sorted(revisions)
-
-
-def test_a_small_write_follows_a_large_one_of_its_session_at_once():
-    """Such as the release of a lock."""
-    single = Single()
-    peer = single.client()
-
-    peer.send(create("/a", MEGABYTE), create("/b"))
-
-    assert len(peer.conn.in_flight) == 2
-
-
-def test_a_waiting_medium_write_and_a_close_survive_a_hang_up():
-    """They cannot stay in line without their connection."""
-    single = Single()
-    flood, peer = single.client(), single.client()
-    peer.call(create("/a"))
-    session = peer.conn.session
-    flood.send(put("/a", MEGABYTE))
-    peer.send(*[put("/a", bytes(15_000))] * 15, put("/a", bytes(14_000)), rq.Close())
-
-    single.node.gateway.lost(peer.conn)
-    single.run()
-
-    assert len(flood.call(get("/a")).body[0]) == 14_000
-    assert single.store.machine.sessions.get(session) is None
-
-
 def test_a_batch_of_transactions_is_applied_in_parts(monkeypatch):
     """A batch is published in one step, so its size is bounded by bytes."""
     monkeypatch.setattr("coord.node.core.applier.APPLY_BYTES_MAX", 1_000)
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer = single.client()
     peer.call(create("/a"))
     xids = peer.send(*[rq.Multi((put("/a", bytes(400)),))] * 9)
@@ -456,34 +294,15 @@ def test_a_batch_of_transactions_is_applied_in_parts(monkeypatch):
     assert [peer.reply(xid).code for xid in xids] == [0] * 9
 
 
-@pytest.mark.parametrize("is_watched", [False, True])
-def test_a_large_batch_is_freed_in_slices(is_watched, monkeypatch):
-    """Its changes were freed together, after the batch or after its last event."""
-    single, freed = Single(feature_level=2), []
-    peer = zk.zoo(single)
-    peer.ok(zk.create("/a"))
-    if is_watched:
-        single.client().call(rq.Watch("/", 2, False, None))
-    counted = type("Counted", (Change,), {"__del__": lambda _self: freed.append(1)})
-    monkeypatch.setattr("coord.store.apply.tree.Change", counted)
-    count = 5 * FREED_AT_ONCE
-
-    peer.send(zk.multi(*[zk.put("/a", b"x")] * count))
-    steps = growth(single, lambda: len(freed))
-
-    assert sum(steps) == count
-    assert max(steps) <= 2 * FREED_AT_ONCE
-
-
 def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
     """One short command can delete thousands of znodes at one revision."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     owners, watcher = [single.client() for _ in range(2)], single.client()
     paths = [f"/{number}-{n:04}" for number in range(2) for n in range(1_500)]
     for at in range(0, 3_000, 500):
         write(owners[at // 1_500], *(create(it)._replace(mode=1) for it in paths[at : at + 500]))
     seen, batches, read = single.node.reader.revision, [], []
-    delivery, change = single.node.gateway._delivery, history._change
+    delivery, change = single.node.gateway.results._delivery, history._change
     publish = delivery.publish
     delivery.publish = lambda batch: (batches.append(len(batch.changes)), publish(batch))
     monkeypatch.setattr(history, "_change", lambda *it: (read.append(1), change(*it))[1])
@@ -492,7 +311,7 @@ def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
     single.run()
     watcher.send(rq.Watch("/", 2, False, (single.store.machine.history_id, seen)))
 
-    assert max(growth(single, lambda: len(read))) <= LONG_REVISION_CHANGES + 1
+    assert max(growth(single, lambda: len(read))) < len(paths) // 4
     assert batches == [1_500, 1_500]
     assert [it.path for it in changes(watcher)] == paths
 
@@ -501,7 +320,7 @@ def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
 def test_a_quota_counts_its_subtree_in_steps(in_transaction, monkeypatch):
     """Every server counts, so doing it in one step stalled them all."""
     monkeypatch.setattr(quotas, "COUNTED_AT_ONCE", 50)
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer = single.client()
     fill(peer, 200, b"abc")
     peer.call(create("/zookeeper/quota/d"))
@@ -510,7 +329,6 @@ def test_a_quota_counts_its_subtree_in_steps(in_transaction, monkeypatch):
     def slow(*arguments):
         for child in scan(*arguments):
             counted.append(child)
-            single.hands.now_ms += 1
             yield child
 
     monkeypatch.setattr(quotas, "_stored_children", slow)
@@ -518,17 +336,14 @@ def test_a_quota_counts_its_subtree_in_steps(in_transaction, monkeypatch):
     (xid,) = peer.send(rq.Multi((put("/d", b"x"), stats)) if in_transaction else stats)
 
     steps = growth(single, lambda: len(counted))
-    while peer.reply(xid) is None:  # Apply rests after each of these slow steps.
-        before = len(counted)
-        single.pass_ms(10)
-        steps.append(len(counted) - before)
-    assert max(steps) == 50
+    assert peer.reply(xid).code == 0
+    assert 0 < max(steps) <= 100
     assert peer.call(get(stats.path)).body[0] == b"count=201,bytes=%d" % (600 + in_transaction)
 
 
 def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
     """A change that fires some of them meanwhile harms nobody."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     peer, writer = zk.zoo(single), single.client()
     peer.ok(zk.set_watches(0, exist=[f"/{n}" for n in range(7_000)], persistent=["/0"]))
     single.node.gateway.close(peer.conn)
@@ -536,7 +351,7 @@ def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
 
     steps = growth(single, lambda: -single.node.registry.total())
 
-    assert max(steps) <= DROPPED_AT_ONCE + 1
+    assert max(steps) < 1_000
     assert single.node.registry.counts() == (0, 0, 0)
 
 
@@ -544,7 +359,7 @@ def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
 def test_ephemerals_are_listed_in_slices(monkeypatch, iterations):
     """The reply leaves out those that another session deletes while they are read or encoded."""
     monkeypatch.setattr(queries, "OWNED_AT_ONCE", 5)
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     owner, other = zk.zoo(single), zk.zoo(single)
     paths = [f"/{n:03}" for n in range(100)]
     owner.ok(zk.multi(*(zk.create(it, flags=1) for it in paths)))
@@ -557,7 +372,6 @@ def test_ephemerals_are_listed_in_slices(monkeypatch, iterations):
 
     reader = owner.reply(xid).reader()
     assert [reader.text() for _ in range(reader.i32())] == paths[1::2]
-    assert not single.node.turns.found
 
 
 @pytest.mark.uncompiled
@@ -566,7 +380,7 @@ def test_ephemerals_are_sorted_a_page_at_a_time(monkeypatch):
     sizes = []
     monkeypatch.setattr(queries, "OWNED_AT_ONCE", 5)
     monkeypatch.setitem(vars(queries), "sorted", lambda it: sizes.append(len(it)) or sorted(it))
-    owner = zk.zoo(Single())
+    owner = zk.zoo(Single(step_ms=ONE_STEP))
     for n in range(40):
         owner.ok(zk.multi(zk.create(f"/{n:02}"), zk.create(f"/{n:02}/e", flags=1)))
 
@@ -578,7 +392,7 @@ def test_ephemerals_are_sorted_a_page_at_a_time(monkeypatch):
 
 def test_heartbeats_do_not_wait_for_apply():
     """A backlog of large commands used to look like a lost quorum, and clients were closed."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer, idle = single.client(), single.client()
     single.node.driver.applier.run = lambda: None
     (written,) = writer.send(create("/a"))
@@ -592,7 +406,7 @@ def test_heartbeats_do_not_wait_for_apply():
 
 def test_a_busy_server_snapshots_without_flushing_in_one_step():
     """The snapshot follows a flush in steps, and holds what was applied when it became due."""
-    single = Single()
+    single = Single(step_ms=ONE_STEP)
     writer, snapshots = single.client(), single.store.snapshots
     due = writer.call(create("/a", MEGABYTE)).revision
     snapshots.should_take = lambda: snapshots.newest() is None
@@ -605,18 +419,3 @@ def test_a_busy_server_snapshots_without_flushing_in_one_step():
     single.run()
 
     assert snapshots.newest().index == due
-
-
-def test_medium_writes_do_not_starve_a_large_one():
-    """They refilled the window between its becoming free and the large write's turn."""
-    single = Single()
-    large, peers = single.client(), [single.client() for _ in range(30)]
-    start = large.call(create("/a")).revision
-    for peer in peers:
-        peer.send(*[put("/a", bytes(15_000))] * 20)
-
-    (xid,) = large.send(put("/a", bytes(100_000)))
-    single.pass_ms(10)
-
-    assert large.reply(xid).revision < start + 200
-    assert not any(peer.conn.backlog for peer in peers)

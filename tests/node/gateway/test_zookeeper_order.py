@@ -5,7 +5,7 @@ they survive.
 from __future__ import annotations
 
 import weakref
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -16,6 +16,7 @@ from coord.node.gateway.reads.listings import LISTING_BYTES_KEPT, LISTINGS_KEPT,
 from coord.store.query.reader import TreeReader
 from tests.node.single import Single
 from tests.node.single import put as native_put
+from tests.node.stepping import ONE_STEP, iterate
 from tests.node.zookeeper import (
     CHANGED,
     CHILDREN,
@@ -43,9 +44,6 @@ from tests.node.zookeeper import (
     zoo,
 )
 from tests.protocol import jute
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 @pytest.fixture
@@ -198,7 +196,7 @@ def test_a_handshake_that_is_none_is_closed(single: Single, head: bytes) -> None
 
 @pytest.mark.uncompiled
 def test_a_full_node_lets_writes_wait(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is no answer that says *later* in this protocol. They wait, unread, and go on in
+    """There is no answer that says *later* in this protocol. They wait and go on in
     order once there is room; native clients are refused meanwhile."""
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 3)
     peers = [zoo(single) for _ in range(3)]
@@ -210,7 +208,7 @@ def test_a_full_node_lets_writes_wait(single: Single, monkeypatch: pytest.Monkey
     single.run()
 
     assert single.node.gateway.window.writes_in_flight == 3
-    assert all(peer.is_paused() for peer in peers)
+    assert [len(peer.replies()) for peer in peers] == [1, 0, 0]
     assert native.reply(refused).code == -205
 
     single.hands.disk_works = True
@@ -229,21 +227,26 @@ def test_a_full_node_lets_writes_wait(single: Single, monkeypatch: pytest.Monkey
 def test_who_waits_for_room_is_not_taken_for_dead(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody reads its pings meanwhile."""
+    """The pings of the first in the queue are answered. The others are not read meanwhile."""
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 0)
-    peer = zoo(single)
-    (xid,) = peer.send(create("/a"))
-    single.pass_ms(30_000)
-    assert not peer.is_closed()
-    assert peer.reply(xid) is None
+    peers = [zoo(single) for _ in range(50)]
+    xids = [peer.send(create(f"/{number}"))[0] for number, peer in enumerate(peers)]
+    assert (peers[0].is_paused(), peers[-1].is_paused()) == (False, True)
+    for _ in range(15):
+        single.pass_ms(2_000)
+        for peer in peers:
+            if not peer.is_paused():
+                peer.ok(PING)
+    assert not any(peer.reply(xid) for peer, xid in zip(peers, xids, strict=True))
 
-    monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 10)
+    monkeypatch.undo()
     single.pass_ms(100)
-    reply = peer.reply(xid)
-    assert reply is not None
-    assert reply.err == 0
-    assert peer.call(PING)
-    assert not peer.is_closed()
+
+    for peer, xid in zip(peers, xids, strict=True):
+        assert peer.reply(xid).err == 0
+        assert not peer.is_paused()
+        peer.ok(PING)
+        assert not peer.is_closed()
 
 
 @pytest.mark.uncompiled
@@ -251,7 +254,7 @@ def test_who_reads_many_replies_slowly_is_not_taken_for_dead(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With so many open requests its pings are not read either."""
-    monkeypatch.setattr("coord.node.gateway.gateway.REPLY_BURST_BYTES", 0)
+    monkeypatch.setattr("coord.node.gateway.dispatch.REPLY_BURST_BYTES", 0)
     peer, gateway = zoo(single), single.node.gateway
     write = peer.link.write
 
@@ -265,6 +268,7 @@ def test_who_reads_many_replies_slowly_is_not_taken_for_dead(
         assert peer.is_paused()
         single.pass_ms(5_000)
         gateway.drained(peer.conn)
+        single.run()
 
     assert not peer.is_closed()
     assert [it.xid for it in peer.replies()] == xids[:11]
@@ -280,9 +284,8 @@ def test_who_leaves_while_it_waits_is_forgotten(
     peer.send(create("/a"))
     single.node.gateway.lost(peer.conn)
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 10)
-    single.run()
+    single.pass_ms(100)
 
-    assert not list(single.node.gateway.window.in_line())
     assert zoo(single).call(exists("/a")).err == -101
 
 
@@ -450,21 +453,6 @@ def test_few_listings_are_kept() -> None:
     assert newest() is None
 
 
-def change_until(single: Single, other: ZooPeer, is_answered: Callable[[], bool]) -> None:
-    """Create a child of /d in every turn of the loop."""
-    hands, made = single.hands, 0
-    while not is_answered():
-        other.send(create(f"/d/new-{made}"))
-        made += 1
-        assert made < 100
-        for _ in range(len(hands.soon)):
-            hands.soon.popleft()()
-        if hands.writes:
-            write, done = hands.writes.popleft()
-            single.store.log.write([write])
-            done(None)
-
-
 @pytest.mark.uncompiled
 def test_a_large_directory_that_changes_while_it_is_read(
     single: Single, monkeypatch: pytest.MonkeyPatch
@@ -473,8 +461,11 @@ def test_a_large_directory_that_changes_while_it_is_read(
     monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 20)
     peer, other = zoo(single), zoo(single)
     fill(peer, 1_000)
+    single.hands.step_ms = ONE_STEP
     (xid,) = peer.send(children("/d"))
-    change_until(single, other, lambda: peer.reply(xid) is not None)
+    for made in range(200):
+        other.send(create(f"/d/new-{made}"))
+        iterate(single)
     reply = peer.reply(xid)
     assert reply is not None
     names = listed(reply)

@@ -66,7 +66,7 @@ def test_a_new_session_may_come_with_any_password(single: Single) -> None:
 
 
 def test_what_comes_before_the_session_waits_for_it(single: Single) -> None:
-    """Handshake and requests in one read: nothing is read on, all is answered in order."""
+    """The socket is still read, so that the server notices a client that gives up."""
     peer = ZooPeer(single)
     single.hands.disk_works = False
     peer.shake()
@@ -74,7 +74,7 @@ def test_what_comes_before_the_session_waits_for_it(single: Single) -> None:
     single.run()
     assert peer.shaken() is None
     assert not peer.link.received
-    assert peer.is_paused()
+    assert not peer.is_paused()
 
     single.hands.disk_works = True
     single.run()

@@ -7,9 +7,9 @@ from typing import Final
 import pytest
 
 from coord.model.limits import PATH_BYTES_MAX
-from coord.node.gateway.watches.delivery import CROWD
 from tests.node.single import Single
 from tests.node.single import get as native_get
+from tests.node.stepping import ONE_STEP
 from tests.node.zookeeper import (
     CHANGED,
     CHILDREN,
@@ -76,13 +76,18 @@ def test_an_event_comes_before_any_read_that_shows_the_change(single: Single) ->
     assert isinstance(reply, Reply)
 
 
-def test_other_nodes_are_told_before_a_crowd_is(single: Single) -> None:
+@pytest.mark.uncompiled
+def test_other_nodes_are_told_before_a_crowd_is(single, monkeypatch) -> None:
     """Their watchers would wait until this node has written to all of its own."""
-    crowd = [zoo(single) for _ in range(CROWD + 1)]
+    crowd = [zoo(single) for _ in range(200)]
     crowd[0].ok(create("/a"))
     written: list[int] = []
-    single.node.gateway.streams.on_crowd = lambda: written.append(sum(it.link.writes for it in crowd))
-    for peer in crowd[1:]:
+    monkeypatch.setattr(
+        single.node.driver.outbox,
+        "hurry",
+        lambda: written.append(sum(it.link.writes for it in crowd)),
+    )
+    for peer in crowd[:3]:
         peer.ok(get("/a", watch=True))
     crowd[0].ok(put("/a", b"1"))
     for peer in crowd:
@@ -327,6 +332,7 @@ def test_a_long_list_is_armed_in_turns(single: Single) -> None:
     """Others are served between them; what the client sends behind it waits for its answer."""
     peer, other = zoo(single), zoo(single)
     paths = [f"/{n}" for n in range(2_500)]
+    single.hands.step_ms = ONE_STEP
     xids = peer.send(set_watches(0, exist=paths), exists("/0"))
     turns = 0
     while not peer.link.received:
@@ -334,6 +340,7 @@ def test_a_long_list_is_armed_in_turns(single: Single) -> None:
         other.send(exists("/"))
         turns += 1
     assert turns >= 2
+    single.run()
     assert [it.xid for it in peer.replies()] == xids
 
     other.ok(create("/2499"))

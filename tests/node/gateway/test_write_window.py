@@ -1,0 +1,305 @@
+"""Which writes wait for the write window, in which order, and which are refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.errors import NoSpaceError, OverloadedError
+from coord.model.limits import MIB
+from tests.node import zookeeper as zk
+from tests.node.single import Peer, Single, create, get, put
+from tests.node.stepping import MEGABYTE, ONE_STEP, iterate, open_sessions, until
+
+LARGE_ACL = [(31, "digest", f"{n}:{'x' * 900}") for n in range(700)]
+MEDIUM = put("/a", bytes(20_000))
+SMALL = put("/a", b"x")
+
+
+@pytest.fixture
+def single():
+    """A server with the znode /a."""
+    made = Single(feature_level=2)
+    made.client().call(create("/a"))
+    return made
+
+
+def fill_window(single):
+    """Propose a write that fills the window until the server runs."""
+    peer = single.client()
+    peer.send(put("/a", MEGABYTE))
+    return peer
+
+
+def revision_of(peer, xid):
+    """The revision of a native write that must have succeeded."""
+    assert peer.reply(xid).code == 0
+    return peer.reply(xid).revision
+
+
+def test_results_not_acknowledged_are_bounded_in_bytes() -> None:
+    """Every node keeps them in memory: transactions are Overloaded until they are acknowledged,
+    also on the session's next connection."""
+    single = Single()
+    client = single.client()
+    opened = client.link.received[0]
+    parent = "/" + "a" * 450
+    client.call(create(parent))
+    passing = (create(f"{parent}/{'b' * 450}"), rq.Delete(f"{parent}/{'b' * 450}", -1))
+    large = rq.Multi(passing * 500)
+
+    def taken(client: Peer) -> int:
+        codes = [client.call(large).code for _ in range(20)]
+        count = codes.index(OverloadedError.code)
+        client.seq -= len(codes) - count
+        return count
+
+    assert 4 <= taken(client) <= 10
+    second = Peer(single)
+    second.connect(opened.body[0], opened.body[1])
+    second.seq = client.seq
+    assert taken(second) <= 1
+    (again,) = second.send(large, acked=second.seq)
+    single.run()
+    assert second.reply(again).code == 0
+
+
+def test_pipelines_of_small_writes_fill_the_window_by_their_number():
+    """Another client's write waited behind a thousand of them, for about 100 ms."""
+    single = Single()
+    floods, small = [single.client() for _ in range(5)], single.client()
+    start = small.call(create("/a")).revision
+    for peer in floods:
+        peer.send(*[put("/a", b"x")] * 250)
+
+    assert small.call(put("/a", b"y")).revision < start + 5 * 250 // 2
+    assert small.call(put("/a", b"z")).revision == start + 5 * 250 + 2
+
+
+@pytest.mark.parametrize(
+    "heavy",
+    [zk.create("/" + "x" * 600_000), zk.create("/a", acl=LARGE_ACL)],
+    ids=["path", "ACL"],
+)
+def test_paths_and_acls_make_a_write_large(heavy):
+    """Eight writes of a megabyte each passed as small ones."""
+    single = Single(feature_level=2)
+    zk.zoo(single).send(*[heavy] * 4)
+
+    assert single.node.gateway.window.writes_in_flight == 1
+
+
+def test_queued_connections_are_admitted_in_the_order_of_their_arrival(single):
+    """Sizes do not matter. The sockets that went unread meanwhile are read again."""
+    peers = open_sessions(single, 40)[::-1]
+    fill_window(single)
+    sent = [
+        peer.send(put("/a", bytes(300_000 if n % 3 else 20_000))) for n, peer in enumerate(peers)
+    ]
+    assert single.node.gateway.window.writes_in_flight == 1
+    assert (peers[0].link.is_paused, peers[-1].link.is_paused) == (False, True)
+
+    single.run()
+
+    revisions = [revision_of(peer, xid) for peer, (xid,) in zip(peers, sent, strict=True)]
+    assert revisions == sorted(revisions)
+    assert not any(peer.link.is_paused for peer in peers)
+
+
+@pytest.mark.parametrize("step_ms", [0, ONE_STEP])
+@pytest.mark.parametrize(
+    "heavy",
+    [put("/a", MEGABYTE), rq.Multi((put("/a", b""),) * 1_000)],
+    ids=["large values", "long transactions"],
+)
+def test_a_small_write_does_not_queue_behind_a_flood(single, heavy, step_ms):
+    """Heavy writers take turns, in order and without errors, and the small write passes them."""
+    small, *floods = open_sessions(single, 4)
+    start, window = single.node.reader.revision, single.node.gateway.window
+    single.hands.step_ms = step_ms
+    sent = [peer.send(*[heavy] * 4) for peer in floods]
+    (xid,) = small.send(SMALL)
+
+    while iterate(single):
+        assert window.bytes_in_flight < 2 * MIB
+
+    assert revision_of(small, xid) <= start + 4
+    pairs = zip(floods, sent, strict=True)
+    revisions = [[revision_of(peer, it) for it in xids] for peer, xids in pairs]
+    assert all(own == sorted(own) for own in revisions)
+    assert max(own[0] for own in revisions) < min(own[-1] for own in revisions)
+    assert (window.writes_in_flight, window.bytes_in_flight) == (0, 0)
+
+
+def test_only_the_first_small_writes_of_a_connection_are_exempt(single):
+    """The others wait, and so does a small write behind a larger one of its session."""
+    pipeline, mixed = open_sessions(single, 2)
+    fill_window(single)
+
+    sent = {pipeline: pipeline.send(*[SMALL] * 100), mixed: mixed.send(SMALL, MEDIUM, SMALL)}
+
+    assert 1 < len(pipeline.conn.in_flight) < 20
+    assert len(mixed.conn.in_flight) == 1
+    single.run()
+    for peer, xids in sent.items():
+        revisions = [revision_of(peer, xid) for xid in xids]
+        assert revisions == sorted(revisions)
+
+
+def test_a_short_transaction_is_exempt_and_a_long_one_is_not(single):
+    """Locks are taken and released with short ones."""
+    short, long = open_sessions(single, 2)
+    fill_window(single)
+
+    short.send(rq.Multi((SMALL,) * 4))
+    long.send(rq.Multi((SMALL,) * 100))
+
+    assert (len(short.conn.in_flight), len(long.conn.in_flight)) == (1, 0)
+
+
+def test_a_small_write_follows_a_large_one_of_its_session_at_once(single):
+    """Such as the release of a lock."""
+    peer = fill_window(single)
+
+    peer.send(SMALL)
+
+    assert len(peer.conn.in_flight) == 2
+
+
+def test_handshakes_closes_and_reads_do_not_wait_for_the_window(single):
+    """They are all answered before the write that was queued ahead of them."""
+    queued, leaving, reader = open_sessions(single, 3)
+    fill_window(single)
+    (written,), arriving = queued.send(MEDIUM), Peer(single)
+
+    (opened,) = arriving.send(rq.Connect(0, b"", 10_000, 0, "test"))
+    (closed,), (read,) = leaving.send(rq.Close()), reader.send(get("/a"))
+
+    assert reader.reply(read).code == 0
+    single.run()
+    assert (
+        revision_of(arriving, opened) < revision_of(leaving, closed) < revision_of(queued, written)
+    )
+
+
+@pytest.mark.parametrize("step_ms", [0, ONE_STEP])
+@pytest.mark.parametrize("other", [SMALL, MEDIUM], ids=["small", "medium"])
+def test_a_stream_of_smaller_writes_does_not_starve_a_large_one(single, other, step_ms):
+    """Their clients never let their pipelines run empty."""
+    large, *peers = open_sessions(single, 11)
+    single.hands.step_ms = step_ms
+
+    def refill():
+        for peer in peers:
+            acked = peer.seq - peer.conn.backlog
+            peer.send(*[other] * (100 - peer.conn.backlog), acked=acked)
+
+    refill()
+    (xid,) = large.send(put("/a", MEGABYTE))
+    assert not large.conn.in_flight
+    for _ in range(200):
+        if large.reply(xid):
+            break
+        refill()
+        iterate(single)
+
+    assert large.reply(xid).code == 0
+    assert {it.code for peer in peers for it in peer.link.received} == {0}
+
+
+@pytest.mark.parametrize("later", [zk.put("/a", b"last"), zk.CLOSE], ids=["write", "close"])
+def test_the_parts_of_a_write_are_not_overtaken_by_its_session(single, later):
+    """The later request would reach the log first, and have to be sent again."""
+    peer = zk.roomy_client(single)
+    (first,) = peer.send(zk.put("/a", zk.VALUE))
+    until(single, lambda: peer.conn.in_flight)
+
+    (second,) = peer.send(later)
+    single.run()
+
+    assert [(it.xid, it.err) for it in peer.replies()] == [(first, 0), (second, 0)]
+    assert peer.reply(second).zxid == peer.reply(first).zxid + 1
+    assert single.node.forwarder.resends == 0
+
+
+@pytest.mark.uncompiled
+@pytest.mark.parametrize(
+    ("limit", "value"), [("NODE_WRITES_IN_FLIGHT_MAX", 5), ("NODE_BYTES_IN_FLIGHT_MAX", 5_000)]
+)
+def test_at_a_hard_limit_native_writes_are_refused_and_zookeeper_writes_wait(
+    single, monkeypatch, limit, value
+):
+    """Exempt writes count towards it. A refused write can be repeated under the same number."""
+    monkeypatch.setattr(f"coord.node.gateway.writes.window.{limit}", value)
+    (refused, *peers), zoo = open_sessions(single, 6), zk.zoo(single)
+    for peer in peers:
+        peer.send(put("/a", bytes(1_000)))
+
+    (xid,), (waiting,) = refused.send(SMALL), zoo.send(zk.put("/a", b"x"))
+
+    assert refused.reply(xid).code == OverloadedError.code
+    assert (zoo.reply(waiting), single.node.gateway.window.writes_in_flight) == (None, 5)
+    single.run()
+    assert zoo.reply(waiting).err == 0
+    refused.seq -= 1
+    assert refused.call(SMALL).code == 0
+
+
+def test_the_disk_is_checked_again_when_a_queued_write_is_admitted(single):
+    """The refusal keeps its place among the replies, and a delete behind it still passes."""
+    peer = zk.zoo(single)
+    peer.ok(zk.create("/old"))
+    fill_window(single)
+    xids = peer.send(zk.put("/a", b"x"), zk.create("/b", bytes(20_000)), zk.delete("/old"))
+
+    single.node.gateway.tick(has_space=False)
+    single.run()
+
+    codes = [0, NoSpaceError.zookeeper_code, 0]
+    assert [(it.xid, it.err) for it in peer.replies()[1:]] == list(zip(xids, codes, strict=True))
+    assert [single.node.reader.stat(path) for path in ("/b", "/old")] == [None, None]
+
+
+@pytest.mark.parametrize("ending", ["lost", "close"])
+def test_a_connection_that_ends_in_the_queue_leaves_it(single, ending):
+    """Its queued write is dropped, nothing overtakes that write, and the queue moves on."""
+    gone, next_in_queue = open_sessions(single, 2)
+    fill_window(single)
+    gone.send(create("/proposed"), create("/queued", bytes(20_000)), create("/behind"))
+    (xid,) = next_in_queue.send(MEDIUM)
+
+    getattr(single.node.gateway, ending)(gone.conn)
+    single.run()
+
+    found = [bool(single.node.reader.stat(it)) for it in ("/proposed", "/queued", "/behind")]
+    assert found == [True, False, False]
+    assert next_in_queue.reply(xid).code == 0
+    window = single.node.gateway.window
+    assert (window.writes_in_flight, window.bytes_in_flight) == (0, 0)
+
+
+def test_a_client_may_hang_up_behind_its_own_pipeline_and_a_close(single):
+    """Its writes are applied, and its session does not wait to expire."""
+    peer = single.client()
+    peer.send(put("/a", MEGABYTE), put("/a", bytes(14_000)), rq.Close())
+    assert peer.conn.waiting
+
+    single.node.gateway.lost(peer.conn)
+    single.run()
+
+    assert len(single.node.reader.get("/a")[0]) == 14_000
+    assert single.store.machine.sessions.get(peer.conn.session) is None
+
+
+@pytest.mark.uncompiled
+def test_the_room_of_a_connection_that_has_ended_is_free_again(single):
+    """Its write never reached the log, so no result makes the queue move."""
+    queued = single.client()
+    gone = fill_window(single)
+    (xid,) = queued.send(MEDIUM)
+    single.node.forwarder.commands.clear()
+
+    single.node.gateway.lost(gone.conn)
+    single.pass_ms(100)
+
+    assert queued.reply(xid).code == 0
