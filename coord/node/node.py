@@ -111,20 +111,13 @@ class Node:
         self.rounds = context.rounds
         self._tree = context.tree
         self._event_queues = context.queues
-        hashing = HashQueue(offload or _inline(loop))
-        self.account_admin = AccountAdmin(context, hashing, random_bytes)
         self.calls = calls = PeerCalls(driver)
-        self.inspector = Inspector(
-            context, calls, log_writer, self._status_dict, self.is_linked, jitter
-        )
+        status = self._status_dict
+        self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter)
+        hashing = HashQueue(offload or _inline(loop))
+        self.account_admin = accounts = AccountAdmin(context, hashing, random_bytes)
         self.admin = admin = Admin(
-            context,
-            self.keeper,
-            self.housekeeping,
-            self._status_dict,
-            self.account_admin,
-            self.inspector,
-            calls,
+            context, self.keeper, self.housekeeping, status, accounts, self.inspector, calls
         )
         self.gateway = Gateway(
             context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit
@@ -135,14 +128,7 @@ class Node:
         self.digests = DigestExchange(self.id, driver, store, on_fatal)
         self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
         self.peers = PeerRouter(
-            driver,
-            self.forwarder,
-            self.liveness,
-            admin,
-            calls,
-            self.digests,
-            self.keeper,
-            self.features,
+            driver, self.forwarder, self.liveness, admin, self.digests, self.keeper, self.features
         )
         self._membership = raft.membership
         self._periodic = PeriodicTasks(self._upkeep_table())

@@ -18,7 +18,6 @@ from coord.raft import Incarnation
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.admin.peer_calls import PeerCalls
     from coord.node.admin.requests import Admin
     from coord.node.core.digest_exchange import DigestExchange
     from coord.node.core.driver import Driver
@@ -38,7 +37,6 @@ class PeerRouter:
         forwarder: Forwarder,
         liveness: Liveness,
         admin: Admin,
-        calls: PeerCalls,
         digests: DigestExchange,
         keeper: MembershipKeeper,
         features: FeatureKeeper,
@@ -47,7 +45,6 @@ class PeerRouter:
         self._forwarder = forwarder
         self._liveness = liveness
         self._admin = admin
-        self._calls = calls
         self._digests = digests
         self._keeper = keeper
         self._features = features
@@ -89,6 +86,6 @@ _PEER_TABLE: Final[dict[type, Callable[[PeerRouter, NodeId, Any], None]]] = {
     Touches: lambda router, peer, message: router._liveness.expiry.on_touches(peer, message),
     TouchesConfirmed: lambda router, _peer, message: router._liveness.on_confirmed(message),
     AdminCall: lambda router, peer, message: router._admin.on_call(peer, message),
-    AdminAnswer: lambda router, _peer, message: router._calls.on_answer(message),
+    AdminAnswer: lambda router, _peer, message: router._admin.calls.on_answer(message),
     DigestSample: lambda router, peer, message: router._digests.on_sample(peer, message),
 }

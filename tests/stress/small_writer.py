@@ -43,7 +43,11 @@ async def _run(hosts):
             writes.append(asyncio.create_task(_write(client)))
             await asyncio.wait([stopped], timeout=INTERVAL_S)
         latencies_ms = await asyncio.gather(*writes)
-        print(json.dumps([latencies_ms, client.session_id != session, ConnectionState.SUSPENDED in states]))
+        print(
+            json.dumps(
+                [latencies_ms, client.session_id != session, ConnectionState.SUSPENDED in states]
+            )
+        )
 
 
 if __name__ == "__main__":

@@ -126,7 +126,7 @@ class Admin:
         self._status = status
         self._super_digest = context.settings.super_digest
         self._inspector = inspector
-        self._calls = calls
+        self.calls = calls
         self._table: dict[int, Callable[[Connection | None, dict[str, Any]], list[Any]]] = {
             rq.STATUS: self._do_status,
             rq.DIGEST: self._do_digest,
@@ -283,11 +283,11 @@ class Admin:
         leader = self._driver.raft.leader
         if leader == NO_NODE:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
-        self._calls.ask(conn, leader, request, done)
+        self.calls.ask(conn, leader, request, done)
 
     def lost(self, conn: Connection) -> None:
         """Forget the requests of a closed connection."""
-        self._calls.lost(conn)
+        self.calls.lost(conn)
 
     # --- between nodes --------------------------------------------------------------------------
 

@@ -21,8 +21,8 @@ from coord.node.gateway.base.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.output.jobs import describe
 from coord.node.gateway.reads.confined_reads import ConfinedReads
 from coord.node.gateway.reads.long_reads import LongReads
-from coord.node.gateway.writes.encoding import Command
-from coord.node.gateway.writes.writer import WRITES, DeferredWrite, Writer
+from coord.node.gateway.writes.encoding import Command, DeferredWrite
+from coord.node.gateway.writes.writer import WRITES, Writer
 from coord.node.scheduler import Job, Priority
 
 if TYPE_CHECKING:

@@ -60,8 +60,7 @@ class Results:
         """Answer and notify, with one socket write per client."""
         self._tree.reader.refresh()
         revoked = self._publish(batch)
-        if batch.parts:
-            self._writer.parts.on_applied(batch.parts)
+        self._writer.on_applied(batch)
         attached, answered = self._attached, []
         for applied in batch.results:
             if applied.kind < commands.OPEN_SESSION:

@@ -16,6 +16,7 @@ from coord.model.steps import to_end
 from coord.node.gateway.auth import acls as auth
 from coord.node.gateway.auth import identity
 from coord.node.gateway.auth.audit import Audit
+from coord.node.gateway.base.connection import Pause
 from coord.node.gateway.reads import long_reads as queries
 from coord.node.ports import Codec
 from coord.protocol.native import requests as native
@@ -359,20 +360,28 @@ def test_a_large_get_is_audited():
 
 
 @pytest.mark.parametrize("is_inherited", [False, True])
-def test_a_long_write_that_waited_for_the_window_sees_the_acls_set_before_it(is_inherited):
-    """The quota check and the inherited ACL reflect the write that its session sent first."""
+def test_a_long_write_that_waited_for_the_window_sees_the_current_acls(is_inherited):
+    """Another session changes the ACL after the write was encoded, and before it is proposed."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     writer, flood = single.client() if is_inherited else zk.zoo(single), single.client()
     flood.call(create("/q"))
     later = (Acl(5, "world", "anyone"),)
-    flood.send(*[put("/", MEGABYTE)] * 3)
+    owner, others = single.client(), [single.client() for _ in range(3)]
+    single.hands.disk_works = False
+    for ahead in (flood, *others):  # They keep the window full until the new ACL is applied.
+        ahead.send(put("/", MEGABYTE))
+    single.pass_ms(30)
     if is_inherited:
         long = rq.Multi((rq.SetAcl("/", ACL, -1), create("/q/a")._replace(acl=INHERIT)))
-        writer.send(rq.SetAcl("/q", later, -1), long)
+        writer.send(long)
     else:
         quota = zk.create("/zookeeper/quota/q", acl=[(1, "world", "anyone")])
-        writer.send(zk.set_acl("/q", later), zk.multi(quota, *[zk.put("/", b"")] * 1_200))
+        writer.send(zk.multi(quota, *[zk.put("/", b"")] * 1_200))
+    single.pass_ms(30)
+    assert writer.conn.pause_reasons == Pause.WINDOW
 
+    owner.send(rq.SetAcl("/q", later, -1))
+    single.hands.disk_works = True
     single.run()
 
     assert not writer.conn.backlog

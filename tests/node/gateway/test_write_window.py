@@ -278,6 +278,19 @@ def test_a_connection_that_ends_in_the_queue_leaves_it(single, ending):
     assert (window.writes_in_flight, window.bytes_in_flight) == (0, 0)
 
 
+def test_waiting_medium_writes_and_a_close_survive_a_hang_up(single):
+    """They cannot stay in the queue without their connection."""
+    peer = single.client()
+    fill_window(single)
+    peer.send(*[put("/a", bytes(15_000))] * 15, put("/a", bytes(14_000)), rq.Close())
+
+    single.node.gateway.lost(peer.conn)
+    single.run()
+
+    assert len(single.node.reader.get("/a")[0]) == 14_000
+    assert single.store.machine.sessions.get(peer.conn.session) is None
+
+
 def test_a_client_may_hang_up_behind_its_own_pipeline_and_a_close(single):
     """Its writes are applied, and its session does not wait to expire."""
     peer = single.client()

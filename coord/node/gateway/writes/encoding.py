@@ -32,6 +32,14 @@ _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, r
 _STAT_BYTES: Final = 100
 
 
+class DeferredWrite(NamedTuple):
+    """A write that waits like a linearizable read, and is then encoded by a job."""
+
+    request: Any
+    seq: int
+    acked: int
+
+
 class Command(NamedTuple):
     """An encoded write, with what the write window must know about it."""
 
@@ -43,6 +51,10 @@ class Command(NamedTuple):
     frees_space: bool
     prerequisites: tuple[bytes, ...]
     """The commands to propose ahead of it."""
+    source: DeferredWrite | None = None
+    """The write as it was sent, if the command depends on the tree."""
+    revision: int = 0
+    """The revision at which encoding ``source`` began."""
 
 
 class WriteEncoder:
@@ -69,10 +81,11 @@ class WriteEncoder:
         )
         return self._command(request, seq, payload, ())
 
-    def encode_in_steps(
-        self, conn: Connection, request: Any, seq: int, acked: int
-    ) -> Steps[Command]:
+    def encode_in_steps(self, conn: Connection, write: DeferredWrite) -> Steps[Command]:
         """Encode any write. The tree must have caught up since the write arrived."""
+        request, seq, acked = write
+        source = write if self.depends_on_tree(conn, request) else None
+        revision = self._tree.reader.revision
         if affects_quota(request):
             request = yield from authorize(self._tree.get, request, conn.identities_here)
         request = self._limits.checked(conn, request)
@@ -87,7 +100,8 @@ class WriteEncoder:
         )
         if not conn.is_zookeeper and _is_old_contender(request):
             prerequisites = tuple(keep_lock_path(self._tree.reader, request, conn.identities_here))
-        return self._command(request, seq, payload, prerequisites)
+        command = self._command(request, seq, payload, prerequisites)
+        return command._replace(source=source, revision=revision)
 
     def _command(
         self, request: Any, seq: int, payload: bytes, prerequisites: tuple[bytes, ...]

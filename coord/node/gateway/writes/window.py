@@ -34,6 +34,10 @@ OPERATION_BYTES: Final = 512
 SMALL_BYTES_MAX: Final = 8 * KIB
 """Including its operations, so that a lock's transaction is a small write."""
 EXEMPT_IN_FLIGHT_MAX: Final = 8
+LOST_BYTES_MAX: Final = 16 * KIB
+LOST_IN_FLIGHT_MAX: Final = 16
+"""A connection that has ended cannot wait. More of its writes are exempt, so that a close behind
+them still releases its locks."""
 READ_IN_QUEUE_MAX: Final = 16
 """Queued connections whose sockets are still read. Reading all would take unbounded memory."""
 
@@ -41,7 +45,7 @@ READ_IN_QUEUE_MAX: Final = 16
 class Window:
     """Counts the writes in flight, and queues the connections that wait for room.
 
-    Invariant: every queued connection has ``Pause.WINDOW``, and its first request is a Command.
+    Invariant: every queued connection has ``Pause.WINDOW``, and its first request is a write.
     """
 
     def __init__(self, spaces: SpaceBook) -> None:
@@ -86,7 +90,10 @@ class Window:
             return None
         cost = len(command.payload) + OPERATION_BYTES * command.operations
         in_flight = conn.in_flight
-        is_small = cost <= SMALL_BYTES_MAX and len(in_flight) < EXEMPT_IN_FLIGHT_MAX
+        if conn.is_lost:
+            is_small = cost <= LOST_BYTES_MAX and len(in_flight) < LOST_IN_FLIGHT_MAX
+        else:
+            is_small = cost <= SMALL_BYTES_MAX and len(in_flight) < EXEMPT_IN_FLIGHT_MAX
         # A write must not overtake the parts of the one before it, which fills the window.
         follows_parts = bool(in_flight) and len(in_flight[-1][2]) > COMMAND_BYTES_MAX
         if is_small and not is_its_turn and not follows_parts:

@@ -5,15 +5,22 @@ A write that cannot be proposed yet stays first in its connection's queue, so no
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.errors import OK, CoordError, NoAuthError, SequenceGapError, TooLargeError
+from coord.model.events import ChangeKind
 from coord.node.gateway.base import read_only
 from coord.node.gateway.base.connection import Phase, Waiting
-from coord.node.gateway.writes.encoding import Command, WriteEncoder, has_long_acls, is_long
+from coord.node.gateway.writes.encoding import (
+    Command,
+    DeferredWrite,
+    WriteEncoder,
+    has_long_acls,
+    is_long,
+)
 from coord.node.gateway.writes.part_sender import PartSender
 from coord.node.gateway.writes.repeats import answer_to, result_frame
 
@@ -24,26 +31,19 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
     from coord.node.gateway.writes.window import Window
-    from coord.store.apply.applied import Applied
+    from coord.store.apply.applied import Applied, AppliedBatch
 
 WRITES: Final = frozenset({rq.Set, rq.Create, rq.Delete, rq.SetAcl, rq.Multi, rq.Close})
+_ACL: Final = int(ChangeKind.ACL)
 _GAP: Final = SequenceGapError.code
 _DECIDE_LATER_WRITES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})
-
-
-class DeferredWrite(NamedTuple):
-    """A write that waits like a linearizable read, and is then encoded by a job."""
-
-    request: Any
-    seq: int
-    acked: int
 
 
 class Writer:
     """Handles the writes of all connections of one server."""
 
     def __init__(self, context: Context, window: Window) -> None:
-        self.parts = PartSender(context.forwarder)
+        self._parts = PartSender(context.forwarder)
         self._store = context.store
         self._tree = context.tree
         self._forwarder = context.forwarder
@@ -54,6 +54,8 @@ class Writer:
         self._limit_hits = context.traffic.limits
         self._window = window
         self._encoder = WriteEncoder(context)
+        self._acl_revision = 0
+        """The newest revision that changed an ACL."""
 
     # --- proposing ------------------------------------------------------------------------------
 
@@ -71,7 +73,7 @@ class Writer:
             acked = seq - 1
         conn.acked = max(conn.acked, acked)
         if type(request) is rq.Close:
-            self.parts.finish(conn)
+            self._parts.finish(conn)
             close = commands.close_session(conn.session, conn.generation, seq, acked)
             self._launch(conn, xid, seq, close, 0)
         elif conn.needs_login:
@@ -100,15 +102,16 @@ class Writer:
     def _encode(self, conn: Connection, xid: int, write: DeferredWrite) -> Steps[None]:
         outcome: Command | CoordError
         try:
-            outcome = yield from self._encoder.encode_in_steps(
-                conn, write.request, write.seq, write.acked
-            )
+            outcome = yield from self._encoder.encode_in_steps(conn, write)
         except TooLargeError as error:
             outcome = error.with_traceback(None)
         conn.waiting[0] = Waiting(xid, outcome, 0, 0, 0)
 
     def propose(self, conn: Connection, xid: int, command: Command, is_its_turn: bool) -> None:
         """Propose the connection's next write, or refuse it, or queue it for the window."""
+        if is_its_turn and command.source is not None and command.revision < self._acl_revision:
+            conn.wait_first(Waiting(xid, command.source, 0, 0, 0))  # It is encoded again.
+            return
         refusal = self._window.refusal(conn, command)
         if refusal is not None:
             self._refuse_in_order(conn, xid, refusal)
@@ -129,7 +132,7 @@ class Writer:
         conn.next_seq = seq + 1
         conn.launch(seq, xid, payload, cost)
         self._window.enter(len(payload), cost)
-        self.parts.send(conn, seq, payload)
+        self._parts.send(conn, seq, payload)
 
     def _without_quorum(self, conn: Connection, xid: int, request: Any) -> None:
         if type(request) is rq.Close:
@@ -159,9 +162,16 @@ class Writer:
         for conn in self._attached.values():
             for seq, _, command, _ in conn.in_flight:
                 yield from conn.prerequisites.get(seq, ())
-                yield from self.parts.sent(conn, seq, command)
+                yield from self._parts.sent(conn, seq, command)
 
-    # --- ending ---------------------------------------------------------------------------------
+    # --- results and lost connections -----------------------------------------------------------
+
+    def on_applied(self, batch: AppliedBatch) -> None:
+        """Send further parts of large writes, and note whether an ACL has changed."""
+        if batch.parts:
+            self._parts.on_applied(batch.parts)
+        if _ACL in [change.kind for change in batch.changes]:
+            self._acl_revision = batch.last
 
     def answer(self, conn: Connection, applied: Applied) -> bool:
         """Reply to an applied write. Returns False if the connection does not await it: it is a
@@ -194,7 +204,7 @@ class Writer:
 
     def lost(self, conn: Connection) -> None:
         """Release the writes of a connection that has ended. Those in flight may still commit."""
-        self.parts.finish(conn)
+        self._parts.finish(conn)
         self._window.forget(conn)
         if conn.is_leaving:
             conn.reattach_to_close()
@@ -216,6 +226,6 @@ class Writer:
                 self.submit(conn, xid, request.request, request.seq, request.acked)
             elif kind in WRITES:
                 self.submit(conn, xid, request, seq, acked)
-            self.parts.finish(conn)
+            self._parts.finish(conn)
             if conn.waiting or kind in _DECIDE_LATER_WRITES:
                 break
