@@ -14,7 +14,6 @@ from coord.model import commands, requests
 from coord.model.accounts import EDITS_PER_STEP, edit
 from coord.model.acl import OPEN
 from coord.model.commands import STAMP
-from coord.model.steps import to_end
 from coord.model.errors import (
     CorruptionError,
     MisuseError,
@@ -27,6 +26,7 @@ from coord.model.limits import (
     RESULTS_AFTER_END_MS,
 )
 from coord.model.paths import QUOTA
+from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind
 from coord.store.apply import long_commands, writes

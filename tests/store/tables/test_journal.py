@@ -6,9 +6,9 @@ import pytest
 
 from coord.model import commands, requests
 from coord.model.acl import OPEN, READ_ONLY, Acl
-from coord.model.steps import to_end
 from coord.model.errors import BadArgumentsError, CompactedError, CorruptionError
 from coord.model.limits import HISTORY_ENTRIES_MAX
+from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment

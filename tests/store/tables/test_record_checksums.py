@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coord.model.steps import COPIED_AT_ONCE
 from coord.model.errors import CorruptionError
+from coord.model.steps import COPIED_AT_ONCE
 from coord.store.tables.schema import seal, verify_in_steps
 
 
