@@ -6,7 +6,13 @@
 #   make test             the main test suite; lists what it skipped and why
 #   make test-all         make test, then test-long, crash, damage, zk-differential and jepsen-ci
 #   make lint types       static checks only; make format applies automatic fixes
+#   make docs             the documentation site, in build/site
+#   make system-deps      install the system packages that the tests need (Debian, as root)
+#   make clean            remove everything that the targets created
 #
+# PYTHON=python3.12 selects the interpreter, VENV=dir the environment's directory.
+# The top of the Makefile also lists the targets for long tests, builds and benchmarks.
+
 # Long tests:
 #
 #   make test-long        simulation sweeps, the browser, other languages' clients and fault tests
@@ -41,17 +47,12 @@
 #   make image            the container image coord:local (BASE=python:3.12-slim-bookworm),
 #                         compiled unless COORD_COMPILED=0
 #   make demo-image       the compose demo's image, with HAProxy
-#   make docs             the documentation site, in build/site
 #   make node-client      install the Node.js ZooKeeper client for the tests; needs npm
-#   make clean            remove everything that these targets created
 #
 # On Debian, as root:
 #
-#   make system-deps      install the system packages that the tests need
 #   make bench-deps       install ZooKeeper, etcd and the load generators' dependencies
 #   make base-image       build coord-base:bookworm, if no base image can be pulled
-#
-# PYTHON=python3.12 selects the interpreter, VENV=dir the environment's directory.
 
 USABLE := import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; do \
