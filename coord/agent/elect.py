@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from coord.agent.failover.candidate import Candidate, Election, Resource, ResourceError
+from coord.agent.failover.candidate import Candidate
+from coord.agent.failover.election import Election, Resource, ResourceError
 from coord.agent.jobs.holding import GRACE_MAX_S, GRACE_S, hold_environment, run_job
 from coord.agent.jobs.job import inherited_environment
 from coord.agent.ocf import OcfResource, OcfSettings
@@ -35,6 +36,14 @@ class ElectSettings:
         if self.election.fence_cmd is not None and (not self.ocf or self.ocf.assume_stopped):
             raise ConfigError("--fence-cmd needs --ocf, and excludes --assume-stopped")
 
+    def can_become(self, other: ElectSettings) -> bool:
+        """Whether the command or resource can keep running under ``other``."""
+        return (
+            self.election.can_become(other.election)
+            and (self.command, self.grace_s) == (other.command, other.grace_s)
+            and (self.ocf is None or (other.ocf is not None and self.ocf.can_become(other.ocf)))
+        )
+
 
 async def run(client: Client, settings: ElectSettings, report: Report) -> int:
     """Campaign again whenever the leadership is lost or the command or resource ends."""
@@ -48,7 +57,19 @@ async def run(client: Client, settings: ElectSettings, report: Report) -> int:
         if election.fence_cmd is None and not settings.ocf.assume_stopped:
             text = "without --fence-cmd or --assume-stopped, a crashed leader is not replaced"
             report.warning("no_fencing", text)
-    return await Candidate(client, election, resource, report).run()
+    candidate = Candidate(client, election, resource, report)
+
+    def take(new: ElectSettings) -> bool:
+        if not settings.can_become(new):
+            return False
+        candidate.update(new.election)
+        if isinstance(resource, OcfResource) and new.ocf is not None:
+            resource.update(new.ocf)
+        return True
+
+    report.on_reload(take)
+    report.on_status(candidate.status)
+    return await candidate.run()
 
 
 class _Command(Resource):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from xml.etree import ElementTree as ET
 
 from coord.agent.failover import watchdog
-from coord.agent.failover.candidate import Resource, ResourceError
+from coord.agent.failover.election import Resource, ResourceError
 from coord.agent.jobs.guardian import now
 from coord.agent.jobs.holding import finish, hold_environment
 from coord.agent.jobs.job import inherited_environment
@@ -38,6 +38,8 @@ _WATCHDOG_DELAY_S: Final = 0.4
 
 _NOT_INSTALLED: Final = 5
 _NOT_RUNNING: Final = 7
+_ABSENT: Final = frozenset({_NOT_INSTALLED, _NOT_RUNNING})
+"""What a probe returns for a stopped resource. A standby lacks programs on shared storage."""
 _RUNNING: Final = frozenset({0, 190})
 _MISCONFIGURED: Final = frozenset({2, 3, 4, 5, 6})
 """Trying again does not help after these."""
@@ -99,6 +101,11 @@ class OcfSettings:
         """The parameters by name."""
         return dict(each.split("=", 1) for each in self.parameters)
 
+    def can_become(self, other: OcfSettings) -> bool:
+        """Whether ``other`` describes the same resource, which can then keep running."""
+        mine = self.agent, self.instance, self.values
+        return mine == (other.agent, other.instance, other.values)
+
 
 class OcfResource(Resource):
     """Call :meth:`load` first.
@@ -117,6 +124,13 @@ class OcfResource(Resource):
         self._timeouts: dict[str, float] = {}
         self._term: dict[str, str] = {}
         self._watchdog: watchdog.Watchdog | None = None
+        self._start_failed = False
+        self._updated = asyncio.Event()
+
+    def update(self, settings: OcfSettings) -> None:
+        """Change to settings that the current ones ``can_become``."""
+        self._settings, self.ends_with_session = settings, settings.assume_stopped
+        self._updated.set()
 
     async def load(self) -> None:
         """Check the parameters against the agent's metadata. Raises ConfigError."""
@@ -151,8 +165,7 @@ class OcfResource(Resource):
     async def clear(self) -> bool:
         """Probe the resource, and stop it unless it is cleanly stopped."""
         code = await self._act("monitor")
-        # A standby lacks programs that are on shared storage.
-        if code in {_NOT_RUNNING, _NOT_INSTALLED}:
+        if code in _ABSENT:
             return True
         if code in _MISCONFIGURED:
             raise ConfigError(self._failure("monitor", code))
@@ -178,13 +191,17 @@ class OcfResource(Resource):
         await first_of(renew(), self._run())
 
     async def _run(self) -> None:
+        self._start_failed = True  # Also if it is cancelled.
         if code := await self._act("start"):
             kind = ConfigError if code in _MISCONFIGURED else ResourceError
             raise kind(self._failure("start", code))
+        self._start_failed = False
         self._report("started", f"started {self._name}")
-        interval_s = self._settings.interval_s
-        while (code := await self._act("monitor", interval_s)) in _RUNNING:  # noqa: ASYNC110
-            await asyncio.sleep(interval_s)
+        while (code := await self._act("monitor", self._settings.interval_s)) in _RUNNING:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._settings.interval_s):
+                    await self._updated.wait()
+            self._updated.clear()
         raise ResourceError(self._failure("monitor", code))
 
     async def stop(self) -> bool:
@@ -194,7 +211,11 @@ class OcfResource(Resource):
             self._watchdog = None
         code = await self._act("stop")
         self._term = {}
-        if code in {0, _NOT_RUNNING}:
+        # What kept the resource from starting, such as a missing program, often fails the stop too.
+        # Recording that failure would keep every other host from starting.
+        if code in {0, _NOT_RUNNING} or (
+            self._start_failed and await self._act("monitor") in _ABSENT
+        ):
             self._report("stopped", f"stopped {self._name}")
             return True
         self._report.warning("stop_failed", self._failure("stop", code))

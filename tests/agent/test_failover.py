@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from coord.agent import elect
 from coord.agent.checks import Check
 from coord.agent.failover import candidate, handover
-from coord.agent.failover.candidate import Election
+from coord.agent.failover.election import Election, Resource
 from coord.agent.failover.watchdog import Watchdog
 from coord.agent.jobs.guardian import now
 from coord.agent.ocf import OcfSettings, find_agent
@@ -115,7 +115,7 @@ async def test_a_host_says_that_it_campaigns_again(hosts, monkeypatch):
         return problems.pop() if problems else None
 
     monkeypatch.setattr(candidate, "POLL_S", 0.02)
-    monkeypatch.setattr(candidate.Resource, "problem", problem)
+    monkeypatch.setattr(Resource, "problem", problem)
     await hosts[0].start().wait("not campaigning: the device is down")
     await hosts[0].wait("waiting to be elected")
 

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from coord.agent.vip.task import EXPIRY_DELAY_S, LIFETIME_MAX_S, lifetime_for, parse_address
+from coord.agent.vip.settings import EXPIRY_DELAY_S, LIFETIME_MAX_S, lifetime_for, parse_address
 from coord.model.errors import ConfigError
 from tests.agent.network import SERVER, Network, can_create_namespaces
 from tests.polling import until

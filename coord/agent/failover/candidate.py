@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from coord.agent.checks import Check, Monitor
-from coord.agent.failover import handover, record
+from coord.agent.checks import Monitor
+from coord.agent.failover import handover, markers, priority, record
+from coord.agent.failover.election import Election, Resource, ResourceError
+from coord.agent.failover.outage import Tenure
 from coord.agent.failover.record import Record
-from coord.agent.jobs.holding import finish, hold_environment, run_job
-from coord.agent.jobs.job import inherited_environment
-from coord.agent.tasks import connection_environment
+from coord.agent.failover.takeover import Outages, Takeover
+from coord.agent.jobs.holding import finish
+from coord.agent.tasks import Metric, Status
 from coord.model import errors
 from coord.model.errors import ConfigError, CoordError
-from coord.model.paths import check_path, join
+from coord_client import ConnectionState
 from coord_client.recipes import LeaderElection
 from coord_client.recipes.sequence import first_of
 
@@ -29,7 +30,7 @@ POLL_S: Final = 1.0
 RETRY_S: Final = 1.0
 """Pause after a failure. It doubles while failures follow each other, up to ``RETRY_MAX_S``."""
 RETRY_MAX_S: Final = 8.0
-FENCE_TIMEOUT_S: Final = 60.0
+_SLOW_STOP_S: Final = 0.5
 _UNFIT: Final = "not campaigning"
 _PERMANENT: Final = (
     ConfigError,
@@ -39,60 +40,6 @@ _PERMANENT: Final = (
     errors.NoAuthError,
     errors.NoChildrenForEphemeralsError,
 )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Election:
-    """Where and when to campaign. Raises ConfigError."""
-
-    path: str
-    identity: str
-    check: Check | None = None
-    fence_cmd: str | None = None
-    fence_timeout_s: float = FENCE_TIMEOUT_S
-
-    def __post_init__(self) -> None:
-        try:
-            check_path(self.path)
-        except errors.BadArgumentsError as error:
-            raise ConfigError(f"invalid --path: {error}") from None
-        if not self.identity or not self.identity.isprintable():
-            raise ConfigError("--identity must be printable text and not empty")
-        if self.fence_cmd is not None and (not self.fence_cmd.strip() or "\0" in self.fence_cmd):
-            raise ConfigError("--fence-cmd must be a shell command")
-        if not self.fence_timeout_s > 0:
-            raise ConfigError("--fence-timeout must be greater than zero")
-
-
-class ResourceError(Exception):
-    """The resource cannot run here now. The candidate resigns and campaigns again later."""
-
-
-class Resource:
-    """What the leader runs."""
-
-    key = ""
-    """Tells resources on one machine apart."""
-    margin_s = 0.0
-    """The resource is stopped when the session could expire within this time."""
-    ends_with_session = True
-    """Whether the resource may be assumed to have stopped once its leader's session has ended."""
-
-    async def problem(self) -> str | None:
-        """Why this host cannot run the resource now, if there is a reason. It is polled."""
-        return None
-
-    async def clear(self) -> bool:
-        """Stop an instance that is left over on this host. Returns whether none is running."""
-        return True
-
-    async def serve(self, hold: Hold) -> None:
-        """Start the resource and watch it until cancelled. Raises ResourceError."""
-        raise NotImplementedError
-
-    async def stop(self) -> bool:
-        """Undo :meth:`serve`, however far it got. Returns whether the resource has stopped."""
-        return True
 
 
 async def campaign_while_fit(
@@ -130,7 +77,12 @@ class Candidate:
         self._recipe = LeaderElection(client, election.path, election.identity)
         self._resource = resource
         self._report = report
-        self._own = Record.local(election.identity, resource.key)
+        self._own = Record.local(
+            election.identity, resource.key, any_resource=resource.ends_with_process
+        )
+        self._outages = Outages(client, election.session_timeout_s)
+        self._reloaded = asyncio.Event()
+        self._state = "starting"
         self._monitor = Monitor(election.check, self._on_health)
         self._is_stopped = True
         self._pause_s = 0.0
@@ -138,6 +90,8 @@ class Candidate:
 
     async def run(self) -> int:
         """Run until cancelled. Then returns 1, instead of raising, if a stop has failed."""
+        unregister = self._client.on_state(self._outages.on_state)
+        advertising = asyncio.create_task(self._follow_priority(priority.advertise))
         try:
             async with self._monitor:
                 while True:
@@ -146,6 +100,46 @@ class Candidate:
             if self._is_stopped:
                 raise
             return 1
+        finally:
+            unregister()
+            advertising.cancel()
+            await finish(asyncio.create_task(asyncio.wait([advertising])))
+
+    def update(self, election: Election) -> None:
+        """Change to settings that the current ones ``can_become``."""
+        old, self._election = self._election, election
+        self._monitor.replace(election.check)
+        if (old.priority, old.preempt_after_s) != (election.priority, election.preempt_after_s):
+            self._reloaded.set()
+            self._reloaded = asyncio.Event()
+
+    def status(self) -> Status:
+        """This host's part in the election now."""
+        state, monitor = self._state, self._monitor
+        summary = {
+            "leading": f"leads at {self._path}",
+            "keeping": f"keeps running without the leadership of {self._path}",
+            "standby": f"waits to be elected at {self._path}",
+            "elected": f"is taking over at {self._path}",
+        }.get(state, self._last_warning)
+        if state == "starting" and not monitor.healthy and monitor.failure:
+            state, summary = "unhealthy", monitor.failure
+        elif state == "standby" and self._client.state is not ConnectionState.CONNECTED:
+            state, summary = "disconnected", "cannot reach the cluster"
+        leads = state in {"leading", "keeping"}
+        metrics = [
+            Metric("election_active", "Whether this host runs the elected resource.", int(leads)),
+            Metric("election_priority", "This host's priority.", self._election.priority),
+        ]
+        return Status(state, summary, state in {"leading", "standby", "elected"}, metrics)
+
+    async def _follow_priority(
+        self, work: Callable[[Client, Election, Report], Awaitable[None]]
+    ) -> None:
+        """Run ``work`` until cancelled, and start it again when a reload changes the priority."""
+        while True:
+            reloaded = self._reloaded
+            await first_of(work(self._client, self._election, self._report), reloaded.wait())
 
     async def _attempt(self) -> None:
         loop = asyncio.get_running_loop()
@@ -159,6 +153,7 @@ class Candidate:
         except (CoordError, ResourceError) as error:
             if self._client.failure is not None:
                 raise self._client.failure from None
+            self._state = "retrying"
             self._warn("failed", str(error))
             if loop.time() - began > 10 * RETRY_MAX_S:
                 self._pause_s = 0.0
@@ -173,7 +168,12 @@ class Candidate:
                 self._last_warning = ""
             if not self._last_warning:
                 self._report("campaigning", f"waiting to be elected at {self._path}")
-            return await self._recipe.campaign()
+            self._state = "standby"
+            preempting = asyncio.create_task(self._follow_priority(priority.preempt))
+            try:
+                return await self._recipe.campaign()
+            finally:
+                preempting.cancel()
 
         self._tidying = asyncio.create_task(self._tidy())
         try:
@@ -196,7 +196,8 @@ class Candidate:
                 if not (
                     found
                     and leader
-                    and (found.instance, found.token) == (self._own.instance, leader.token)
+                    and found.shares_resource(self._own)
+                    and found.token == leader.token
                 ):
                     await self._clear()
                     if found and found.is_from(self._own):
@@ -215,9 +216,12 @@ class Candidate:
 
     async def _wait_fit(self) -> None:
         while True:
+            if not self._monitor.healthy:
+                self._state = "starting"
             await self._monitor.wait_healthy()
             if (problem := await self._resource.problem()) is None:
                 return
+            self._state = "unavailable"
             self._warn("unavailable", f"{_UNFIT}: {problem}")
             await asyncio.sleep(POLL_S)
 
@@ -232,96 +236,97 @@ class Candidate:
 
     async def _lead(self, hold: Hold) -> None:
         """One term. However it ends, the resource is stopped before the leadership is released."""
+        tenure = Tenure(self._client, self._election, hold)
         successor, has_started = "", False
-
-        async def work() -> None:
-            nonlocal has_started
-            await asyncio.wait([self._tidying])
-            await self._take_over(hold)
-            self._last_warning, has_started = "", True
-            self._report("elected", f"elected at {self._path}", token=hold.token)
-            await self._resource.serve(hold)
+        self._state = "elected"
 
         async def wait_handover() -> None:
             nonlocal successor
-            successor = await handover.wait_requested(self._client, self._path, hold)
+            successor = await handover.wait_requested(self._client, self._path, tenure.hold)
             self._report("handover", f"handing over to {successor or 'the next candidate'}")
 
-        async def wait_lost() -> None:
-            await hold.wait_lost(self._resource.margin_s)
-            raise ResourceError(f"the leadership of {self._path} was lost or is about to expire")
+        async def take_over() -> None:
+            nonlocal successor, has_started
+            await asyncio.wait([self._tidying])
+            await self._clear()
+            takeover = Takeover(self._client, self._election, self._resource, hold, self._report)
+            successor = await takeover.run(self._own, self._outages.ended_at) or ""
+            has_started = not successor
+
+        async def work() -> None:
+            # A request for a handover waits, because it must not interrupt or waste a fencing.
+            await first_of(take_over(), self._wait_lost(hold))
+            if has_started:
+                self._last_warning, self._state = "", "leading"
+                self._report("elected", f"elected at {self._path}", token=hold.token)
+                await first_of(self._resource.serve(hold), self._hold_on(tenure, wait_handover))
 
         async def end() -> None:
             await asyncio.wait([term, self._tidying])
-            if has_started:
-                self._is_stopped = await self._resource.stop()
-            resigning = self._client.spawn(self._resign(hold, successor), "coord-resign")
+            self._state = "stopping"
+            marking = asyncio.create_task(self._mark_stopping(tenure.hold))
+            try:
+                if has_started:
+                    self._is_stopped = await self._resource.stop()
+                resigning = self._client.spawn(self._resign(tenure, successor), "coord-resign")
+            except BaseException:
+                marking.cancel()
+                raise
+            resigning.add_done_callback(lambda _: marking.cancel())
             await asyncio.wait([resigning], timeout=self._client.cleanup_wait_s)
             if has_started:
                 self._report("resigned", f"resigned at {self._path}", stopped=self._is_stopped)
 
-        term = asyncio.create_task(
-            first_of(work(), wait_lost(), wait_handover(), self._wait_unfit())
-        )
+        term = asyncio.create_task(first_of(work(), self._wait_unfit()))
         try:
             await asyncio.shield(term)
         finally:
             term.cancel()
             await finish(asyncio.create_task(end()))
 
-    async def _take_over(self, hold: Hold) -> None:
-        """Make sure that the resource runs nowhere, and record that it is about to run here."""
-        await self._clear()
-        old = await record.read(self._client, self._path)
-        if old is not None and not old.is_from(self._own):
-            name = old.identity or "an unknown host"
-            if self._election.fence_cmd is not None:
-                await self._fence(self._election.fence_cmd, old, hold)
-            elif old.stop_failed or not self._resource.ends_with_session:
-                what = "failed to stop it" if old.stop_failed else "did not confirm that it stopped"
-                raise ResourceError(
-                    f"not starting the resource: {name} {what}, and there is no --fence-cmd."
-                    f" If it is stopped there, run: coord delete {join(self._path, record.NAME)}"
-                )
-        await record.write(self._client, self._path, hold, self._own, old)
+    async def _wait_lost(self, hold: Hold) -> None:
+        await hold.wait_lost(self._resource.margin_s)
+        raise ResourceError(f"the leadership of {self._path} was lost or is about to expire")
 
-    async def _fence(self, command: str, old: Record, hold: Hold) -> None:
-        if not old.identity:
-            raise ResourceError(f"cannot fence: {join(self._path, record.NAME)} is not valid")
-        self._report("fencing", f"fencing {old.identity}", identity=old.identity, host=old.host)
-        environment = {
-            **inherited_environment(),
-            **connection_environment(),
-            **hold_environment(hold, self._path, "leader"),
-            "COORD_FENCE_IDENTITY": old.identity,
-            "COORD_FENCE_HOST": old.host,
-        }
-        # Standard output is reserved for --json.
-        argv = ["/bin/sh", "-c", f"exec >&2\n{command}"]
-        try:
-            async with asyncio.timeout(self._election.fence_timeout_s):
-                code = await run_job(argv, environment, grace_s=1, hold=hold)
-            failure = "terminated" if code is None else code and f"exit status {code}"
-        except TimeoutError:
-            failure = f"timed out after {self._election.fence_timeout_s:g} s"
-        except OSError as error:
-            failure = str(error)
-        if failure:
-            raise ResourceError(f"not taking over: fencing {old.identity} failed: {failure}")
+    async def _hold_on(self, tenure: Tenure, wait_handover: Callable[[], Awaitable[None]]) -> None:
+        """Return when a handover is requested. Raises ResourceError if the resource must stop."""
+        while True:
+            try:
+                return await first_of(wait_handover(), self._wait_lost(tenure.hold))
+            except ResourceError:
+                if not self._resource.outlasts_outage:
+                    raise
+            self._state = "keeping"
+            text = f"the leadership of {self._path} is in doubt; staying active until there is"
+            self._report.warning("keeping", f"{text} a successor")
+            await tenure.regain(self._own, self._resource.margin_s)
+            self._resource.resume(tenure.hold)
+            self._state = "leading"
+            self._report("regained", f"leading at {self._path} again", token=tenure.hold.token)
 
-    async def _resign(self, hold: Hold, successor: str) -> None:
+    async def _mark_stopping(self, hold: Hold) -> None:
+        """Once the leadership is gone, only a marker keeps a successor from fencing this host."""
+        await asyncio.sleep(_SLOW_STOP_S)
+        await hold.wait_lost()
+        with contextlib.suppress(CoordError):
+            await markers.publish(self._client, self._path, markers.STOPPING)
+
+    async def _resign(self, tenure: Tenure, successor: str) -> None:
         """Update the record first, so that a clean stop is never fenced. Outlasts an outage."""
         is_stopped = self._is_stopped
         try:
             while True:
                 with contextlib.suppress(errors.SessionExpiredError, errors.OverloadedError):
                     found = await record.read(self._client, self._path)
-                    if found and found.is_from(self._own) and found.token == hold.token:
+                    if found and found.is_from(self._own) and found.token in tenure.tokens:
                         await record.close(self._client, self._path, found, is_stopped=is_stopped)
                     break
                 await self._client.back_off(1)
+            if not successor and tenure.hold.is_held:
+                best = await priority.best(self._client, self._path)
+                successor = best.identity if best else ""
         finally:
-            await handover.release_to(hold, successor)
+            await handover.release_to(tenure.hold, successor)
 
     def _on_health(self, healthy: bool, failure: str) -> None:
         if healthy:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coord.model.errors import NoNodeError
+from coord.model.errors import NoNodeError, TransactionError
 from coord.model.paths import join
 
 if TYPE_CHECKING:
@@ -34,34 +34,60 @@ class Record:
     """The leader's identity, without the process ID of a default identity."""
     host: str
     instance: str
-    """A digest of the machine, its network namespace and the resource's settings."""
+    """A digest of the machine, its network namespace and the resource's settings.
+
+    Release 0.2.0 knows its own record by this alone. It changes when the namespace is recreated.
+    """
     token: int = 0
     stop_failed: bool = False
+    machine: str = ""
+    """Like ``instance``, without the namespace. Release 0.2.0 does not write it."""
     revision: int = 0
     """The znode's mzxid. It is not part of the data."""
 
     @classmethod
-    def local(cls, identity: str, resource_key: str) -> Record:
-        """The record of this host. A restarted process gets the same one."""
-        host = socket.gethostname()
-        parts = [host, resource_key]
+    def local(cls, identity: str, resource_key: str, *, any_resource: bool = False) -> Record:
+        """The record of this host. A restarted process gets the same one.
+
+        With ``any_resource``, it also matches the records that other settings left on this host.
+        """
+        host, machine_id, namespace = socket.gethostname(), [], []
         with contextlib.suppress(OSError):
-            parts.append(Path("/etc/machine-id").read_bytes().hex())
+            machine_id = [Path("/etc/machine-id").read_bytes().hex()]
         with contextlib.suppress(OSError):
-            parts.append(str(Path("/proc/self/ns/net").readlink()))
-        digest = hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]
-        return cls(host if identity == f"{host}:{os.getpid()}" else identity, host, digest)
+            namespace = [str(Path("/proc/self/ns/net").readlink())]
+        return cls(
+            host if identity == f"{host}:{os.getpid()}" else identity,
+            host,
+            _digest(host, resource_key, *machine_id, *namespace),
+            machine=_digest(host, "" if any_resource else resource_key, *machine_id),
+        )
 
     def is_from(self, other: Record) -> bool:
         """Whether both records belong to the same candidate."""
-        return (self.identity, self.instance) == (other.identity, other.instance)
+        return self.identity == other.identity and self.shares_resource(other)
+
+    def shares_resource(self, other: Record) -> bool:
+        """Whether both records are about the same resource on the same machine."""
+        return self.instance == other.instance or "" != self.machine == other.machine
 
     def encode(self) -> bytes:
         """The znode's data."""
         return json.dumps({name: getattr(self, name) for name in _FIELDS}).encode()
 
 
-_FIELDS: Final = {"identity": str, "host": str, "instance": str, "token": int, "stop_failed": bool}
+def _digest(*parts: str) -> str:
+    return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]
+
+
+_FIELDS: Final = {
+    "identity": str,
+    "host": str,
+    "instance": str,
+    "token": int,
+    "stop_failed": bool,
+    "machine": str,
+}
 
 
 async def read(client: Client, path: str) -> Record | None:
@@ -71,18 +97,27 @@ async def read(client: Client, path: str) -> Record | None:
     except NoNodeError:
         return None
     with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
-        data = json.loads(node.data)
+        data = {"machine": "", **json.loads(node.data)}
         is_valid = all(type(data[name]) is kind for name, kind in _FIELDS.items())
         if is_valid and (data["identity"] + data["host"]).isprintable():
             return Record(**{name: data[name] for name in _FIELDS}, revision=node.stat.mzxid)
     return Record("", "", "", revision=node.stat.mzxid)
 
 
-async def write(client: Client, path: str, hold: Hold, own: Record, old: Record | None) -> None:
-    """Replace ``old`` as the leader. Raises TransactionError."""
-    txn = client.transaction().add(hold.guard())
-    data = replace(own, token=hold.token).encode()
-    await (txn.create if old is None else txn.set)(join(path, NAME), data).commit(math.inf)
+async def write(client: Client, path: str, hold: Hold, own: Record) -> None:
+    """Create or replace the record as the leader. Raises TransactionError."""
+    znode, data = join(path, NAME), replace(own, token=hold.token).encode()
+    while True:
+        txn = client.transaction().add(hold.guard())
+        exists = await client.exists(znode, timeout_s=math.inf) is not None
+        try:
+            await (txn.set if exists else txn.create)(znode, data).commit(math.inf)
+        except TransactionError as error:
+            # The predecessor can confirm its stop at any moment, even while it is being fenced.
+            if not exists or NoNodeError.code not in error.results[1:]:
+                raise
+        else:
+            return
 
 
 async def close(client: Client, path: str, record: Record, *, is_stopped: bool) -> None:

@@ -1,4 +1,4 @@
-"""Read and change one address of one network device, with pyroute2."""
+"""Read and change the addresses of network devices, with pyroute2."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ import fcntl
 import os
 import socket
 import struct
-from collections.abc import Awaitable, Callable
-from ipaddress import IPv4Interface, IPv6Interface, ip_interface
+from collections.abc import Awaitable, Callable, Iterable
+from ipaddress import ip_interface
 from typing import Any, Final, NamedTuple
 
 from pyroute2 import AsyncIPRoute, NetlinkError
 
 from coord.agent.jobs.holding import finish
+from coord.agent.vip.settings import Address, Binding
 
 _SIOCGIFFLAGS: Final = 0x8913
 _SIOCGIFHWADDR: Final = 0x8927
@@ -40,21 +41,35 @@ class State(NamedTuple):
     """Whether the device has a permanent address in the same subnet."""
 
 
-class Device:
+class Devices:
     """The methods raise OSError. Cancellation waits for the kernel's reply."""
 
-    def __init__(self, name: str, address: IPv4Interface | IPv6Interface) -> None:
-        self._name = name
-        self._address = address
+    def __init__(self) -> None:
         self._route = AsyncIPRoute(strict_check=True, groups=0)
         self._turn = asyncio.Lock()
 
-    async def state(self) -> State:
-        """Look the device up by name, because it may have been created again."""
-        (index,) = self._ask(_SIOCGIFINDEX, "i")
-        (flags,) = self._ask(_SIOCGIFFLAGS, "H")
-        link_type, mac = self._ask(_SIOCGIFHWADDR, "H6s")
-        family = socket.AF_INET if self._address.version == 4 else socket.AF_INET6
+    async def states(self, bindings: Iterable[Binding]) -> dict[Binding, State]:
+        """Look the devices up by name, because they may have been created again."""
+        found: dict[Binding, State] = {}
+        dumps: dict[tuple[int, int], dict[Address, int]] = {}
+        for binding in bindings:
+            address, device = binding
+            (index,) = _ask(device, _SIOCGIFINDEX, "i")
+            (flags,) = _ask(device, _SIOCGIFFLAGS, "H")
+            link_type, mac = _ask(device, _SIOCGIFHWADDR, "H6s")
+            if (index, address.version) not in dumps:
+                dumps[index, address.version] = await self._lifetimes(index, address.version)
+            present = dumps[index, address.version].items()
+            found[binding] = State(
+                index,
+                mac if link_type == _ARPHRD_ETHER and not flags & _IFF_NOARP else None,
+                max((s for each, s in present if each.ip == address.ip), default=None),
+                any(s == _FOREVER and each.network == address.network for each, s in present),
+            )
+        return found
+
+    async def _lifetimes(self, index: int, version: int) -> dict[Address, int]:
+        family = socket.AF_INET if version == 4 else socket.AF_INET6
 
         async def dump() -> list[Any]:
             found = await self._route.addr("dump", index=index, family=family)
@@ -65,38 +80,33 @@ class Device:
             address = each.get("IFA_LOCAL") or each.get("IFA_ADDRESS")
             lifetime_s = each.get("IFA_CACHEINFO")["ifa_valid"]
             lifetimes[ip_interface((address, each["prefixlen"]))] = lifetime_s
-        has_arp = link_type == _ARPHRD_ETHER and not flags & _IFF_NOARP
-        return State(
-            index,
-            mac if has_arp else None,
-            max((s for each, s in lifetimes.items() if each.ip == self._address.ip), default=None),
-            any(e.network == self._address.network and s == _FOREVER for e, s in lifetimes.items()),
-        )
+        return lifetimes
 
-    def is_up(self) -> bool:
+    def is_up(self, device: str) -> bool:
         """Whether the device is up and has a carrier."""
-        (flags,) = self._ask(_SIOCGIFFLAGS, "H")
+        (flags,) = _ask(device, _SIOCGIFFLAGS, "H")
         return bool(flags & _IFF_UP_AND_RUNNING == _IFF_UP_AND_RUNNING)
 
     async def check_permission(self, state: State) -> None:
         """Send a change that changes nothing: it needs CAP_NET_ADMIN all the same."""
         await self._call(lambda: self._route.link("set", index=state.number))
 
-    async def put(self, state: State, lifetime_s: int) -> None:
+    async def put(self, address: Address, state: State, lifetime_s: int) -> None:
         """Add the address, or set its lifetime if ``state`` says that it exists."""
         options = {"valid_lft": lifetime_s, "preferred_lft": lifetime_s}
-        if self._address.version == 6:
+        if address.version == 6:
             # Duplicate address detection would delay a handover by a second. A deprecated address
             # is not chosen as the source of outgoing connections, which would break when it moves.
             # The subnet's route must not get the lifetime of this address.
             flags = _IFA_F_NODAD | (_IFA_F_NOPREFIXROUTE if state.has_subnet else 0)
             options |= {"preferred_lft": 0, "flags": flags}
-        await self._change("add" if state.lifetime_s is None else "replace", state, **options)
+        command = "add" if state.lifetime_s is None else "replace"
+        await self._change(command, address, state, **options)
 
-    async def remove(self, state: State) -> None:
+    async def remove(self, address: Address, state: State) -> None:
         """Remove the address, unless it has just expired."""
         try:
-            await self._change("del", state)
+            await self._change("del", address, state)
         except OSError as error:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
@@ -105,17 +115,9 @@ class Device:
         """Close the netlink socket."""
         self._route.close()
 
-    def _ask(self, request: int, layout: str) -> tuple[Any, ...]:
-        """See netdevice(7). The device is polled, and pyroute2 is slow to decode a whole link."""
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            reply = fcntl.ioctl(probe, request, struct.pack("16s24x", self._name.encode()))
-        return struct.unpack_from(layout, reply, 16)
-
-    async def _change(self, command: str, state: State, **options: int) -> None:
-        address = {"address": str(self._address.ip), "prefixlen": self._address.network.prefixlen}
-        await self._call(
-            lambda: self._route.addr(command, index=state.number, **address, **options)
-        )
+    async def _change(self, command: str, address: Address, state: State, **options: int) -> None:
+        which = {"address": str(address.ip), "prefixlen": address.network.prefixlen}
+        await self._call(lambda: self._route.addr(command, index=state.number, **which, **options))
 
     async def _call(self, request: Callable[[], Awaitable[Any]]) -> Any:
         try:
@@ -123,3 +125,13 @@ class Device:
                 return await finish(asyncio.ensure_future(request()))
         except NetlinkError as error:
             raise OSError(error.code, os.strerror(error.code)) from None
+
+
+def _ask(device: str, request: int, layout: str) -> tuple[Any, ...]:
+    """See netdevice(7). Devices are polled, and pyroute2 is slow to decode a whole link."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            reply = fcntl.ioctl(probe, request, struct.pack("16s24x", device.encode()))
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, device) from None
+    return struct.unpack_from(layout, reply, 16)

@@ -9,16 +9,21 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import click
 
 from coord.agent.config import Document, Key
 from coord.agent.supervisor import NamedTask
+from coord.agent.tasks import Task
 from coord.cli.agent.runner import TaskCommand
 from coord.cli.common import context
 from coord.model.errors import CoordError
 from coord_client.hosts import join_hosts, parse_connect_string
+
+if TYPE_CHECKING:
+    from coord.agent.cron.task import CronSettings
+    from coord.agent.vip.settings import VipSettings
 
 KINDS: Final = {
     "register": "register_command",
@@ -31,7 +36,7 @@ KINDS: Final = {
 """The command of each table. Its module has the table's name, and is imported only if needed."""
 
 _SCALARS: Final = frozenset({str, int, float})
-_NAMING_KEYS: Final = ("name", "dest", "address", "path")
+_NAMING_KEYS: Final = ("name", "dest", "address", "addresses", "path")
 _REPEATABLE_NAMES: Final = frozenset({"register", "dns"})
 _NOT_IN_FILE: Final = frozenset({"as_json", "auth_user", "once", "show"})
 
@@ -75,20 +80,51 @@ def load(path: Path, overrides: Mapping[str, Any]) -> Config:
             _ = parse_connect_string(target.hosts)
         except CoordError as error:
             raise click.UsageError(f"--hosts: {error}") from None
+    tasks = _tasks(document)
+    if not tasks:
+        # An editor or a failed copy can leave the file empty. That must not stop every task.
+        tables = ", ".join(f"[[{kind}]]" for kind in KINDS)
+        raise document.error((), f"there are no tasks: add one of {tables}")
+    return Config(target, connection, tasks, metrics_listen)
+
+
+def _tasks(document: Document) -> list[NamedTask]:
+    """The tasks of the file. Two that need the same thing are refused: only one could work."""
     tasks: list[NamedTask] = []
     uses: Counter[str] = Counter()
+    owners: dict[str, int] = {}
     for kind, key, values in _task_tables(document):
         name, task = _task(document, kind, key, values)
         uses[name] += 1
         is_taken = uses[name] > 1
         if any(each.task == task for each in tasks) or (is_taken and kind not in _REPEATABLE_NAMES):
             raise document.error(key, f"an earlier table already defines {name}")
-        tasks.append(NamedTask(f"{name} #{uses[name]}" if is_taken else name, task))
-    if not tasks:
-        # An editor or a failed copy can leave the file empty. That must not stop every task.
-        tables = ", ".join(f"[[{kind}]]" for kind in KINDS)
-        raise document.error((), f"there are no tasks: add one of {tables}")
-    return Config(target, connection, tasks, metrics_listen)
+        claims, index = _exclusive_claims(kind, task), len(tasks)
+        for claim in sorted(claims & owners.keys()):
+            earlier = tasks[index := owners[claim]]
+            is_group = kind == "vip" and claim == cast("VipSettings", task.settings).election.claim
+            if not is_group or earlier.task.run != task.run:
+                raise document.error(key, f"[{kind}] {earlier.name} already uses the {claim}")
+            try:
+                tasks[index] = NamedTask(earlier.name, _join_vips(earlier.task, task))
+            except CoordError as error:
+                raise document.error(key, f"[{kind}] {error}") from None
+        if index == len(tasks):
+            tasks.append(NamedTask(f"{name} #{uses[name]}" if is_taken else name, task))
+        owners |= dict.fromkeys(claims, index)
+    return tasks
+
+
+def _exclusive_claims(kind: str, task: Task) -> frozenset[str]:
+    if kind == "cron":
+        return frozenset({f"path {cast('CronSettings', task.settings).path}"})
+    return frozenset() if kind == "register" else task.claims
+
+
+def _join_vips(first: Task, second: Task) -> Task:
+    """Tables with one path are one candidate. As two, they would wait for each other."""
+    settings = cast("VipSettings", first.settings).joined(cast("VipSettings", second.settings))
+    return Task(first.run, settings, settings.claims)
 
 
 def _task_tables(document: Document) -> Iterator[tuple[str, Key, dict[str, Any]]]:
@@ -108,8 +144,10 @@ def _task(document: Document, kind: str, key: Key, values: dict[str, Any]) -> Na
     assert isinstance(command, TaskCommand)
     with _Table(document, key, command.task_params).parse(values) as parsed:
         task = command.build(**parsed.params)
-    subject = next((f" {values[each]}" for each in _NAMING_KEYS if each in values), "")
-    return NamedTask(kind + subject, task)
+    subject = next((values[each] for each in _NAMING_KEYS if each in values), None)
+    if isinstance(subject, list):
+        subject = subject[0]
+    return NamedTask(kind if subject is None else f"{kind} {subject}", task)
 
 
 def _key_of(param: click.Parameter) -> str:
@@ -153,6 +191,8 @@ class _Table:
             singular = self._params.get(name.removesuffix("s"))
             if name not in self._params and singular is not None and singular.multiple:
                 name = name.removesuffix("s")
+            if name == "addresses" and "address" in self._params:
+                name = "address" if self._params["address"].nargs == -1 else name
             if name not in self._params:
                 raise self._error(place, f"unknown key {name!r}; {self._hint(name)}")
             if name in self._given:

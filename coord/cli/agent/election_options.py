@@ -109,7 +109,7 @@ def elect_task(
 ) -> Task:
     """The task for these options of ``coord elect``. Raises ConfigError."""
     from coord.agent import elect, ocf
-    from coord.agent.failover.candidate import Election
+    from coord.agent.failover.election import Election
     from coord.agent.tasks import Task
 
     check_ocf_options(rest)
@@ -134,7 +134,7 @@ def elect_task(
     settings = elect.ElectSettings(
         election=election, command=tuple(command), ocf=resource, grace_s=rest["grace_s"]
     )
-    return Task(elect.run, settings)
+    return Task(elect.run, settings, frozenset({election.claim}))
 
 
 def check_ocf_options(options: dict[str, Any]) -> None:

@@ -1,63 +1,115 @@
-"""``coord vip``: hold a virtual IP address as the leader."""
+"""``coord vip``: hold virtual IP addresses as the leader."""
 
 from __future__ import annotations
 
 import socket
+from typing import Any
 
 import click
 
-from coord.agent.checks import Check
-from coord.agent.failover.candidate import Election
+from coord.agent.failover.election import PRIORITY, SESSION_TIMEOUT_S, Election
 from coord.agent.tasks import Task
 from coord.agent.vip import task as vip
+from coord.agent.vip.settings import (
+    FAILOVER_MAX_S,
+    FAILOVER_MIN_S,
+    KEEP_ANNOUNCE_S,
+    VipSettings,
+    parse_binding,
+)
 from coord.cli.agent.election_options import fence_options
 from coord.cli.agent.runner import TaskCommand
-from coord.cli.common.arguments import PATH
+from coord.cli.common.arguments import DURATION_OR_ZERO, PATH, DurationType
 from coord.cli.common.checks import check_options
 
 
 @click.command("vip", cls=TaskCommand)
-@click.argument("address", metavar="ADDRESS/PREFIX")
+@click.argument("address", metavar="ADDRESS/PREFIX...", nargs=-1, required=True)
 @click.argument("device", metavar="DEV")
-@click.option("--path", type=PATH, help="The election's znode. Default: /vips/ADDRESS.")
+@click.option("--path", type=PATH, help="The election's znode. Default: /vips/ADDRESS, the first.")
 @click.option(
     "--identity",
     default=socket.gethostname,
     show_default="host name",
     help="Name that other clients see for this host.",
 )
+@click.option(
+    "--on-outage",
+    type=click.Choice(["release", "keep"]),
+    default="release",
+    show_default=True,
+    help="What the holder does when it cannot reach the cluster. With keep, a network partition"
+    " can leave the address on two hosts.",
+)
+@click.option(
+    "--failover-time",
+    "session_timeout_s",
+    type=DurationType(low_s=FAILOVER_MIN_S, high_s=FAILOVER_MAX_S),
+    default=f"{SESSION_TIMEOUT_S:g}s",
+    show_default=True,
+    help=f"How long the holder may be silent before it is replaced, from {FAILOVER_MIN_S:g}s to"
+    f" {FAILOVER_MAX_S:g}s.",
+)
+@click.option(
+    "--priority",
+    type=click.IntRange(1, 255),
+    default=PRIORITY,
+    show_default=True,
+    metavar="N",
+    help="When the address moves, it goes to the healthy host with the highest priority.",
+)
+@click.option(
+    "--preempt-after",
+    "preempt_after_s",
+    type=DURATION_OR_ZERO,
+    help="Take the address from a host of lower priority after waiting this long. Default: never.",
+)
+@click.option("--on-gain", metavar="CMD", help="Shell command to run after adding the address.")
+@click.option("--on-loss", metavar="CMD", help="Shell command to run after removing the address.")
+@click.option(
+    "--announce-interval",
+    "announce_s",
+    type=DURATION_OR_ZERO,
+    help="Repeat the announcement at this interval; 0 for never. Default: never, or"
+    f" {KEEP_ANNOUNCE_S:g}s with --on-outage keep.",
+)
 @check_options
 @fence_options
 def vip_command(
-    address: str,
+    *,
+    address: tuple[str, ...],
     device: str,
     path: str | None,
-    identity: str,
-    check: Check | None,
-    fence_cmd: str | None,
-    fence_timeout_s: float,
+    on_outage: str,
+    on_gain: str | None,
+    on_loss: str | None,
+    announce_s: float | None,
+    **election: Any,
 ) -> Task:
-    r"""Keep a virtual IP address on the device DEV of one healthy host.
+    r"""Keep virtual IP addresses on the device DEV of one healthy host.
 
-    Run the same command on each host. The elected host adds the IPv4 or IPv6 address and
-    announces it. The address moves when that host's check fails, DEV goes down, coord is
-    stopped, or 'coord handover' asks for it.
+    Run the same command on each host. The elected host adds the IPv4 or IPv6 addresses and
+    announces them. They move together when that host's check fails, a device goes down, coord is
+    stopped, or 'coord handover' asks for it. Write ADDRESS/PREFIX@DEV for an address that belongs
+    on another device.
 
-    If coord is killed, frozen or cut off from the cluster, the address is removed before another
-    host can be elected. Only --fence-cmd covers a paused machine.
+    If coord is killed, frozen or cut off from the cluster, the addresses are by default removed
+    before another host can be elected. Only --fence-cmd covers a paused machine.
 
     Needs Linux, and root or CAP_NET_ADMIN and CAP_NET_RAW.
 
     \b
-    Example:
+    Examples:
       coord vip 192.0.2.10/24 eth0 --check-http http://127.0.0.1/health
+      coord vip 192.0.2.10/24 2001:db8::10/64 eth0 --on-outage keep --failover-time 3s
     """
-    parsed = vip.parse_address(address)
-    election = Election(
-        path=path or f"/vips/{parsed.ip}",
-        identity=identity,
-        check=check,
-        fence_cmd=fence_cmd,
-        fence_timeout_s=fence_timeout_s,
+    bindings = tuple(parse_binding(each, device) for each in address)
+    settings = VipSettings(
+        bindings=bindings,
+        election=Election(path=path or f"/vips/{bindings[0].address.ip}", **election),
+        keeps=on_outage == "keep",
+        on_gain=on_gain,
+        on_loss=on_loss,
+        announce_s=announce_s,
     )
-    return Task(vip.run, vip.VipSettings(parsed, device, election))
+    return Task(vip.run, settings, settings.claims)

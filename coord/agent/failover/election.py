@@ -1,0 +1,101 @@
+"""The settings of an election, and the interface of what its leader runs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from coord.model import errors
+from coord.model.errors import ConfigError
+from coord.model.limits import SESSION_TIMEOUT_MS
+from coord.model.paths import check_path
+
+if TYPE_CHECKING:
+    from coord.agent.checks import Check
+    from coord_client.recipes import Hold
+
+FENCE_TIMEOUT_S: Final = 60.0
+SESSION_TIMEOUT_S: Final = SESSION_TIMEOUT_MS / 1_000
+PRIORITY: Final = 100
+"""The priority of a candidate that publishes none, which includes those of release 0.2.0."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Election:
+    """Where and when to campaign. Raises ConfigError."""
+
+    path: str
+    identity: str
+    check: Check | None = None
+    fence_cmd: str | None = None
+    fence_timeout_s: float = FENCE_TIMEOUT_S
+    priority: int = PRIORITY
+    preempt_after_s: float | None = None
+    """How long to wait before displacing a leader of lower priority. None means never."""
+    session_timeout_s: float = SESSION_TIMEOUT_S
+
+    def __post_init__(self) -> None:
+        try:
+            check_path(self.path)
+        except errors.BadArgumentsError as error:
+            raise ConfigError(f"invalid --path: {error}") from None
+        if not self.identity or not self.identity.isprintable():
+            raise ConfigError("--identity must be printable text and not empty")
+        check_shell_command("--fence-cmd", self.fence_cmd)
+        if not self.fence_timeout_s > 0:
+            raise ConfigError("--fence-timeout must be greater than zero")
+
+    @property
+    def claim(self) -> str:
+        """The election as one of ``Task.claims``."""
+        return f"path {self.path}"
+
+    def can_become(self, other: Election) -> bool:
+        """Whether a candidate can change to ``other`` and keep its place."""
+        fixed = ("path", "identity", "session_timeout_s")
+        return all(getattr(self, name) == getattr(other, name) for name in fixed)
+
+
+def check_shell_command(option: str, command: str | None) -> None:
+    """Raise ConfigError if ``command`` is given but cannot be run."""
+    if command is not None and (not command.strip() or "\0" in command):
+        raise ConfigError(f"{option} must be a shell command")
+
+
+class ResourceError(Exception):
+    """The resource cannot run here now. The candidate resigns and campaigns again later."""
+
+
+class Resource:
+    """What the leader runs."""
+
+    key = ""
+    """Tells resources on one machine apart."""
+    margin_s = 0.0
+    """The resource is stopped when the session could expire within this time."""
+    ends_with_session = True
+    """Whether the resource may be assumed to have stopped once its leader's session has ended."""
+    ends_with_process = False
+    """Whether nothing is left over from a process that died, whatever its settings were."""
+    outlasts_outage = False
+    """Whether the resource keeps running without the leadership, until there is a successor."""
+
+    async def problem(self) -> str | None:
+        """Why this host cannot run the resource now, if there is a reason. It is polled."""
+        return None
+
+    async def clear(self) -> bool:
+        """Stop an instance that is left over on this host. Returns whether none is running."""
+        return True
+
+    async def serve(self, hold: Hold) -> None:
+        """Start the resource and watch it until cancelled. Raises ResourceError."""
+        raise NotImplementedError
+
+    def resume(self, hold: Hold) -> None:
+        """Continue :meth:`serve` under ``hold`` after outlasting an outage."""
+        raise NotImplementedError
+
+    async def stop(self) -> bool:
+        """Undo :meth:`serve`, however far it got. Returns whether the resource has stopped."""
+        return True

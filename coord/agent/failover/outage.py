@@ -1,0 +1,92 @@
+"""Regain the leadership for a resource that kept running without it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from typing import TYPE_CHECKING, Final
+
+from coord.agent.failover import record
+from coord.agent.failover.election import Election, ResourceError
+from coord.model.errors import CoordError, NoNodeError
+from coord.model.paths import join
+from coord.model.recipes import queue_of
+from coord_client.recipes import Hold, LeaderElection
+from coord_client.recipes.sequence import first_of
+from coord_client.values import Created
+
+if TYPE_CHECKING:
+    from coord_client import Client
+
+_POLL_S: Final = 0.1
+_RETRY_S: Final = 1.0
+
+
+class Tenure:
+    """The holds under which one run of a resource is recorded. ``hold`` is the latest."""
+
+    def __init__(self, client: Client, election: Election, hold: Hold) -> None:
+        self._client = client
+        self._path = election.path
+        self._recipe = LeaderElection(client, election.path, election.identity)
+        self.hold = hold
+        self.tokens = {hold.token}
+
+    async def regain(self, own: record.Record, margin_s: float) -> None:
+        """Return when ``hold`` is good again. Raises ResourceError if there is a successor."""
+        while self.hold.is_held:
+            if self.hold.remaining_s > margin_s:
+                return
+            await asyncio.sleep(_POLL_S)
+        await first_of(self._watch_record(), self._be_elected(own))
+
+    async def _watch_record(self) -> None:
+        """Another leader is no successor until it writes the record: it may still yield."""
+        while True:
+            with contextlib.suppress(CoordError):
+                await self._check_record()
+            await asyncio.sleep(2 * _POLL_S)
+
+    async def _check_record(self) -> None:
+        found = await record.read(self._client, self._path)
+        if found is not None and found.token not in self.tokens:
+            raise ResourceError(f"{found.identity or 'another host'} has taken over")
+
+    async def _be_elected(self, own: record.Record) -> None:
+        while True:
+            # No refusal by the cluster is a reason to stop while nobody else has started.
+            with contextlib.suppress(CoordError):
+                if not self.hold.is_held and not await self._revive():
+                    await self.hold.release()
+                    self._adopt(await self._recipe.campaign())
+                await self._check_record()
+                return await record.write(self._client, self._path, self.hold, own)
+            await asyncio.sleep(_RETRY_S)
+
+    async def _revive(self) -> bool:
+        """Take up the old grant if it still exists.
+
+        A session does not expire while the cluster has no leader, but the client has given its
+        hold up. Releasing the grant would move the resource for no reason.
+        """
+        client = self._client
+        stat = await client.exists(self.hold.path, timeout_s=math.inf)
+        if stat is None or (stat.mzxid, stat.ephemeral_owner) != (
+            self.hold.token,
+            client.session_id,
+        ):
+            return False
+        for name in queue_of(await client.children(self._path, timeout_s=math.inf))[:1]:
+            with contextlib.suppress(NoNodeError):
+                contender = join(self._path, name)
+                node = await client.get(contender, timeout_s=math.inf)
+                if node.stat.ephemeral_owner == stat.ephemeral_owner:
+                    self._adopt(Hold(client, Created(self.hold.path, stat), contender))
+                    return True
+        return False
+
+    def _adopt(self, hold: Hold) -> None:
+        hold.defer_release()
+        self.hold = hold
+        self.tokens.add(hold.token)

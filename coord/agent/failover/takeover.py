@@ -1,0 +1,150 @@
+"""What a new leader does about a predecessor that has not confirmed its stop."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from typing import TYPE_CHECKING, Final
+
+from coord.agent.failover import markers, priority, record
+from coord.agent.failover.election import Election, Resource, ResourceError
+from coord.agent.failover.record import Record
+from coord.agent.jobs.guardian import now
+from coord.agent.jobs.holding import hold_environment, run_job
+from coord.agent.jobs.job import inherited_environment
+from coord.agent.tasks import connection_environment
+from coord.model.paths import join
+from coord_client import ConnectionState
+
+if TYPE_CHECKING:
+    from coord.agent.tasks import Report
+    from coord_client import Client
+    from coord_client.recipes import Hold
+
+CONFIRM_S: Final = 2.0
+"""How long any predecessor gets to confirm its stop before it is fenced."""
+RETURN_S: Final = 10.0
+"""How much later than this host a predecessor may reconnect after an outage that both saw."""
+_POLL_S: Final = 0.2
+
+
+class Outages:
+    """Notices when this host returns from an outage that could have ended another's session."""
+
+    def __init__(self, client: Client, session_timeout_s: float) -> None:
+        self._client = client
+        self._heartbeat_s = session_timeout_s / 3
+        self._serious_at: float | None = None
+        self.ended_at = -math.inf
+        self.on_state(client.state, session_timeout_s)
+
+    def on_state(self, state: ConnectionState, remaining_s: float = 0) -> None:
+        """Take the client's new state."""
+        if state is ConnectionState.CONNECTED:
+            if self._serious_at is not None and now() >= self._serious_at:
+                self.ended_at = now()
+            self._serious_at = None
+        elif self._serious_at is None:
+            # Another host's last heartbeat can be one interval older than ours.
+            remaining_s = remaining_s or self._client.hold_remaining_s
+            self._serious_at = now() + remaining_s - self._heartbeat_s
+
+
+class Takeover:
+    """One attempt to become the host on which the resource may run."""
+
+    def __init__(
+        self, client: Client, election: Election, resource: Resource, hold: Hold, report: Report
+    ) -> None:
+        self._client = client
+        self._election = election
+        self._path = election.path
+        self._resource = resource
+        self._hold = hold
+        self._report = report
+
+    async def run(self, own: Record, outage_ended_at: float) -> str | None:
+        """Make sure that the resource runs nowhere, and record that it is about to run here.
+
+        Returns None then, or the identity of a candidate that should lead instead. Raises
+        ResourceError.
+        """
+        old = await record.read(self._client, self._path)
+        if old is not None and not old.is_from(own):
+            # A leader that resigns chooses its successor. This one had no chance to.
+            best = await priority.best(self._client, self._path)
+            if best is not None and best.priority > self._election.priority:
+                self._report("yielding", f"yielding to {best.identity}, whose priority is higher")
+                return best.identity
+            old, is_back = await self._wait_for(old, outage_ended_at)
+            if old is not None and is_back:
+                self._report("yielding", f"yielding to {old.identity}, the previous leader")
+                return old.identity
+            if old is not None:
+                await self._exclude(old)
+        await record.write(self._client, self._path, self._hold, own)
+        return None
+
+    async def _wait_for(self, old: Record, outage_ended_at: float) -> tuple[Record | None, bool]:
+        """Give the predecessor time. Returns its record, and whether it is campaigning again."""
+        fences = self._election.fence_cmd is not None
+        is_patient = fences or self._resource.outlasts_outage
+        deadline = max(
+            now() + CONFIRM_S if fences else 0, outage_ended_at + RETURN_S if is_patient else 0
+        )
+        is_reported = False
+        while True:
+            # The listing comes first, because a host updates its record before its marker.
+            names = await self._client.children(self._path, timeout_s=math.inf)
+            found = await record.read(self._client, self._path)
+            if found is None or found.stop_failed:
+                return found, False
+            if is_patient and found.identity != self._election.identity:
+                waiting = await priority.waiting(self._client, self._path, names)
+                if any(each.identity == found.identity for each in waiting):
+                    return found, True
+            if now() >= deadline and not markers.has_any(names, markers.STOPPING):
+                return found, False
+            if not is_reported:
+                is_reported = True
+                name = old.identity or "an unknown host"
+                self._report("awaiting", f"waiting to hear from {name}, the previous leader")
+            await asyncio.sleep(_POLL_S)
+
+    async def _exclude(self, old: Record) -> None:
+        if self._election.fence_cmd is not None:
+            failure = await self._fence(self._election.fence_cmd, old)
+            if not failure:
+                self._report("fenced", f"fenced {old.identity}", identity=old.identity)
+            elif await record.read(self._client, self._path) is not None:
+                raise ResourceError(f"not taking over: fencing {old.identity} failed: {failure}")
+        elif old.stop_failed or not self._resource.ends_with_session:
+            what = "failed to stop it" if old.stop_failed else "did not confirm that it stopped"
+            raise ResourceError(
+                f"not starting the resource: {old.identity or 'an unknown host'} {what}, and there"
+                " is no --fence-cmd. If it is stopped there, run: coord delete"
+                f" {join(self._path, record.NAME)}"
+            )
+
+    async def _fence(self, command: str, old: Record) -> str:
+        """Returns how the command failed, or an empty string."""
+        if not old.identity:
+            raise ResourceError(f"cannot fence: {join(self._path, record.NAME)} is not valid")
+        self._report("fencing", f"fencing {old.identity}", identity=old.identity, host=old.host)
+        environment = {
+            **inherited_environment(),
+            **connection_environment(),
+            **hold_environment(self._hold, self._path, "leader"),
+            "COORD_FENCE_IDENTITY": old.identity,
+            "COORD_FENCE_HOST": old.host,
+        }
+        # Standard output is reserved for --json.
+        argv = ["/bin/sh", "-c", f"exec >&2\n{command}"]
+        try:
+            async with asyncio.timeout(self._election.fence_timeout_s):
+                code = await run_job(argv, environment, grace_s=1, hold=self._hold)
+        except TimeoutError:
+            return f"timed out after {self._election.fence_timeout_s:g} s"
+        except OSError as error:
+            return str(error)
+        return "terminated" if code is None else f"exit status {code}" if code else ""

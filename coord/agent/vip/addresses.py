@@ -1,0 +1,286 @@
+"""Hold addresses with a kernel lifetime that ends before the session can expire.
+
+The kernel then removes them even if this process is killed or frozen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from coord.agent.failover.election import Resource, ResourceError
+from coord.agent.jobs.guardian import now
+from coord.agent.jobs.holding import hold_environment
+from coord.agent.vip.neighbours import Neighbours
+from coord.agent.vip.remover import Remover
+from coord.agent.vip.settings import EXPIRY_DELAY_S, LIFETIME_MAX_S, Binding, VipSettings
+from coord.model.errors import ConfigError
+
+if TYPE_CHECKING:
+    from coord.agent.tasks import Report
+    from coord.agent.vip.commands import Commands
+    from coord.agent.vip.netlink import Devices, State
+    from coord_client.recipes import Hold
+
+_TICK_S: Final = 0.5
+_CONFLICT_REPEAT_S: Final = 60.0
+
+
+def _explain(error: OSError) -> str:
+    if isinstance(error, PermissionError):
+        return (
+            "no permission to change addresses: run as root or with CAP_NET_ADMIN and CAP_NET_RAW"
+        )
+    if error.errno == errno.ENODEV and error.filename:
+        return f"there is no network device {error.filename}; 'ip link' lists the devices"
+    return f"cannot use {error.filename or 'the network'}: {error.strerror}"
+
+
+def _is_foreign(state: State) -> bool:
+    return state.lifetime_s is not None and state.lifetime_s > LIFETIME_MAX_S
+
+
+def _not_ours(binding: Binding) -> str:
+    return f"{binding.address.ip} is on {binding.device}, but this process did not add it"
+
+
+def _fields(binding: Binding) -> dict[str, str]:
+    return {"address": str(binding.address), "device": binding.device}
+
+
+class Addresses(Resource):
+    """Addresses that move together. Call :meth:`verify` first."""
+
+    ends_with_process = True
+
+    def __init__(
+        self, settings: VipSettings, devices: Devices, commands: Commands, report: Report
+    ) -> None:
+        self.key = str(settings.bindings[0].address.ip)
+        self.margin_s = settings.margin_s
+        self.outlasts_outage = settings.keeps
+        self.bindings = settings.bindings
+        """The addresses in force. Those of a reload replace them once they can be used."""
+        self.obstacle = ""
+        """Why the addresses of the last reload are not in force."""
+        self.held: dict[Binding, State] = {}
+        self._settings = settings
+        self._devices = devices
+        self._commands = commands
+        self._report = report
+        self._neighbours = Neighbours(self.held, self._on_rival, report)
+        self._remover = Remover()
+        self._wake = asyncio.Event()
+        self._reconfigured: set[Binding] = set()
+        self._successor = ""
+        self._conflict_due = 0.0
+        self._has_gained = False
+        self._gone_by = 0.0
+        """When the kernel will have removed the addresses."""
+
+    async def verify(self) -> None:
+        """Find on a standby what would otherwise show only in a failover. Raises ConfigError."""
+        try:
+            states = await self._devices.states(self.bindings)
+            await self._devices.check_permission(states[self.bindings[0]])
+            self._neighbours.prepare(self.bindings)
+        except OSError as error:
+            raise ConfigError(_explain(error)) from None
+        for (address, device), state in states.items():
+            if _is_foreign(state):
+                raise ConfigError(
+                    f"{address.ip} is already configured on {device}; remove it from this host's"
+                    " network configuration"
+                )
+
+    def update(self, settings: VipSettings) -> None:
+        """Take the settings of a reload."""
+        self._settings, self.outlasts_outage, self.obstacle = settings, settings.keeps, ""
+        self._wake.set()
+
+    def close(self) -> None:
+        """Close the sockets."""
+        self._neighbours.close()
+
+    async def problem(self) -> str | None:
+        """Also puts the addresses of a reload in force, unless that would cost the others."""
+        if (wanted := self._settings.bindings) != self.bindings:
+            if (obstacle := await self._problem_with(wanted)) is None:
+                self.bindings = wanted
+                self._wake.set()
+            elif obstacle != self.obstacle:
+                text = f"staying with the previous addresses: {obstacle}"
+                self._report.warning("addresses_postponed", text)
+            self.obstacle = obstacle or ""
+        return await self._problem_with(self.bindings)
+
+    async def _problem_with(self, bindings: tuple[Binding, ...]) -> str | None:
+        def is_held(binding: Binding) -> bool:
+            place = binding.address.ip, binding.device
+            return binding in self.held or any((a.ip, d) == place for a, d in self.held)
+
+        try:
+            for device in dict.fromkeys(each.device for each in bindings):
+                if not self._devices.is_up(device):
+                    return f"{device} is down or has no carrier"
+            self._neighbours.prepare(bindings)
+            states = await self._devices.states([each for each in bindings if not is_held(each)])
+        except OSError as error:
+            return _explain(error)
+        for binding, state in states.items():
+            # This process may have added the address meanwhile.
+            if state.lifetime_s is not None and not is_held(binding):
+                return _not_ours(binding)
+        return None
+
+    async def serve(self, hold: Hold) -> None:
+        """Add the addresses, and renew and announce them."""
+        self._hold, self._successor = hold, ""
+        renewed_to = 0.0
+        try:
+            while not self._successor:
+                self._wake.clear()
+                settings = self._settings
+                self._neighbours.listen(enabled=settings.keeps)
+                # Each renewal wakes every program that watches addresses, so skip useless ones.
+                horizon = self._horizon()
+                if abs(horizon - renewed_to) >= _TICK_S or self.held.keys() != set(self.bindings):
+                    await self._reconcile()
+                    renewed_to = horizon
+                due_in_s = self._neighbours.announce_if_due(settings.announce_interval_s)
+                if not self._has_gained and self.held:
+                    self._has_gained = True
+                    self._commands.start("--on-gain", settings.on_gain, self._variables())
+                guarded = tuple(self.held) if settings.is_quick and not settings.keeps else ()
+                deadline = now() + self._hold.remaining_s - self.margin_s / 2
+                await self._remover.guard(guarded, deadline)
+                with contextlib.suppress(TimeoutError):
+                    tick_s = _TICK_S / 2 if settings.is_quick else _TICK_S
+                    async with asyncio.timeout(min(tick_s, due_in_s)):
+                        await self._wake.wait()
+        except OSError as error:
+            raise ResourceError(_explain(error)) from None
+        raise ResourceError(f"another host has taken over: {self._successor}")
+
+    def resume(self, hold: Hold) -> None:
+        """Announce again, because another host may have held the addresses in between."""
+        self._hold = hold
+        self._neighbours.begin()
+        self._wake.set()
+
+    @property
+    def _is_in_doubt(self) -> bool:
+        return self._hold.remaining_s <= self.margin_s
+
+    def _horizon(self) -> float:
+        """The time by which an address that is renewed now must be gone."""
+        remaining_s = self._hold.remaining_s
+        certain_s = min(remaining_s, LIFETIME_MAX_S + EXPIRY_DELAY_S)
+        return now() + max(certain_s, self._settings.lifetime_s(remaining_s) + EXPIRY_DELAY_S)
+
+    def _on_rival(self, claim: str) -> None:
+        if self._is_in_doubt:
+            self._successor = claim
+        else:
+            self._neighbours.answer()
+            if now() >= self._conflict_due:
+                self._conflict_due = now() + _CONFLICT_REPEAT_S
+                self._report.warning("address_conflict", f"{claim}, but this host is the leader")
+        self._wake.set()
+
+    async def _reconcile(self) -> None:
+        """Hold exactly ``bindings``, each with a new lifetime."""
+        bindings = self.bindings
+        for binding in [each for each in self.held if each not in bindings]:
+            await self._remove(binding)
+        for binding, state in (await self._devices.states(bindings)).items():
+            is_new = binding not in self.held
+            if is_new and state.lifetime_s is not None:
+                raise ResourceError(_not_ours(binding))
+            if _is_foreign(state):
+                self._note_reconfigured(binding)  # Resigning would put the address on two hosts.
+                continue
+            self._reconfigured.discard(binding)
+            if state.lifetime_s is None:
+                # Only a leader adds an address. This process may have been frozen for long.
+                if self._is_in_doubt and is_new and self.held:
+                    continue
+                if self._is_in_doubt:
+                    raise ResourceError(f"{binding} is gone, and the leadership is in doubt")
+                self._protect_secondaries(binding)
+                self._neighbours.begin()
+            self.held[binding] = state
+            await self._renew(binding, state)
+            if is_new:
+                text = f"added {binding.address} to {binding.device}"
+                self._report("address_added", text, **_fields(binding))
+
+    async def _renew(self, binding: Binding, state: State) -> None:
+        """A pause before the kernel gets the request extends the lifetime, so check again."""
+        while lifetime_s := self._settings.lifetime_s(self._hold.remaining_s):
+            self._gone_by = now() + lifetime_s + EXPIRY_DELAY_S
+            try:
+                await self._devices.put(binding.address, state, lifetime_s)
+            except OSError as error:
+                text = f"cannot add {binding.address} to {binding.device}: {error.strerror}"
+                raise ResourceError(text) from None
+            if self._settings.lifetime_s(self._hold.remaining_s) >= lifetime_s:
+                return
+            state = state._replace(lifetime_s=lifetime_s)
+        raise ResourceError("the leadership was lost or is about to expire")
+
+    def _note_reconfigured(self, binding: Binding) -> None:
+        if binding not in self._reconfigured:
+            self._reconfigured.add(binding)
+            text = f"{binding.address.ip} was reconfigured by someone else and will not be removed"
+            self._report.warning("address_reconfigured", text, **_fields(binding))
+
+    def _protect_secondaries(self, binding: Binding) -> None:
+        """By default, Linux removes all addresses of an IPv4 subnet along with the oldest one."""
+        setting = Path("/proc/sys/net/ipv4/conf", binding.device, "promote_secondaries")
+        try:
+            if binding.address.version == 4 and setting.read_bytes().strip() == b"0":
+                setting.write_bytes(b"1")
+        except OSError as error:
+            self._report.warning("sysctl_failed", f"cannot set {setting} to 1: {error.strerror}")
+
+    def _variables(self) -> dict[str, str]:
+        return {
+            **hold_environment(self._hold, self._settings.election.path, "leader"),
+            "COORD_ADDRESSES": " ".join(str(each.address) for each in self.bindings),
+        }
+
+    async def _remove(self, binding: Binding, state: State | None = None) -> None:
+        address, device = binding
+        try:
+            state = state or (await self._devices.states([binding]))[binding]
+            if not _is_foreign(state):
+                if state.lifetime_s is not None:
+                    await self._devices.remove(address, state)
+                text = f"removed {address} from {device}"
+                self._report("address_removed", text, **_fields(binding))
+        except OSError as error:
+            if error.errno != errno.ENODEV:  # Its addresses went with the device.
+                text = f"cannot remove {address}, waiting for it to expire: {error.strerror}"
+                self._report.warning("remove_failed", text, **_fields(binding))
+                await asyncio.sleep(self._gone_by - now())
+        del self.held[binding]
+
+    async def stop(self) -> bool:
+        """Remove the addresses."""
+        self._neighbours.listen(enabled=False)
+        states: dict[Binding, State] = {}
+        with contextlib.suppress(OSError):
+            states = await self._devices.states(list(self.held))
+        # The oldest goes last, so that it takes no others along where promotion is off.
+        for binding in reversed(list(self.held)):
+            await self._remove(binding, states.get(binding))
+        await self._remover.dismiss()
+        if self._has_gained:
+            self._has_gained = False
+            variables = {**self._variables(), "COORD_ROLE": "standby"}
+            self._commands.start("--on-loss", self._settings.on_loss, variables)
+        return True

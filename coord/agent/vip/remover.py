@@ -1,0 +1,51 @@
+"""Remove addresses if this process is killed or frozen and the kernel would be too slow."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from typing import TYPE_CHECKING, Final
+
+from coord.agent.failover.election import ResourceError
+from coord.agent.failover.watchdog import Watchdog
+from coord.agent.jobs.holding import finish
+
+if TYPE_CHECKING:
+    from coord.agent.vip.settings import Binding
+
+_SCRIPT: Final = 'while [ $# -gt 0 ]; do "$0" address del "$1" dev "$2"; shift 2; done'
+_TIMEOUT_S: Final = 10.0
+
+
+def find_ip() -> str | None:
+    """The path of iproute2's ``ip``. It starts much faster than pyroute2 can be imported."""
+    return shutil.which("ip", path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
+
+
+class Remover:
+    """A watchdog for a set of addresses that can change."""
+
+    def __init__(self) -> None:
+        self._bindings: tuple[Binding, ...] = ()
+        self._watchdog: Watchdog | None = None
+
+    async def guard(self, bindings: tuple[Binding, ...], deadline: float) -> None:
+        """Have ``bindings`` removed at ``deadline``, unless this is called again before.
+
+        Raises OSError or ResourceError.
+        """
+        if bindings != self._bindings:
+            await self.dismiss()
+            if bindings:
+                words = [str(word) for each in bindings for word in each]
+                argv = ["/bin/sh", "-c", _SCRIPT, find_ip() or "ip", *words]
+                self._watchdog, self._bindings = Watchdog(argv, os.environ, _TIMEOUT_S), bindings
+        if self._watchdog is not None and not self._watchdog.renew(deadline):
+            raise ResourceError("the watchdog of the addresses has exited")
+
+    async def dismiss(self) -> None:
+        """End the watchdog process."""
+        watchdog, self._watchdog, self._bindings = self._watchdog, None, ()
+        if watchdog is not None:
+            await finish(asyncio.create_task(asyncio.to_thread(watchdog.dismiss)))

@@ -1,0 +1,134 @@
+"""The options of ``coord vip``, and the address lifetimes that follow from them. No I/O."""
+
+from __future__ import annotations
+
+import ipaddress
+import math
+import re
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from coord.agent.failover.election import SESSION_TIMEOUT_S, Election, check_shell_command
+from coord.model.errors import ConfigError
+
+Address = ipaddress.IPv4Interface | ipaddress.IPv6Interface
+
+EXPIRY_DELAY_S: Final = 2.0
+"""How late the kernel may remove an address. It looks at most once a second, and its timers may
+fire an eighth of their duration late."""
+LIFETIME_MAX_S: Final = 8
+"""An address with a longer lifetime was configured by someone else."""
+_LIFETIME_MIN_S: Final = 2
+"""A shorter lifetime could run out between two renewals on a busy host."""
+FAILOVER_MIN_S: Final = 3.0
+FAILOVER_MAX_S: Final = 60.0
+KEEP_ANNOUNCE_S: Final = 5.0
+"""A host that keeps an address without the cluster depends on its successor's announcements."""
+
+
+def lifetime_for(remaining_s: float) -> int:
+    """The lifetime for a leadership that is certain for ``remaining_s``; 0 if none is safe."""
+    return max(0, math.floor(min(remaining_s - EXPIRY_DELAY_S, LIFETIME_MAX_S)))
+
+
+def parse_address(text: str) -> Address:
+    """Parse ADDRESS/PREFIX. Raises ConfigError."""
+    try:
+        address = ipaddress.ip_interface(text)
+    except ValueError:
+        address = None
+    if address is None or "/" not in text or "%" in text:
+        raise ConfigError(f"invalid address {text!r}: give ADDRESS/PREFIX, such as 192.0.2.10/24")
+    ip, network = address.ip, address.network
+    if ip.is_multicast or ip.is_unspecified or ip.is_loopback or not network.prefixlen:
+        raise ConfigError(f"invalid address {text}: it is not a unicast address in a subnet")
+    ends = {network.network_address, network.broadcast_address}
+    if ip.version == 4 and network.prefixlen < 31 and ip in ends:
+        raise ConfigError(f"invalid address {text}: it is the network or broadcast address")
+    return address
+
+
+class Binding(NamedTuple):
+    """An address and the device that gets it."""
+
+    address: Address
+    device: str
+
+    def __str__(self) -> str:
+        return f"{self.address} on {self.device}"
+
+
+def parse_binding(text: str, default_device: str) -> Binding:
+    """Parse ADDRESS/PREFIX or ADDRESS/PREFIX@DEV. Raises ConfigError."""
+    address, at, own_device = text.partition("@")
+    for device in (default_device, own_device) if at else (default_device,):
+        if not re.fullmatch(r"[!-~]{1,15}", device) or {"/", ":"} & set(device):
+            raise ConfigError(f"invalid device name {device!r}: give one such as eth0")
+    return Binding(parse_address(address), own_device or default_device)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VipSettings:
+    """Addresses that move together. Raises ConfigError."""
+
+    bindings: tuple[Binding, ...]
+    election: Election
+    keeps: bool = False
+    """Whether the holder keeps the addresses while it cannot reach the cluster."""
+    on_gain: str | None = None
+    on_loss: str | None = None
+    announce_s: float | None = None
+    """The time between repeated announcements. 0 means none, and None the default."""
+
+    def __post_init__(self) -> None:
+        seen = set()
+        for address, device in self.bindings:
+            if (address.ip, device) in seen:
+                raise ConfigError(f"address {address.ip} is given twice")
+            seen.add((address.ip, device))
+        check_shell_command("--on-gain", self.on_gain)
+        check_shell_command("--on-loss", self.on_loss)
+        if self.announce_s and self.announce_s < 1:
+            raise ConfigError("--announce-interval must be at least 1s, or 0 for none")
+
+    def joined(self, other: VipSettings) -> VipSettings:
+        """The addresses of both as one group. Raises ConfigError if anything else differs."""
+        if replace(other, bindings=self.bindings) != self:
+            raise ConfigError(
+                f"an earlier table has the path {self.election.path}, so the addresses move"
+                " together and all other settings must be equal; use one table with"
+                " address = [...], or two paths"
+            )
+        return replace(self, bindings=self.bindings + other.bindings)
+
+    @property
+    def claims(self) -> frozenset[str]:
+        """See Task.claims."""
+        addresses = (f"address {address.ip} on {device}" for address, device in self.bindings)
+        return frozenset({self.election.claim, *addresses})
+
+    @property
+    def announce_interval_s(self) -> float:
+        """The time between announcements after the first few; infinite if there are none."""
+        if self.announce_s is None and self.keeps:
+            return KEEP_ANNOUNCE_S
+        return self.announce_s or math.inf
+
+    @property
+    def is_quick(self) -> bool:
+        """Whether the session is too short for the kernel to remove an address in time."""
+        return self.election.session_timeout_s < SESSION_TIMEOUT_S
+
+    @property
+    def margin_s(self) -> float:
+        """The leadership is in doubt when the session could expire within this time."""
+        return self.election.session_timeout_s / 5 if self.is_quick else EXPIRY_DELAY_S + 1
+
+    def lifetime_s(self, remaining_s: float) -> int:
+        """The lifetime for a leadership that is certain for ``remaining_s``; 0 to give up."""
+        if remaining_s <= self.margin_s:
+            return LIFETIME_MAX_S if self.keeps else 0
+        if self.keeps:
+            # A working session never has less left, so this changes only the start of an outage.
+            remaining_s = max(remaining_s, self.election.session_timeout_s * 2 / 3)
+        return max(lifetime_for(remaining_s), _LIFETIME_MIN_S if self.is_quick else 0)
