@@ -17,6 +17,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from coord.agent.shell import kill_group
 from tests.integration.processes import serve_command
 
 SERVER = "192.0.2.1:2181"
@@ -70,18 +71,30 @@ class Host:
         """This host's neighbour cache entry."""
         return json.loads(self.ip(f"neigh show {address}"))[0].get("lladdr")
 
-    def udp_socket(self, port=0):
-        """A socket for both IP versions."""
+    def socket(self, family, kind):
+        """A socket that the caller closes."""
 
         def create():
             with Path(f"/proc/{self.pid}/ns/net").open("rb") as namespace:
                 assert ctypes.CDLL(None).setns(namespace.fileno(), _CLONE_NEWNET) == 0
-            return socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+            return socket.socket(family, kind)
 
         with ThreadPoolExecutor(1) as thread:  # setns(2) moves only the calling thread.
-            created = self._stack.enter_context(thread.submit(create).result())
+            return thread.submit(create).result()
+
+    def udp_socket(self, port=0):
+        """A socket for both IP versions."""
+        created = self._stack.enter_context(self.socket(socket.AF_INET6, socket.SOCK_DGRAM))
         created.bind(("::", port))
         return created
+
+    def keepalived(self, config, **options):
+        """Start keepalived's VRRP in a process group of its own."""
+        files = ["-f", config, "-p", f"{config}.pid", "-r", f"{config}.vrrp.pid"]
+        argv = ["keepalived", "--dont-fork", "--log-console", "--no-syslog", "--vrrp", *files]
+        process = self.start(*argv, start_new_session=True, **options)
+        self._stack.callback(lambda: process.poll() is None and kill_group(process.pid))
+        return process
 
 
 class Network:
@@ -98,10 +111,28 @@ class Network:
         self.hosts = [self._add(Host(f"host{n}", stack), n) for n in range(2, 2 + count)]
         self._sender = self.hub.udp_socket()
         self._receivers = {host.udp_socket(9000): host for host in self.hosts}
+        self._data = directory / "data"
+        self.start_server()
+
+    def start_server(self):
+        """Start the server, with the data that it had."""
         peer = "127.0.0.1:2281"
-        argv = serve_command(1, directory / "data", SERVER, peer, f"1={peer}/{SERVER}")
-        server = self.hub.start(*argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        assert server.stdout.readline(), "the server did not start"
+        argv = serve_command(1, self._data, SERVER, peer, f"1={peer}/{SERVER}")
+        self._server = self.hub.start(*argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        assert self._server.stdout.readline(), "the server did not start"
+
+    def kill_server(self):
+        """Begin an outage."""
+        self._server.kill()
+        self._server.wait()
+
+    def connect(self, host, *, connected):
+        """Cut a host off from all others, or end that. Its carrier stays up."""
+        self.hub.ip(f"link set {host.name} {'master br0' if connected else 'nomaster'}")
+
+    def route_to_server(self, host, *, exists):
+        """Cut a host off from the hub's address alone, or end that."""
+        host.ip(f"route {'del' if exists else 'add'} blackhole 192.0.2.1/32")
 
     def _add(self, host, number):
         host.mac = f"02:00:00:00:00:{number:02}"
@@ -115,11 +146,23 @@ class Network:
         )
         return host
 
-    def reaches(self, address, timeout_s=0.05):
-        """Send a datagram from the hub. Returns the host that received one, or None."""
+    def deliveries(self, addresses):
+        """Send a datagram to each address. Returns those for which an earlier one has arrived."""
+        arrived = set()
+        while ready := select.select(list(self._receivers), [], [], 0)[0]:
+            arrived.add(ready[0].recv(64).decode())
+        for address in addresses:
+            self._send(address)
+        return arrived
+
+    def _send(self, address):
         mapped = address if ":" in address else f"::ffff:{address}"
         with contextlib.suppress(OSError):
             self._sender.sendto(address.encode(), socket.MSG_DONTWAIT, (mapped, 9000))
+
+    def reaches(self, address, timeout_s=0.05):
+        """Send a datagram from the hub. Returns the host that received one, or None."""
+        self._send(address)
         found = None
         while ready := select.select(list(self._receivers), [], [], 0 if found else timeout_s)[0]:
             if ready[0].recv(64) == address.encode():

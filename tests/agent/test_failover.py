@@ -6,13 +6,14 @@ import asyncio
 import os
 import signal
 import sys
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 from coord.agent import elect
 from coord.agent.checks import Check
-from coord.agent.failover import candidate, handover
+from coord.agent.failover import candidate, handover, takeover
 from coord.agent.failover.election import Election, Resource
 from coord.agent.failover.watchdog import Watchdog
 from coord.agent.jobs.guardian import now
@@ -62,9 +63,8 @@ class Host:
             command=command,
             ocf=None if command else ocf,
         )
-        self.task = asyncio.create_task(
-            elect.run(self.client, settings, Report(self.events.append))
-        )
+        self.settings, self.report = settings, Report(self.events.append)
+        self.task = asyncio.create_task(elect.run(self.client, settings, self.report))
         return self
 
     async def wait(self, text):
@@ -84,6 +84,7 @@ async def hosts(coord_cluster, tmp_path, monkeypatch):
     """Two hosts. The resource must never have run on both."""
     monkeypatch.setattr(candidate, "RETRY_S", 0.02)
     monkeypatch.setattr(candidate, "RETRY_MAX_S", 0.05)
+    monkeypatch.setattr(takeover, "CONFIRM_S", 0)
     (tmp_path / "agent").write_text(AGENT)
     (tmp_path / "agent").chmod(0o755)
     async with connect(coord_cluster.hosts) as first, connect(coord_cluster.hosts) as second:
@@ -192,6 +193,47 @@ async def test_misconfiguration_ends_the_task(hosts, parameters, message):
     with pytest.raises(ConfigError, match=message):
         await a.start(parameters=parameters).task
     await b.start().wait("started agent")
+
+
+@pytest.mark.parametrize(("code", "probe"), [("5", "5"), ("6", "7"), ("4", "7")])
+async def test_a_host_that_cannot_start_or_stop_blocks_nobody(hosts, code, probe):
+    """Agents check their programs and parameters before every action but the probe."""
+    a, b = hosts
+    for action, result in (("start", code), ("stop", code), ("monitor", probe)):
+        a.file(action).write_text(result)
+    with pytest.raises(ConfigError, match="start of agent resource db failed"):
+        await a.start().task
+
+    await b.start().wait("started agent")
+
+
+async def test_a_half_started_resource_that_cannot_stop_still_blocks(hosts):
+    """The probe after the failed stop finds it running."""
+    a, b = hosts
+    agent = a.directory / "agent"
+    agent.write_text(AGENT.replace('touch "$state.on"', 'touch "$state.on"; exit 6'))
+    a.file("stop").write_text("5")
+    with pytest.raises(ConfigError):
+        await a.start().task
+
+    await b.start(assume_stopped=True).wait("a failed to stop it")
+
+
+async def test_reload_keeps_the_resource_running(hosts):
+    """Checks, fencing and intervals change in place. Another resource needs a restart."""
+    a, b = await _start(hosts)
+    old, reload = a.settings, a.report.hooks.reload
+    assert not reload(replace(old, ocf=replace(old.ocf, parameters=("state=/other",))))
+    assert not reload(replace(old, election=replace(old.election, identity="c")))
+    check = Check(cmd=f"! test -e {a.file('sick')}", interval_s=0.02)
+    election = replace(old.election, check=check, fence_cmd="true")
+    assert reload(replace(old, election=election, ocf=replace(old.ocf, interval_s=3_600)))
+    assert [each.report.hooks.status().state for each in hosts] == ["leading", "standby"]
+
+    a.file("sick").touch()
+    await b.wait("started agent")
+    await until(lambda: a.report.hooks.status().state == "unhealthy")
+    assert not a.report.hooks.status().ok
 
 
 async def test_command_follows_health(hosts):

@@ -8,10 +8,20 @@ import json
 import signal
 import subprocess
 import sys
+from dataclasses import replace
+from ipaddress import ip_address
 
 import pytest
 
-from coord.agent.vip.settings import EXPIRY_DELAY_S, LIFETIME_MAX_S, lifetime_for, parse_address
+from coord.agent.failover.election import Election
+from coord.agent.vip import announce
+from coord.agent.vip.settings import (
+    EXPIRY_DELAY_S,
+    LIFETIME_MAX_S,
+    VipSettings,
+    lifetime_for,
+    parse_address,
+)
 from coord.model.errors import ConfigError
 from tests.agent.network import SERVER, Network, can_create_namespaces
 from tests.polling import until
@@ -37,6 +47,34 @@ def test_lifetime_ends_before_the_leadership():
         assert lifetime_s <= LIFETIME_MAX_S
         assert lifetime_s == 0 or lifetime_s + EXPIRY_DELAY_S <= tenths / 10
     assert [lifetime_for(each) for each in (2.9, 3, 6.7, 9.99)] == [0, 1, 4, 7]
+
+
+def test_only_keep_gives_a_lifetime_without_the_leadership():
+    """While the cluster works, it changes nothing about the removal of a killed host's address."""
+    release = VipSettings(bindings=(), election=Election(path="/vip", identity="a"))
+    keep = replace(release, keeps=True)
+    quick = replace(release, election=replace(release.election, session_timeout_s=1))
+
+    assert [each.lifetime_s(0.5) > 0 for each in (release, quick, keep)] == [False, False, True]
+    for tenths in range(67, 101):
+        assert keep.lifetime_s(tenths / 10) == lifetime_for(tenths / 10)
+    for tenths in range(101):
+        assert release.lifetime_s(tenths / 10 + 0.01) == lifetime_for(tenths / 10 + 0.01)
+
+
+def test_only_announcements_are_taken_for_a_successor():
+    """An ordinary request or reply, which a proxy can send too, is not one."""
+    mac, v4, v6 = bytes(range(6)), ip_address("192.0.2.10"), ip_address("2001:db8::10")
+    request, reply = announce.arp_packets(v4, mac)
+    unsolicited = announce.advertisement(v6, mac, is_router=False)
+
+    assert announce.read_arp(request) == announce.read_arp(reply + bytes(18)) == (v4, mac)
+    assert announce.read_arp(request[:-1] + b"\1") is None
+    assert announce.read_advertisement(unsolicited) == (v6, mac)
+    assert announce.read_advertisement(unsolicited[:4] + b"\x60" + unsolicited[5:]) is None
+    for length in range(28):
+        assert announce.read_arp(request[:length]) is None
+        assert announce.read_advertisement(unsolicited[:length]) is None
 
 
 def namespaces(test):
@@ -101,7 +139,7 @@ async def test_address_is_gone_before_the_successor_is_elected(network, tmp_path
     )
     killed[0].process.kill()
     frozen[0].process.send_signal(signal.SIGSTOP)
-    network.hub.ip(f"link set {third.name} nomaster")  # The carrier stays up.
+    network.connect(third, connected=False)
 
     await asyncio.gather(*(_moves(*pair) for pair in pairs))
 
@@ -109,7 +147,7 @@ async def test_address_is_gone_before_the_successor_is_elected(network, tmp_path
     frozen[0].process.send_signal(signal.SIGCONT)
     await frozen[0].wait("resigned")
     assert not first.has("2001:db8::10")
-    network.hub.ip(f"link set {third.name} master br0")
+    network.connect(third, connected=True)
     for agent in (agent for pair in pairs for agent in pair):
         agent.process.kill()
 
@@ -145,6 +183,108 @@ async def test_planned_moves_update_neighbours_without_fencing(network, tmp_path
     assert first.process.wait() == second.process.wait() == 0
     assert not second.host.has(ip)
     assert "fencing" not in first.events() + second.events()
+
+
+@namespaces
+async def test_short_failover_time_keeps_the_address_on_one_host(network, tmp_path):
+    """A watchdog removes it for a process that is killed or frozen."""
+    first, second, third = network.hosts
+    quick = ("--failover-time", "5s")
+    killed, frozen, _ = pairs = [
+        await _pair([first, second], "192.0.2.40/24", tmp_path, *quick),
+        await _pair([first, second], "2001:db8::40/64", tmp_path, *quick),
+        await _pair([third, second], "192.0.2.42/24", tmp_path, *quick),
+    ]
+    killed[0].process.kill()
+    frozen[0].process.send_signal(signal.SIGSTOP)
+    network.connect(third, connected=False)
+
+    await asyncio.gather(*(_moves(*pair) for pair in pairs))
+
+    network.connect(third, connected=True)
+    for agent in (agent for pair in pairs for agent in pair):
+        agent.process.kill()
+
+
+@namespaces
+async def test_kept_address_stays_until_there_is_a_successor(network, tmp_path):
+    """Without the cluster, the holder learns of one by ARP or by a neighbour advertisement."""
+    hosts, options = network.hosts[:2], ("--on-outage", "keep", "--failover-time", "5s")
+    pairs = [
+        await _pair(hosts, a, tmp_path, *options) for a in ("192.0.2.50/24", "2001:db8::50/64")
+    ]
+    for host in hosts:
+        network.route_to_server(host, exists=False)
+    while "holder" in await _listing(network, "/vips/2001:db8::50"):
+        pass
+    while "holder" in await _listing(network, "/vips/192.0.2.50"):
+        pass
+    network.route_to_server(hosts[1], exists=True)
+    for holder, standby in pairs:
+        await standby.wait("awaiting")
+        assert holder.host.has(holder.address)
+        assert "address_removed" not in holder.events()
+
+    for holder, standby in pairs:
+        await standby.wait("address_added")
+        await holder.wait("failed")
+        assert not holder.host.has(holder.address)
+        assert f"{standby.host.mac} has announced {holder.address}" in holder.log.read_text()
+    network.route_to_server(hosts[0], exists=True)
+    for agent in (agent for pair in pairs for agent in pair):
+        agent.process.kill()
+
+
+async def _listing(network, path):
+    process = network.hub.coord("ls", path, stdout=subprocess.PIPE, text=True)
+    return (await asyncio.to_thread(process.communicate))[0]
+
+
+@namespaces
+async def test_reload_changes_a_group_in_place(network, tmp_path):
+    """The first address stays through every reload, also one that names a missing device."""
+    host, file, log = network.hosts[0], tmp_path / "agent.toml", tmp_path / "log"
+
+    def write(*others):
+        file.write_text(
+            f"[[vip]]\naddress = {['192.0.2.60/24', *others]}\ndevice = 'eth0'\n"
+            f"priority = {100 + len(others)}\n"
+            f"on_gain = 'echo gain $COORD_ADDRESSES >>{tmp_path}/calls'\n"
+            f"on_loss = 'echo loss $COORD_ADDRESSES >>{tmp_path}/calls'\n"
+        )
+
+    write()
+    with log.open("w") as stream:
+        process = host.coord("agent", "--config", file, stderr=stream)
+    await until(lambda: "ran the --on-gain command" in log.read_text(), log.read_text)
+    for others, is_done in (
+        (["2001:db8::60/64"], lambda: host.has("2001:db8::60")),
+        (["192.0.2.61/24@eth9"], lambda: "no network device eth9" in log.read_text()),
+        (["192.0.2.61/24"], lambda: host.has("192.0.2.61") and not host.has("2001:db8::60")),
+    ):
+        write(*others)
+        process.send_signal(signal.SIGHUP)
+        await until(is_done, log.read_text)
+    assert "removed 192.0.2.60" not in log.read_text()
+    process.terminate()
+
+    assert process.wait() == 0
+    assert not host.has("192.0.2.60")
+    assert not host.has("192.0.2.61")
+    calls = (tmp_path / "calls").read_text()
+    assert calls == "gain 192.0.2.60/24\nloss 192.0.2.60/24 192.0.2.61/24\n"
+
+
+@namespaces
+async def test_periodic_announcements_correct_a_neighbour(network, tmp_path):
+    """The entry is wrong more often than the first announcements could correct it."""
+    host = network.hosts[0]
+    agent = Agent(host, "192.0.2.70/24", tmp_path, "--announce-interval", "1s")
+    await agent.wait("address_added")
+    for _ in range(10):
+        network.hub.ip("neigh replace 192.0.2.70 lladdr 02:00:00:00:00:99 dev br0 nud stale")
+        await until(lambda: network.hub.mac_of("192.0.2.70") == host.mac)
+    agent.process.kill()
 
 
 @namespaces

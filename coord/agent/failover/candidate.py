@@ -118,7 +118,7 @@ class Candidate:
         state, monitor = self._state, self._monitor
         summary = {
             "leading": f"leads at {self._path}",
-            "keeping": f"keeps running without the leadership of {self._path}",
+            "keeping": f"the cluster has not confirmed the leadership of {self._path}",
             "standby": f"waits to be elected at {self._path}",
             "elected": f"is taking over at {self._path}",
         }.get(state, self._last_warning)
@@ -236,7 +236,7 @@ class Candidate:
 
     async def _lead(self, hold: Hold) -> None:
         """One term. However it ends, the resource is stopped before the leadership is released."""
-        tenure = Tenure(self._client, self._election, hold)
+        tenure = Tenure(self._client, self._election, self._resource, hold)
         successor, has_started = "", False
         self._state = "elected"
 
@@ -294,12 +294,13 @@ class Candidate:
             try:
                 return await first_of(wait_handover(), self._wait_lost(tenure.hold))
             except ResourceError:
-                if not self._resource.outlasts_outage:
+                if not self._resource.outlasts_hold:
                     raise
             self._state = "keeping"
-            text = f"the leadership of {self._path} is in doubt; staying active until there is"
-            self._report.warning("keeping", f"{text} a successor")
-            await tenure.regain(self._own, self._resource.margin_s)
+            limit = "there is a successor" if self._resource.outlasts_outage else "it can expire"
+            text = f"the leadership of {self._path} is not confirmed; staying active until {limit}"
+            self._report.warning("keeping", text)
+            await tenure.regain(self._own)
             self._resource.resume(tenure.hold)
             self._state = "leading"
             self._report("regained", f"leading at {self._path} again", token=tenure.hold.token)

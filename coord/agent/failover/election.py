@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 FENCE_TIMEOUT_S: Final = 60.0
 SESSION_TIMEOUT_S: Final = SESSION_TIMEOUT_MS / 1_000
+EXPIRY_GRACE_S: Final = 2.0
+"""The cluster ends a session no sooner than this after its timeout (guarantee 4)."""
 PRIORITY: Final = 100
 """The priority of a candidate that publishes none, which includes those of release 0.2.0."""
 
@@ -77,6 +79,8 @@ class Resource:
     """Whether the resource may be assumed to have stopped once its leader's session has ended."""
     ends_with_process = False
     """Whether nothing is left over from a process that died, whatever its settings were."""
+    outlasts_hold = False
+    """Whether the resource runs on when its hold ends, and stops by its own clock if it must."""
     outlasts_outage = False
     """Whether the resource keeps running without the leadership, until there is a successor."""
 
@@ -93,7 +97,7 @@ class Resource:
         raise NotImplementedError
 
     def resume(self, hold: Hold) -> None:
-        """Continue :meth:`serve` under ``hold`` after outlasting an outage."""
+        """Continue :meth:`serve` under ``hold`` after outlasting the previous one."""
         raise NotImplementedError
 
     async def stop(self) -> bool:

@@ -8,7 +8,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from coord.agent.failover import record
-from coord.agent.failover.election import Election, ResourceError
+from coord.agent.failover.election import Election, Resource, ResourceError
 from coord.model.errors import CoordError, NoNodeError
 from coord.model.paths import join
 from coord.model.recipes import queue_of
@@ -26,17 +26,18 @@ _RETRY_S: Final = 1.0
 class Tenure:
     """The holds under which one run of a resource is recorded. ``hold`` is the latest."""
 
-    def __init__(self, client: Client, election: Election, hold: Hold) -> None:
+    def __init__(self, client: Client, election: Election, resource: Resource, hold: Hold) -> None:
         self._client = client
         self._path = election.path
+        self._resource = resource
         self._recipe = LeaderElection(client, election.path, election.identity)
         self.hold = hold
         self.tokens = {hold.token}
 
-    async def regain(self, own: record.Record, margin_s: float) -> None:
-        """Return when ``hold`` is good again. Raises ResourceError if there is a successor."""
+    async def regain(self, own: record.Record) -> None:
+        """Return when ``hold`` is good again. Raises ResourceError if the resource must stop."""
         while self.hold.is_held:
-            if self.hold.remaining_s > margin_s:
+            if self.hold.remaining_s > self._resource.margin_s:
                 return
             await asyncio.sleep(_POLL_S)
         await first_of(self._watch_record(), self._be_elected(own))
@@ -58,6 +59,8 @@ class Tenure:
             # No refusal by the cluster is a reason to stop while nobody else has started.
             with contextlib.suppress(CoordError):
                 if not self.hold.is_held and not await self._revive():
+                    if not self._resource.outlasts_outage:
+                        raise ResourceError(f"the leadership of {self._path} was lost")
                     await self.hold.release()
                     self._adopt(await self._recipe.campaign())
                 await self._check_record()
@@ -72,10 +75,8 @@ class Tenure:
         """
         client = self._client
         stat = await client.exists(self.hold.path, timeout_s=math.inf)
-        if stat is None or (stat.mzxid, stat.ephemeral_owner) != (
-            self.hold.token,
-            client.session_id,
-        ):
+        ours = self.hold.token, client.session_id
+        if stat is None or (stat.mzxid, stat.ephemeral_owner) != ours:
             return False
         for name in queue_of(await client.children(self._path, timeout_s=math.inf))[:1]:
             with contextlib.suppress(NoNodeError):

@@ -7,7 +7,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from coord.agent.failover import markers, priority, record
-from coord.agent.failover.election import Election, Resource, ResourceError
+from coord.agent.failover.election import EXPIRY_GRACE_S, Election, Resource, ResourceError
 from coord.agent.failover.record import Record
 from coord.agent.jobs.guardian import now
 from coord.agent.jobs.holding import hold_environment, run_job
@@ -47,7 +47,7 @@ class Outages:
         elif self._serious_at is None:
             # Another host's last heartbeat can be one interval older than ours.
             remaining_s = remaining_s or self._client.hold_remaining_s
-            self._serious_at = now() + remaining_s - self._heartbeat_s
+            self._serious_at = now() + remaining_s - self._heartbeat_s + EXPIRY_GRACE_S
 
 
 class Takeover:

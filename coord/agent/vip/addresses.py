@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 _TICK_S: Final = 0.5
 _CONFLICT_REPEAT_S: Final = 60.0
+_LOST: Final = "the leadership was lost or is about to expire"
 
 
 def _explain(error: OSError) -> str:
@@ -60,14 +61,10 @@ class Addresses(Resource):
         self, settings: VipSettings, devices: Devices, commands: Commands, report: Report
     ) -> None:
         self.key = str(settings.bindings[0].address.ip)
-        self.margin_s = settings.margin_s
-        self.outlasts_outage = settings.keeps
+        self.margin_s = max(0.0, settings.margin_s - settings.grace_s)
         self.bindings = settings.bindings
         """The addresses in force. Those of a reload replace them once they can be used."""
-        self.obstacle = ""
-        """Why the addresses of the last reload are not in force."""
         self.held: dict[Binding, State] = {}
-        self._settings = settings
         self._devices = devices
         self._commands = commands
         self._report = report
@@ -80,6 +77,8 @@ class Addresses(Resource):
         self._has_gained = False
         self._gone_by = 0.0
         """When the kernel will have removed the addresses."""
+        self._lease_end = 0.0
+        self.update(settings)
 
     async def verify(self) -> None:
         """Find on a standby what would otherwise show only in a failover. Raises ConfigError."""
@@ -98,7 +97,11 @@ class Addresses(Resource):
 
     def update(self, settings: VipSettings) -> None:
         """Take the settings of a reload."""
-        self._settings, self.outlasts_outage, self.obstacle = settings, settings.keeps, ""
+        self._settings = settings
+        self.outlasts_outage = settings.keeps
+        self.outlasts_hold = settings.keeps or settings.is_quick
+        self.obstacle = ""
+        """Why the addresses of the last reload are not in force."""
         self._wake.set()
 
     def close(self) -> None:
@@ -138,12 +141,14 @@ class Addresses(Resource):
 
     async def serve(self, hold: Hold) -> None:
         """Add the addresses, and renew and announce them."""
-        self._hold, self._successor = hold, ""
+        self._hold, self._successor, self._lease_end = hold, "", 0.0
         renewed_to = 0.0
         try:
             while not self._successor:
                 self._wake.clear()
                 settings = self._settings
+                if self._is_in_doubt and not settings.keeps:
+                    raise ResourceError(_LOST)
                 self._neighbours.listen(enabled=settings.keeps)
                 # Each renewal wakes every program that watches addresses, so skip useless ones.
                 horizon = self._horizon()
@@ -154,16 +159,21 @@ class Addresses(Resource):
                 if not self._has_gained and self.held:
                     self._has_gained = True
                     self._commands.start("--on-gain", settings.on_gain, self._variables())
-                guarded = tuple(self.held) if settings.is_quick and not settings.keeps else ()
-                deadline = now() + self._hold.remaining_s - self.margin_s / 2
-                await self._remover.guard(guarded, deadline)
-                with contextlib.suppress(TimeoutError):
-                    tick_s = _TICK_S / 2 if settings.is_quick else _TICK_S
-                    async with asyncio.timeout(min(tick_s, due_in_s)):
-                        await self._wake.wait()
+                await self._pause(due_in_s)
         except OSError as error:
             raise ResourceError(_explain(error)) from None
         raise ResourceError(f"another host has taken over: {self._successor}")
+
+    async def _pause(self, limit_s: float) -> None:
+        settings, is_guarded = self._settings, self._settings.needs_watchdog
+        deadline = now() + self._lease_s - settings.margin_s / 2
+        await self._remover.guard(tuple(self.held) if is_guarded else (), deadline)
+        limit_s = min(limit_s, _TICK_S / 2 if settings.is_quick else _TICK_S)
+        if is_guarded:
+            limit_s = min(limit_s, self._lease_s - settings.margin_s)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                await self._wake.wait()
 
     def resume(self, hold: Hold) -> None:
         """Announce again, because another host may have held the addresses in between."""
@@ -172,14 +182,23 @@ class Addresses(Resource):
         self._wake.set()
 
     @property
+    def _lease_s(self) -> float:
+        """For how long no other host can be elected."""
+        # The clock is read first, so that a pause between the two calls shortens the lease.
+        at, remaining_s, grace_s = now(), self._hold.remaining_s, self._settings.grace_s
+        if remaining_s or not grace_s:
+            self._lease_end = at + remaining_s + grace_s
+        return self._lease_end - now()
+
+    @property
     def _is_in_doubt(self) -> bool:
-        return self._hold.remaining_s <= self.margin_s
+        return self._lease_s <= self._settings.margin_s
 
     def _horizon(self) -> float:
         """The time by which an address that is renewed now must be gone."""
-        remaining_s = self._hold.remaining_s
-        certain_s = min(remaining_s, LIFETIME_MAX_S + EXPIRY_DELAY_S)
-        return now() + max(certain_s, self._settings.lifetime_s(remaining_s) + EXPIRY_DELAY_S)
+        lease_s = self._lease_s
+        certain_s = min(lease_s, LIFETIME_MAX_S + EXPIRY_DELAY_S)
+        return now() + max(certain_s, self._settings.lifetime_s(lease_s) + EXPIRY_DELAY_S)
 
     def _on_rival(self, claim: str) -> None:
         if self._is_in_doubt:
@@ -220,17 +239,17 @@ class Addresses(Resource):
 
     async def _renew(self, binding: Binding, state: State) -> None:
         """A pause before the kernel gets the request extends the lifetime, so check again."""
-        while lifetime_s := self._settings.lifetime_s(self._hold.remaining_s):
+        while lifetime_s := self._settings.lifetime_s(self._lease_s):
             self._gone_by = now() + lifetime_s + EXPIRY_DELAY_S
             try:
                 await self._devices.put(binding.address, state, lifetime_s)
             except OSError as error:
                 text = f"cannot add {binding.address} to {binding.device}: {error.strerror}"
                 raise ResourceError(text) from None
-            if self._settings.lifetime_s(self._hold.remaining_s) >= lifetime_s:
+            if self._settings.lifetime_s(self._lease_s) >= lifetime_s:
                 return
             state = state._replace(lifetime_s=lifetime_s)
-        raise ResourceError("the leadership was lost or is about to expire")
+        raise ResourceError(_LOST)
 
     def _note_reconfigured(self, binding: Binding) -> None:
         if binding not in self._reconfigured:

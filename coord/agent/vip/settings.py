@@ -8,7 +8,12 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from coord.agent.failover.election import SESSION_TIMEOUT_S, Election, check_shell_command
+from coord.agent.failover.election import (
+    EXPIRY_GRACE_S,
+    SESSION_TIMEOUT_S,
+    Election,
+    check_shell_command,
+)
 from coord.model.errors import ConfigError
 
 Address = ipaddress.IPv4Interface | ipaddress.IPv6Interface
@@ -20,6 +25,10 @@ LIFETIME_MAX_S: Final = 8
 """An address with a longer lifetime was configured by someone else."""
 _LIFETIME_MIN_S: Final = 2
 """A shorter lifetime could run out between two renewals on a busy host."""
+_QUICK_MARGIN_S: Final = 0.6
+_FENCING_FAILOVER_MIN_S: Final = 7.0
+"""The fence command is terminated whenever the session's timeout is in doubt."""
+FAILOVER_S: Final = SESSION_TIMEOUT_S + EXPIRY_GRACE_S
 FAILOVER_MIN_S: Final = 3.0
 FAILOVER_MAX_S: Final = 60.0
 KEEP_ANNOUNCE_S: Final = 5.0
@@ -90,6 +99,10 @@ class VipSettings:
         check_shell_command("--on-loss", self.on_loss)
         if self.announce_s and self.announce_s < 1:
             raise ConfigError("--announce-interval must be at least 1s, or 0 for none")
+        failover_s = self.election.session_timeout_s + EXPIRY_GRACE_S
+        if self.election.fence_cmd is not None and failover_s < _FENCING_FAILOVER_MIN_S:
+            least = f"{_FENCING_FAILOVER_MIN_S:g}s"
+            raise ConfigError(f"--fence-cmd needs a --failover-time of at least {least}")
 
     def joined(self, other: VipSettings) -> VipSettings:
         """The addresses of both as one group. Raises ConfigError if anything else differs."""
@@ -120,15 +133,29 @@ class VipSettings:
         return self.election.session_timeout_s < SESSION_TIMEOUT_S
 
     @property
-    def margin_s(self) -> float:
-        """The leadership is in doubt when the session could expire within this time."""
-        return self.election.session_timeout_s / 5 if self.is_quick else EXPIRY_DELAY_S + 1
+    def needs_watchdog(self) -> bool:
+        """Whether a process has to remove the addresses if the agent is killed or frozen."""
+        return self.is_quick and not self.keeps
 
-    def lifetime_s(self, remaining_s: float) -> int:
-        """The lifetime for a leadership that is certain for ``remaining_s``; 0 to give up."""
-        if remaining_s <= self.margin_s:
+    @property
+    def grace_s(self) -> float:
+        """How far the lease on the addresses extends beyond the session's timeout.
+
+        A short timeout passes during an ordinary election among the servers, so the grace period
+        that follows it has to count.
+        """
+        return EXPIRY_GRACE_S if self.is_quick else 0.0
+
+    @property
+    def margin_s(self) -> float:
+        """The leadership is in doubt when the lease has no more than this left."""
+        return _QUICK_MARGIN_S if self.is_quick else EXPIRY_DELAY_S + 1
+
+    def lifetime_s(self, lease_s: float) -> int:
+        """The lifetime for a leadership that is certain for ``lease_s``; 0 to give up."""
+        if lease_s <= self.margin_s:
             return LIFETIME_MAX_S if self.keeps else 0
         if self.keeps:
             # A working session never has less left, so this changes only the start of an outage.
-            remaining_s = max(remaining_s, self.election.session_timeout_s * 2 / 3)
-        return max(lifetime_for(remaining_s), _LIFETIME_MIN_S if self.is_quick else 0)
+            lease_s = max(lease_s, self.election.session_timeout_s * 2 / 3 + self.grace_s)
+        return max(lifetime_for(lease_s), _LIFETIME_MIN_S if self.is_quick else 0)

@@ -30,8 +30,8 @@ async def run(client: Client, settings: VipSettings, report: Report) -> int:
 async def _run(shared: Client, settings: VipSettings, report: Report) -> int:
     from coord.agent.vip.netlink import Devices  # noqa: PLC0415 - pyroute2 exists only on Linux
 
-    if settings.is_quick and not settings.keeps and find_ip() is None:
-        raise ConfigError("a --failover-time below 10s needs the ip command: install iproute2")
+    if settings.needs_watchdog and find_ip() is None:
+        raise ConfigError("a --failover-time below 12s needs the ip command: install iproute2")
     election, commands = settings.election, Commands(report)
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(commands.wait)
@@ -43,7 +43,7 @@ async def _run(shared: Client, settings: VipSettings, report: Report) -> int:
         candidate = Candidate(client, election, addresses, report)
 
         def take(new: VipSettings) -> bool:
-            if not election.can_become(new.election):
+            if not election.can_become(new.election) or (new.needs_watchdog and not find_ip()):
                 return False
             candidate.update(new.election)
             addresses.update(new)

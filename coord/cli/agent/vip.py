@@ -7,12 +7,13 @@ from typing import Any
 
 import click
 
-from coord.agent.failover.election import PRIORITY, SESSION_TIMEOUT_S, Election
+from coord.agent.failover.election import EXPIRY_GRACE_S, PRIORITY, Election
 from coord.agent.tasks import Task
 from coord.agent.vip import task as vip
 from coord.agent.vip.settings import (
     FAILOVER_MAX_S,
     FAILOVER_MIN_S,
+    FAILOVER_S,
     KEEP_ANNOUNCE_S,
     VipSettings,
     parse_binding,
@@ -43,9 +44,9 @@ from coord.cli.common.checks import check_options
 )
 @click.option(
     "--failover-time",
-    "session_timeout_s",
+    "failover_s",
     type=DurationType(low_s=FAILOVER_MIN_S, high_s=FAILOVER_MAX_S),
-    default=f"{SESSION_TIMEOUT_S:g}s",
+    default=f"{FAILOVER_S:g}s",
     show_default=True,
     help=f"How long the holder may be silent before it is replaced, from {FAILOVER_MIN_S:g}s to"
     f" {FAILOVER_MAX_S:g}s.",
@@ -81,6 +82,7 @@ def vip_command(
     device: str,
     path: str | None,
     on_outage: str,
+    failover_s: float,
     on_gain: str | None,
     on_loss: str | None,
     announce_s: float | None,
@@ -106,7 +108,11 @@ def vip_command(
     bindings = tuple(parse_binding(each, device) for each in address)
     settings = VipSettings(
         bindings=bindings,
-        election=Election(path=path or f"/vips/{bindings[0].address.ip}", **election),
+        election=Election(
+            path=path or f"/vips/{bindings[0].address.ip}",
+            session_timeout_s=failover_s - EXPIRY_GRACE_S,
+            **election,
+        ),
         keeps=on_outage == "keep",
         on_gain=on_gain,
         on_loss=on_loss,

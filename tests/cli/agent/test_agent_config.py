@@ -20,6 +20,8 @@ from tests.integration.processes import free_port
 ROOT = Path(__file__).parents[3]
 WEB = '[[register]]\nname = "web"\naddress = "10.0.0.1"\nport = 80\n'
 CRON = '[[cron]]\nschedule = "@daily"\npath = "/job"\ncommand = "true"\n'
+VIP = '[[vip]]\naddress = "10.0.0.1/24"\ndevice = "eth0"\npath = "/job"\n'
+VIP6 = VIP.replace("10.0.0.1/24", "2001:db8::1/64")
 RENDER = '[[render]]\ntemplate = "t.j2"\ndest = "out"\n'
 
 
@@ -57,6 +59,14 @@ def load(tmp_path):
         (f"{CRON}timezone = 'X'", "line 5: [cron] timezone 'X' is unknown"),
         (f"{CRON}max-delay = 1\nmax_delay = 2", "line 6: [cron] max_delay is set twice"),
         (f"{CRON}{CRON}keep = 1", "line 5: an earlier table already defines cron /job"),
+        (f"{VIP}{VIP6}priority = 5", "line 5: [vip] an earlier table has the path /job, so"),
+        (VIP + VIP.replace("/24", "/32"), "line 5: [vip] vip 10.0.0.1/24 already uses the address"),
+        (f"{VIP}{CRON}", "line 5: [cron] vip 10.0.0.1/24 already uses the path /job"),
+        (f"[[elect]]\npath = '/job'\ncommand = 'x'\n{VIP}", "line 4: [vip] elect /job already"),
+        (VIP.replace('"10.0.0.1/24"', "[]"), "line 2: [vip] address must not be empty"),
+        (f"{VIP}failover_time = 2", "line 5: [vip] failover_time:"),
+        (f"{VIP}failover_time = 3\nfence_cmd = 'x'", "line 6: [vip] fence_cmd needs a failover"),
+        (f"{VIP}on_outage = 'hold'", "line 5: [vip] on_outage:"),
         ("\ndns = [{ttl = 'soon'}]", "line 2: [dns] ttl:"),
         (
             "[dns]\nttl =\u00a01",
@@ -79,6 +89,19 @@ def test_equivalent_spellings(load):
     second = load(f"{WEB}tags = ['a']\ncheck.tcp = true\ndrain-time = '1m'\nbackup = false")
 
     assert first.tasks == second.tasks
+
+
+def test_vip_tables_with_one_path_move_together(load):
+    """They mean the same as one table with several addresses."""
+    both = '["10.0.0.1/24", "2001:db8::1/64@eth1"]'
+    one = VIP.replace('"10.0.0.1/24"', both)
+    tasks = load(VIP + VIP6.replace("eth0", "eth1")).tasks
+
+    assert tasks == load(one).tasks == load(one.replace("address", "addresses")).tasks
+    assert [*map(str, tasks[0].task.settings.bindings)] == [
+        "10.0.0.1/24 on eth0",
+        "2001:db8::1/64 on eth1",
+    ]
 
 
 def test_values_are_never_options(load):
