@@ -190,6 +190,16 @@ async def test_a_kept_resource_stops_when_the_cluster_names_a_successor(join, co
     assert "standby has taken over" in [each.message for each in holder.events]
 
 
+async def test_candidates_do_not_yield_to_each_other_for_ever(join):
+    """The record has the identity of the lower one, which does not know it as its own."""
+    first, low = await join("first"), await join("low", priority=50, keeps=True)
+    await join("high", priority=150, keeps=True)
+    await first.client.set("/vip/active", Record("low", "old-name", "unknown").encode())
+    await first.close()
+
+    await until(lambda: low.is_active)
+
+
 async def test_a_host_that_is_still_stopping_is_not_fenced(join, coord_cluster, monkeypatch):
     """It reaches the cluster, but its stop takes longer than the time to confirm one."""
     monkeypatch.setattr(takeover, "CONFIRM_S", 3_600)

@@ -71,9 +71,10 @@ class Takeover:
         """
         old = await record.read(self._client, self._path)
         if old is not None and not old.is_from(own):
-            # A leader that resigns chooses its successor. This one had no chance to.
+            # A leader that resigns chooses its successor. This one had no chance to. Others yield
+            # to the identity in the record, so a candidate of that name must not yield back.
             best = await priority.best(self._client, self._path)
-            if best is not None and best.priority > self._election.priority:
+            if best and best.priority > self._election.priority and old.identity != own.identity:
                 self._report("yielding", f"yielding to {best.identity}, whose priority is higher")
                 return best.identity
             old, is_back = await self._wait_for(old, outage_ended_at)

@@ -23,6 +23,7 @@ from coord_client.hosts import join_hosts, parse_connect_string
 
 if TYPE_CHECKING:
     from coord.agent.cron.task import CronSettings
+    from coord.agent.dns.task import DnsSettings
     from coord.agent.vip.settings import VipSettings
 
 KINDS: Final = {
@@ -118,6 +119,9 @@ def _tasks(document: Document) -> list[NamedTask]:
 def _exclusive_claims(kind: str, task: Task) -> frozenset[str]:
     if kind == "cron":
         return frozenset({f"path {cast('CronSettings', task.settings).path}"})
+    if kind == "dns":  # Two tasks may use one port on different addresses.
+        endpoints = cast("DnsSettings", task.settings).endpoints
+        return frozenset(f"port {port} of {address}" for address, port in endpoints if port)
     return frozenset() if kind == "register" else task.claims
 
 

@@ -66,6 +66,7 @@ def load(tmp_path):
         (VIP.replace('"10.0.0.1/24"', "[]"), "line 2: [vip] address must not be empty"),
         (f"{VIP}failover_time = 2", "line 5: [vip] failover_time:"),
         (f"{VIP}failover_time = 3\nfence_cmd = 'x'", "line 6: [vip] fence_cmd needs a failover"),
+        ("[[dns]]\n[[dns]]\nttl = 1", "line 2: [dns] dns already uses the port 8600 of 127.0.0.1"),
         (f"{VIP}on_outage = 'hold'", "line 5: [vip] on_outage:"),
         ("\ndns = [{ttl = 'soon'}]", "line 2: [dns] ttl:"),
         (
@@ -102,6 +103,14 @@ def test_vip_tables_with_one_path_move_together(load):
         "10.0.0.1/24 on eth0",
         "2001:db8::1/64 on eth1",
     ]
+
+
+def test_tasks_that_only_look_alike(load, tmp_path):
+    """One port may serve two addresses, but one file cannot have two names and two writers."""
+    assert len(load("[[dns]]\n[[dns]]\nlisten = '127.0.0.2:8600'").tasks) == 2
+    (tmp_path / "t.j2").write_text("one")
+    with pytest.raises(ConfigError, match="render out already uses the file"):
+        load(RENDER + RENDER.replace('"out"', '"./out"') + "mode = '600'")
 
 
 def test_values_are_never_options(load):
