@@ -7,15 +7,17 @@ from typing import Any
 import click
 
 from coord.cli.common import output
+from coord.cli.server.from_keepalived import from_keepalived_command
 from coord.cli.server.from_zookeeper import from_zookeeper_command
 from coord.cli.server.serve import config_of, config_options
 
 
 @click.group("config")
 def config_group() -> None:
-    """Show the settings of a server, or translate ZooKeeper's."""
+    """Show the settings of a server, or translate those of ZooKeeper or keepalived."""
 
 
+config_group.add_command(from_keepalived_command)
 config_group.add_command(from_zookeeper_command)
 
 

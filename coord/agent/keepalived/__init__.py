@@ -1,0 +1,1 @@
+"""Translate keepalived.conf into the agent's file."""
