@@ -180,7 +180,8 @@ class _Preprocessor:
     ) -> Iterator[tuple[str, int, str]]:
         if depth >= _DEPTH_MAX:
             raise ConfigError(f"{path}, line {number}: the includes are circular")
-        matches = [] if "\0" in pattern else sorted(glob.glob(pattern, root_dir=path.parent))  # noqa: PTH207
+        usable = pattern.replace("\0", "")
+        matches = sorted(glob.glob(usable, root_dir=path.parent))  # noqa: PTH207 - may be absolute
         files = [path.parent / each for each in matches if (path.parent / each).is_file()]
         if not files:
             self._skip("include", path, number, f"no file matches {pattern}")

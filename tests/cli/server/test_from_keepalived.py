@@ -137,8 +137,12 @@ def test_a_virtual_server_becomes_instances_and_a_template(run):
     sorry, real = made["register"]
 
     assert made["render"][0]["var"] == {
-        **{"service": real["name"], "vip": "192.0.2.10", "port": 80},
-        **{"balance": "wrr", "forward": "DR", "protocol": "TCP"},
+        "service": real["name"],
+        "vip": "192.0.2.10",
+        "port": 80,
+        "balance": "wrr",
+        "forward": "DR",
+        "protocol": "TCP",
     }
     assert (sorry["address"], sorry["backup"]) == ("10.0.0.9", True)
     assert real.items() >= {
@@ -173,7 +177,7 @@ def test_settings_and_syntax(run, lines, key, value):
 
 
 def test_text_stays_text(run):
-    """keepalived runs scripts without a shell, so the translation must not gain one."""
+    """Scripts run without a shell in keepalived, so the translation must not gain one."""
     result = run(INSTANCE.format('notify_master "/bin/echo a;b $(id) \\"c  d\\""'))
     command = _load(result)[0].task.settings.on_gain
 
