@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-from ipaddress import IPv4Address
 from unittest.mock import Mock
 
 import pytest
@@ -55,4 +54,4 @@ async def test_macos_has_no_virtual_address(monkeypatch):
     with pytest.raises(ConfigError, match="need Linux"):
         await task.run(None, None, None)
     with pytest.raises(OSError, match="need Linux"):
-        Announcer(IPv4Address("192.0.2.1"))
+        Announcer(4)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from coord.agent.failover.session import OPEN_CLIENT
 from coord.agent.tasks import CONNECTION_VARIABLES, Event, Report, Task
 from coord.cli.common import context, output, tls
 from coord.cli.common.signals import Signals, signals
@@ -126,6 +127,11 @@ def export_connection(target: context.Target) -> None:
     if target.auth_file is not None and target.auth_file.is_file():  # A pipe can be read only once.
         variables["COORD_AUTH_FILE"] = str(target.auth_file.absolute())
     _ = CONNECTION_VARIABLES.set(variables)
+    _ = OPEN_CLIENT.set(
+        lambda seconds: context.opener()(
+            replace(target, background=True, session_timeout_s=seconds)
+        )
+    )
 
 
 @contextlib.contextmanager

@@ -44,6 +44,7 @@ class Target:
     session: bool = True
     tls: ssl.SSLContext | None = None
     auth_file: Path | None = None
+    session_timeout_s: float = SESSION_TIMEOUT_S
 
 
 Opener = Callable[[Target], AbstractAsyncContextManager["Client"]]
@@ -54,7 +55,7 @@ def _open(target: Target) -> AbstractAsyncContextManager[Client]:
 
     return connect(
         target.hosts,
-        session_timeout_s=SESSION_TIMEOUT_S,
+        session_timeout_s=target.session_timeout_s,
         request_timeout_s=target.timeout_s,
         client_name="coord",
         auth=target.auth,
