@@ -33,7 +33,7 @@ _IN_A_READ: Final = 10
 _READS_A_TICK: Final = 20
 
 COUNTING: Final = {
-    "coord/node/gateway/gateway.py": ("asked = self.traffic.asked", "asked[kind] += 1"),
+    "coord/node/gateway/dispatch.py": ("asked[kind] += 1",),
     "coord/node/core/driver.py": ("self.proposed += count",),
     "coord/node/gateway/base/traffic.py": (
         "traffic.timed = request",

@@ -15,7 +15,7 @@ import pytest
 
 from coord.app.application import Application
 from coord.app.failures import PortTakenError, exit_code_of
-from coord.app.parts import LoopScheduler, Parts, SystemClock
+from coord.app.parts import NodeLoop, Parts, SystemClock
 from coord.app.wiring import once_per_turn
 from coord.config import load
 from coord.model.errors import (
@@ -199,34 +199,34 @@ def test_a_stall_is_looked_for_once_per_turn_of_the_loop() -> None:
     assert checks == [5.0, 5.001]
 
 
-async def test_a_stopped_scheduler_drops_pending_calls() -> None:
+async def test_a_stopped_node_loop_drops_pending_calls() -> None:
     """They would use the closed store."""
     loop, ran = asyncio.get_running_loop(), []
-    scheduler = LoopScheduler(loop)
-    scheduler.call_soon(lambda: ran.append("soon"))
-    scheduler.call_later(0, lambda: ran.append("later"))
-    scheduler.offload(lambda: "thread", ran.append)
+    node_loop = NodeLoop(loop)
+    node_loop.call_soon(lambda: ran.append("soon"))
+    node_loop.call_later(0, lambda: ran.append("later"))
+    node_loop.offload(lambda: "thread", ran.append)
 
-    scheduler.stop()
+    node_loop.stop()
     await loop.shutdown_default_executor()
     await asyncio.sleep(0.01)
 
     assert ran == []
 
 
-async def test_the_scheduler_runs_calls_on_the_loop() -> None:
+async def test_the_node_loop_runs_calls() -> None:
     """Soon, later, and not at all if cancelled."""
-    scheduler = LoopScheduler(asyncio.get_running_loop())
+    node_loop = NodeLoop(asyncio.get_running_loop())
     done = asyncio.Event()
     ran: list[str] = []
 
     def note(what: str) -> Callable[[], None]:
         return lambda: ran.append(what)
 
-    scheduler.call_later(0, note("cancelled")).cancel()
-    scheduler.call_soon(note("soon"))
-    scheduler.call_later(1, note("later"))
-    scheduler.call_later(2, done.set)
+    node_loop.call_later(0, note("cancelled")).cancel()
+    node_loop.call_soon(note("soon"))
+    node_loop.call_later(1, note("later"))
+    node_loop.call_later(2, done.set)
     await done.wait()
 
     assert ran == ["soon", "later"]

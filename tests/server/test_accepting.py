@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 import socket
 
-from coord.server.accepting import ACCEPTED_AT_ONCE, Accepting
+from coord.server.accepting import Accepting
 
 
-async def test_a_backlog_is_accepted_in_slices_and_only_when_allowed():
+async def test_a_backlog_is_accepted_in_slices():
     """Accepting thousands at once stalled the server and took the descriptors kept for storage."""
-    made, is_waiting = [], True
+    made = []
 
     class Refusing(asyncio.Protocol):
         def connection_made(self, transport):
@@ -20,18 +20,13 @@ async def test_a_backlog_is_accepted_in_slices_and_only_when_allowed():
 
     with contextlib.ExitStack() as stack:
         sock = socket.create_server(("127.0.0.1", 0))
-        stack.callback(Accepting(sock, Refusing, lambda: is_waiting).close)
+        stack.callback(Accepting(sock, Refusing).close)
         for _ in range(100):
             stack.enter_context(socket.create_connection(sock.getsockname()))
-        for _ in range(10):
-            await asyncio.sleep(0)
-        assert not made
-
-        is_waiting = False
         async with asyncio.timeout(30):
             while (before := len(made)) < 100:
                 await asyncio.sleep(0)
-                assert len(made) - before <= ACCEPTED_AT_ONCE
+                assert len(made) - before <= 40
         for _ in range(3):
             await asyncio.sleep(0)
     assert all(made)

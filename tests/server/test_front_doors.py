@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
+from coord.app.parts import NodeLoop
 from coord.model import requests as rq
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
 from coord.node.gateway.base.connection import Connection
-from coord.node.scheduler import TimeSlices
+from coord.node.scheduler import JobQueue, Scheduler
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.listener import ClientListener
 from coord.server.newcomers import Newcomers
 from coord.tls.failures import TLS_NOT_ENABLED
-from tests.node.single import Hands
 from tests.protocol import jute
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
@@ -37,8 +37,9 @@ class House:
         self.asked: list[Any] = []
         self.ended: list[str] = []
         self.traffic = SimpleNamespace(limits=SimpleNamespace(refused=lambda _conn, _error: None))
-        self.slices = TimeSlices(Hands(), Hands())
-        self.slices.left = 10**9
+        self.replies = SimpleNamespace(end=self.end)
+        self.scheduler = Scheduler(NodeLoop(asyncio.get_running_loop()), lambda: 0)
+        self.reports = JobQueue(self.scheduler)
         self.listener = ClientListener(
             self,  # type: ignore[arg-type]  # a gateway, as far as a connection uses it
             connections_max=10,

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from coord.app.parts import NodeLoop
 from coord.model.limits import MIB
-from coord.node.scheduler import TimeSlices
+from coord.node.scheduler import JobQueue, Scheduler
 from coord.server import connection
 from coord.server.listener import ClientListener
-from tests.node.single import Hands
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 
@@ -25,7 +25,8 @@ class Door:
 
     def __init__(self) -> None:
         self.closed = asyncio.Event()
-        self.slices = TimeSlices(Hands(), Hands())
+        self.scheduler = Scheduler(NodeLoop(asyncio.get_running_loop()), lambda: 0)
+        self.reports = JobQueue(self.scheduler)
         self.listener = ClientListener(
             self,  # type: ignore[arg-type]  # a gateway that nobody gets as far as
             connections_max=10,

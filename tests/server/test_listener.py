@@ -10,12 +10,10 @@ from typing import Any
 
 import pytest
 
+from coord.app.parts import NodeLoop
 from coord.node.gateway.base.connection import Connection
-from coord.node.scheduler import TimeSlices
-from coord.protocol.native.client import encode_request
-from coord.server.listener import BACKLOG_REQUESTS_SERVED, ClientListener, ListenedConnection
-from tests.node.single import Hands, Single, get
-from tests.server.test_pacing import Socket
+from coord.node.scheduler import Scheduler
+from coord.server.listener import ClientListener
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 
@@ -29,8 +27,7 @@ class Front:
     def __init__(self, connections_max: int = 10, per_address_max: int = 10) -> None:
         self.heard: list[str] = []
         self.news = asyncio.Event()
-        self.slices = TimeSlices(Hands(), Hands())
-        self.slices.left = 10**9
+        self.scheduler = Scheduler(NodeLoop(asyncio.get_running_loop()), lambda: 0)
         self.listener = ClientListener(
             self,  # type: ignore[arg-type]  # a gateway, as far as a connection uses it
             connections_max=connections_max,
@@ -193,27 +190,3 @@ async def test_a_connection_accepted_just_before_the_stop_is_dropped(front: Fron
             await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), 10)
 
     assert front.heard == []
-
-
-@pytest.mark.parametrize(("timeout_ms", "is_demoted"), [(30_000, True), (2_000, False)])
-async def test_a_backlog_joins_the_crowd_unless_timeouts_are_short(timeout_ms, is_demoted):
-    """A session's next heartbeat waits behind its request."""
-    single = Single()
-    gateway, slices, count = single.node.gateway, single.node.slices, 20
-    listener = ClientListener(
-        gateway, connections_max=count, per_address_max=count, before_input=lambda: None
-    )
-    ends = [ListenedConnection(listener) for _ in range(count)]
-    for end in ends:
-        end.connection_made(Socket(single))
-        end.data_received(OPENING)
-        single.pass_ms(20)
-        conn = end._conn
-        conn.timeout_ms, conn.crowd_reads, conn.traffic.received = timeout_ms, 0, 1
-    slices.charge(slices.left)
-    listener.read_queues.in_backlog = True
-
-    for end in ends:
-        end.data_received(encode_request(1, get("/a/longer/path", 2), 0, 0))
-
-    assert slices.crowd == (count - BACKLOG_REQUESTS_SERVED) * is_demoted

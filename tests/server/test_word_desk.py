@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -13,39 +12,9 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.protocol.sniff import FOUR_LETTER_WORDS
 from coord.server.words import admin_server, collect, machine
-from coord.server.words.collect import Collector
-from coord.server.words.desk import ALWAYS, WHILE_SERVING, WordDesk
-from tests.node.single import Peer, Single, create, get, put
-from tests.server.test_word_formats import SETTINGS
-
-VERSION = "3.9.3-coord-0.1.0, built on 2026-01-31 12:00 UTC"
-
-
-class Office:
-    """A node on its own, and a desk that answers about it."""
-
-    def __init__(self, directory: Path, allowed: str | None = None, **settings: Any) -> None:
-        self.single = Single(**settings)
-        listener = cast("Any", SimpleNamespace(connections=2, refused=7))
-        self.collector = Collector(self.single.node, listener, VERSION, directory, SETTINGS)
-        words = {word.decode() for word in FOUR_LETTER_WORDS}
-        self.desk = WordDesk(self.collector, words if allowed is None else allowed.split())
-
-    def ask(self, word: str) -> str:
-        """The answer; there must be one."""
-        answer = self.desk.answer(word.encode())
-        assert answer is not None
-        return (answer() if callable(answer) else answer).decode()
-
-    def row(self, name: str) -> str:
-        """A value of ``mntr``."""
-        rows = dict(line.split("\t") for line in self.ask("mntr").splitlines())
-        return rows[f"zk_{name}"]
-
-    def lose_leader(self) -> None:
-        """As if the majority were gone."""
-        self.single.node.raft.woke_after_stall()
-        assert not self.single.node.raft.leader
+from coord.server.words.desk import ALWAYS, WHILE_SERVING
+from tests.node.single import Peer, create, get, put
+from tests.server.office import VERSION, Office
 
 
 @pytest.fixture
@@ -96,7 +65,7 @@ def test_without_a_leader_most_words_say_so(office: Office) -> None:
 
 def test_a_node_that_is_cut_off_is_not_serving(office: Office) -> None:
     """It turns ZooKeeper's clients away; a probe must see that."""
-    office.single.node.gateway.set_cut_off(True)
+    office.single.node.gateway.liveness.is_cut_off = True
 
     assert "not currently serving" in office.ask("srvr")
 
@@ -116,7 +85,7 @@ def test_a_read_only_node_says_so(tmp_path: Path) -> None:
     office = Office(tmp_path, read_only=True)
     assert office.ask("isro") == "rw"
     office.lose_leader()
-    office.single.node.gateway.set_cut_off(True)
+    office.single.node.gateway.liveness.is_cut_off = True
 
     assert office.ask("isro") == "ro"
     first, second, *_ = office.ask("srvr").splitlines()

@@ -18,13 +18,12 @@ from coord.server.words.facts import (
     QuorumFacts,
     ServerFacts,
     SessionsFacts,
-    SettingsFacts,
     WatchCounts,
     WatchFacts,
     Watching,
 )
+from tests.server.office import SETTINGS, VERSION
 
-VERSION = "3.9.3-coord-0.1.0, built on 2026-01-31 12:00 UTC"
 FOLLOWER = ServerFacts(
     version=VERSION,
     mode="follower",
@@ -278,21 +277,6 @@ def test_a_listing_ends_at_a_bound_and_says_so() -> None:
     many = listings.wchp(WatchFacts(tuple(Watching(1, path) for path in paths)))
     assert len(many) <= MIB + 100
     assert many.endswith(" left out)\n\n")
-
-
-SETTINGS = SettingsFacts(
-    client_port=2181,
-    data_dir="/var/lib/coord",
-    tick_ms=20,
-    connections_per_address_max=60,
-    session_timeout_ms_min=4_000,
-    session_timeout_ms_max=40_000,
-    node=3,
-    election_ticks_max=40,
-    peer_port=2281,
-    is_observer=False,
-    membership=("server.3=a:2281:2281:participant;a:2181", "version=1"),
-)
 
 
 def test_conf_names_settings_as_zookeeper_does() -> None:

@@ -211,7 +211,8 @@ def test_a_new_leader_loads_sessions_in_steps() -> None:
 
     due_ms = TIMEOUT_MS + GRACE_MS
     assert run(policy, 99, due_ms - 1) == []
-    assert [it.session for _ in range(3) for it in policy.check(due_ms, count)] == [*range(count)]
+    ended = [it.session for batch in iter(lambda: policy.check(due_ms), []) for it in batch]
+    assert ended == [*range(count)]
 
 
 def test_the_rules_hold_for_sessions_that_are_not_loaded_yet() -> None:

@@ -79,10 +79,10 @@ class Served:
 
 
 @contextlib.asynccontextmanager
-async def serving(directory, **settings):
-    """An echo server with the certificate in ``directory``."""
+async def serving(directory, *run, **settings):
+    """An echo server with the certificate in ``directory``. ``run`` takes the handshake steps."""
     tls = ServerTls(configured(directory, **settings))
-    factory = tls.acceptors["client"].wrap(Echo)
+    factory = tls.acceptors["client"].wrap(Echo, *run)
     async with await asyncio.get_running_loop().create_server(factory, HOST, 0) as server:
         served = Served(tls, server.sockets[0].getsockname()[1])
         yield served
@@ -93,13 +93,12 @@ async def serving(directory, **settings):
             await asyncio.sleep(0)
 
 
-async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki, monkeypatch):
+async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki):
     """The server read on, and dropped the connection at HANDSHAKE_BYTES_MAX."""
-    data, run = random.randbytes(4 * accepting.HANDSHAKE_BYTES_MAX), accepting.Acceptor._run
+    data = random.randbytes(4 * accepting.HANDSHAKE_BYTES_MAX)
     later = asyncio.get_running_loop().call_later
-    monkeypatch.setattr(accepting.Acceptor, "_run", lambda it: later(0.2, run, it))
 
-    async with serving(pki.server()) as served:
+    async with serving(pki.server(), lambda steps: later(0.2, list, steps)) as served:
         caller = await served.connect(tls_context(pki.client()))
         echoed = await caller.ask(data)
         while isinstance(echoed, bytes) and len(echoed) < len(data):
@@ -209,9 +208,8 @@ async def test_reload_keeps_connections_and_survives_bad_files(pki, monkeypatch)
         assert await opened.ask() == b"'CN=alice'"
 
 
-async def test_handshakes_leave_the_loop_to_other_work(pki, monkeypatch):
-    """With its time used up, an iteration runs one handshake step, however many are waiting."""
-    monkeypatch.setattr(accepting, "TURN_S", 0)
+async def test_handshakes_leave_the_loop_to_other_work(pki):
+    """Without a scheduler, an iteration runs one handshake step, however many are waiting."""
     context, loop = tls_context(pki.client()), asyncio.get_running_loop()
     iteration, started_in = [0], []
 

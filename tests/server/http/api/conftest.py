@@ -14,6 +14,7 @@ import pytest
 
 from coord.server.http.app import HttpDoor
 from tests.node.single import Single
+from tests.node.stepping import iterate
 
 ANN = {"Authorization": "Basic " + base64.b64encode(b"ann:secret").decode()}
 BOB = {"Authorization": "Basic " + base64.b64encode(b"bob:hidden").decode()}
@@ -40,6 +41,12 @@ class Api:
         self.door = door
         self.client = client
         self.port = port
+        self.iteration = 0
+        """Counts the iterations of the node's loop after ``slow_down``."""
+
+    def slow_down(self) -> None:
+        """Stop the node's clock, and end each of its time slices after one step."""
+        self.single.hands.step_ms = 3
 
     def url(self, path: str) -> str:
         """Where the door is."""
@@ -79,11 +86,15 @@ class Api:
         return {"Coord-Session": made["handle"]}
 
 
-async def _move(single: Single) -> None:
+async def _move(api: Api) -> None:
     """Time goes ten times as fast as usual, and everything due is done."""
     while True:
-        single.pass_ms(10)
-        await asyncio.sleep(0.001)
+        if api.single.hands.step_ms:
+            api.iteration += 1
+            await asyncio.sleep(0 if iterate(api.single) else 0.001)
+        else:
+            api.single.pass_ms(10)
+            await asyncio.sleep(0.001)
 
 
 @pytest.fixture
@@ -91,11 +102,12 @@ async def api(request: pytest.FixtureRequest) -> AsyncIterator[Api]:
     """Open while a test runs. An indirect parameter gives further node settings."""
     single = Single(super_digest=SUPER, **getattr(request, "param", {}))
     door = HttpDoor(single.node, ("coord.example",))
-    mover = asyncio.create_task(_move(single))
     with socket.create_server(("127.0.0.1", 0)) as sock:
         await door.start(sock)
         async with aiohttp.ClientSession() as client:
-            yield Api(single, door, client, sock.getsockname()[1])
+            made = Api(single, door, client, sock.getsockname()[1])
+            mover = asyncio.create_task(_move(made))
+            yield made
         await door.stop()
     mover.cancel()
     with contextlib.suppress(asyncio.CancelledError):

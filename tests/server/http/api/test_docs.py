@@ -44,7 +44,6 @@ BOUNDS = {
     ),
     "Waiters listed per queue": (recipes.WAITERS_TOLD_MAX,),
     "Members listed per service": (walk.FOUND_MAX,),
-    "Children of a recipe that are read at one revision": (recipes.NAMES_AT_ONCE,),
     "Page of recipes": (f"{recipes.STEP_BYTES // MIB} MiB",),
     "Ephemeral znodes listed per session": (sessions.EPHEMERALS_LISTED_MAX,),
     "Searches, past listings, recipe lists": (services.LONG_WORK_MAX, walk.LOOKED_MAX),
@@ -76,3 +75,8 @@ def test_every_bound_is_documented_as_it_is() -> None:
         for value in values:
             text = f"{value:,}" if isinstance(value, int) else value
             assert text in rows[what], what
+
+
+def test_the_size_of_a_consistent_recipe_is_documented() -> None:
+    """A larger one is read at several revisions."""
+    assert f"more than {recipes.NAMES_AT_ONCE:,} children" in DOCS.read_text("utf-8")

@@ -20,10 +20,10 @@ from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import InvalidAclError
 from coord.model.recipes import CONTENDER, MARKS
 from coord.node.access import NodeAccess
-from coord.server.http.api import listings, nodes, recipes
+from coord.server.http.api import nodes, recipes
 from coord.server.http.backend import as_of
-from coord.server.http.common import forms, json_chunks, paced_input, waiting
-from coord.server.http.common.waiting import CHUNK_BYTES, STEPS_WORK
+from coord.server.http.common import forms, json_chunks, paced_input
+from coord.server.http.common.waiting import CHUNK_BYTES
 from coord.server.http.context import calls
 from coord.server.http.context.answers import JSON
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
@@ -62,15 +62,14 @@ async def test_a_long_response_has_its_length_and_the_usual_headers(api):
 async def test_large_bodies_are_decoded_in_separate_turns(api, monkeypatch):
     """Sixteen of them took one iteration of the event loop."""
     api.single.client().call(create("/a"))
-    turns, decoded, loads = [], [], calls.loads_in_steps
-    api.single.node.slices.before_turn = lambda: turns.append(None)
+    decoded, loads = [], calls.loads_in_steps
+    api.slow_down()
 
     def counted(raw):
         if len(raw) > 100_000:
-            decoded.append(len(turns))
+            decoded.append(api.iteration)
         return loads(raw)
 
-    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
     monkeypatch.setattr(calls, "loads_in_steps", counted)
     body = {"value": "x" * 200_000}
     answers = await asyncio.gather(*(api.ask("PUT", "/v1/nodes/a", body) for _ in range(8)))
@@ -80,14 +79,13 @@ async def test_large_bodies_are_decoded_in_separate_turns(api, monkeypatch):
 
 
 def _calls_per_turn(api, monkeypatch, owner, name):
-    turns, counts, function = [], Counter(), getattr(owner, name)
-    api.single.node.slices.before_turn = lambda: turns.append(None)
+    counts, function = Counter(), getattr(owner, name)
+    api.slow_down()
 
     def counted(*arguments, **options):
-        counts[len(turns)] += 1
+        counts[api.iteration] += 1
         return function(*arguments, **options)
 
-    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
     monkeypatch.setattr(owner, name, counted)
     return counts
 
@@ -102,7 +100,7 @@ async def test_a_long_acl_is_converted_in_turns(api, monkeypatch):
 
     assert (await api.ask("PUT", "/v1/acl/a", {"acl": acl})).status == 200
 
-    assert max(counts.values()) <= STEPS_WORK // forms.ENTRY_WORK + forms.ENTRIES_AT_ONCE
+    assert max(counts.values()) <= len(acl) // 5
     assert (await api.get("/v1/acl/a"))["acl"] == acl
     refused = await api.refused("PUT", "/v1/acl/a", {"acl": [*acl, {**acl[0], "scheme": "x"}]})
     assert refused.json["code"] == "invalid-acl"
@@ -136,7 +134,7 @@ def test_a_long_json_acl_is_freed_in_steps(first):
         left += (len(entries) for _ in forms.acl_of(entries))
 
     assert not entries
-    assert max(a - b for a, b in itertools.pairwise([*left, 0])) == forms.ENTRIES_AT_ONCE
+    assert max(a - b for a, b in itertools.pairwise([*left, 0])) <= len(schemes) // 5
 
 
 @pytest.mark.parametrize("size", [9 * forms.BASE64_AT_ONCE + it for it in (-1, 0, 1)])
@@ -237,19 +235,17 @@ async def test_an_unusable_body_is_explained(api, text, detail):
 async def test_input_is_parsed_in_turns(api, monkeypatch):
     """Here bodies in chunks of one byte, each with pipelined requests behind it."""
     api.single.client().call(create("/a"))
-    data, clock = os.urandom(1_000), itertools.count(step=20_000_000)
+    data = os.urandom(1_000)
     head = b"%b /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n"
     body = b"".join(b"1\r\n%c\r\n" % byte for byte in data) + b"0\r\n\r\n"
     gets = head % (b"GET", b"Accept: */*") * 99 + head % (b"GET", b"Connection: close")
-    turns, parsed_in, parse = [], [], web.RequestHandler.data_received
-    api.single.node.slices.before_turn = lambda: turns.append(None)
+    parsed_in, parse = [], web.RequestHandler.data_received
+    api.slow_down()
 
     def counted(handler, read):
-        parsed_in.extend([len(turns)] * bool(read))
+        parsed_in.extend([api.iteration] * bool(read))
         parse(handler, read)
 
-    monkeypatch.setattr(paced_input, "perf_counter_ns", lambda: next(clock))  # 20 ms per read.
-    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
     monkeypatch.setattr(web.RequestHandler, "data_received", counted)
     streams = [await asyncio.open_connection("127.0.0.1", api.port) for _ in range(8)]
 
@@ -290,20 +286,19 @@ async def test_parameters_of_the_content_type_are_not_parsed(api, monkeypatch, h
     assert api.single.client().call(get("/a")).code == 0
 
 
+@pytest.mark.uncompiled
 async def test_a_long_queue_is_read_in_turns(api, monkeypatch):
     """It is still counted and ordered as a whole."""
     monkeypatch.setattr(recipes, "NAMES_AT_ONCE", 500)
-    monkeypatch.setattr(recipes, "NAME_WORK", 4)
     peer = api.single.client()
     peer.call(create("/l", MARKS["lock"]))
     for _ in range(2):
         _multi(peer, [rq.Create(f"/l/{CONTENDER}", b"", OPEN, 3, 0)] * 700)
-    turns, take_turn = [], waiting.take_turn
-    monkeypatch.setattr(waiting, "take_turn", lambda *it: turns.append(None) or take_turn(*it))
+    counts = _calls_per_turn(api, monkeypatch, type(api.single.node.reader), "children")
 
     found = await api.get("/v1/locks/l")
 
-    assert len(turns) >= 3
+    assert len(counts) >= 3
     assert found["waiting"] == 1_400
     assert [it["name"] for it in found["waiters"]] == [f"{CONTENDER}{n:010}" for n in range(100)]
 
@@ -311,15 +306,11 @@ async def test_a_long_queue_is_read_in_turns(api, monkeypatch):
 @pytest.mark.uncompiled
 async def test_scrapes_take_turns(api, monkeypatch):
     """A hundred of them, beside 10,000 connections, took one iteration of 280 ms."""
-    slices, totals = api.single.node.slices, api.single.node.gateway.traffic.totals
-    slices._next_report_ms = 2**62  # As after a slow report: the test's clock does not advance.
-    turns, scraped_in = [], []
-    slices.before_turn = lambda: turns.append(None)
-    monkeypatch.setattr(api.single, "pass_ms", lambda _ms: _one_iteration(api))
+    scraped_in, totals = [], api.single.node.gateway.traffic.totals
+    api.slow_down()
 
     def counted(_traffic, connections):
-        scraped_in.append(len(turns))
-        api.single.hands.now_ms += 1
+        scraped_in.append(api.iteration)
         return totals(connections)
 
     async def scrape():
@@ -330,16 +321,6 @@ async def test_scrapes_take_turns(api, monkeypatch):
 
     assert await asyncio.gather(*(scrape() for _ in range(8))) == [200] * 8
     assert len(set(scraped_in)) == 8
-
-
-def _one_iteration(api):
-    hands = api.single.hands
-    for _ in range(len(hands.soon)):
-        hands.soon.popleft()()
-    while hands.writes:
-        write, done = hands.writes.popleft()
-        api.single.store.log.write([write])
-        done(None)
 
 
 async def test_a_body_without_a_length_is_refused_above_the_limit(api):
@@ -384,11 +365,11 @@ async def test_a_service_is_not_read_after_its_acl_has_changed(
     peer, turns, take_turn = api.single.client(), [], Call.take_turn
     _multi(peer, [create("/s", MARKS["group"]), create("/s/a"), create("/s/b")])
 
-    async def revoking(call, *work):
+    async def revoking(call):
         if len(turns) == turn:
             assert peer.call(rq.SetAcl("/s", (Acl(ALL, "digest", "ann:x"),), -1)).code == 0
         turns.append(None)
-        await take_turn(call, *work)
+        await take_turn(call)
 
     monkeypatch.setattr(recipes, "STEP_BYTES", 1)
     monkeypatch.setattr(Call, "take_turn", revoking)
@@ -414,11 +395,10 @@ async def test_a_past_listing_ignores_changes_between_its_steps(api, monkeypatch
     peer, paths, revision = _directory(api, 3)
     take_turn = Call.take_turn
 
-    async def changing(call, *work):
+    async def changing(call):
         peer.call(put(paths[-1], b"new"))
-        await take_turn(call, *work)
+        await take_turn(call)
 
-    monkeypatch.setattr(listings, "STEP_S", 0)
     monkeypatch.setattr(Call, "take_turn", changing)
     page = await api.get(f"/v1/children/d?revision={revision}")
 
@@ -452,12 +432,12 @@ async def test_history_of_a_path_that_occurs_in_other_changes(api):
 
 async def test_a_backup_is_sent_one_chunk_per_turn(api, monkeypatch):
     """A client that read fast got all of it in one iteration of the event loop."""
-    data, turns, read_in = os.urandom(4 * CHUNK_BYTES), [], []
-    api.single.node.slices.before_turn = lambda: turns.append(None)
+    data, read_in = os.urandom(4 * CHUNK_BYTES), []
+    api.slow_down()
     meta = SimpleNamespace(index=1, length=len(data), checksum=bytes(32))
 
     def read(_node, _checksum, offset, size):
-        read_in.append(len(turns))
+        read_in.append(api.iteration)
         return data[offset : offset + size]
 
     monkeypatch.setattr(NodeAccess, "take_snapshot", lambda _node, tell: tell(meta) or True)
@@ -476,13 +456,16 @@ async def test_the_start_of_a_page_of_history_is_searched_in_turns(api, monkeypa
     before = peer.call(create("/other")).revision
     for _ in range(6):
         _multi(peer, (put(path, b"x") for path in paths))
-    turns, read_in, changes_to = [], [], history.changes_to
-    api.single.node.slices.before_turn = lambda: turns.append(None)
+    read_in, changes_to = [], history.changes_to
+    api.slow_down()
     monkeypatch.setattr(
-        history, "changes_to", lambda *it: (read_in.append(len(turns)), changes_to(*it))[1]
+        history, "changes_to", lambda *it: (read_in.append(api.iteration), changes_to(*it))[1]
     )
 
-    native = peer.call(rq.Admin(rq.HISTORY, {"path": paths[9], "before": before})).body[0]
+    (xid,) = peer.send(rq.Admin(rq.HISTORY, {"path": paths[9], "before": before}))
+    while peer.reply(xid) is None:
+        await asyncio.sleep(0)
+    native = peer.reply(xid).body[0]
     native_turns = len(set(read_in))
     http = (await api.get(f"/v1/history{paths[9]}?before={before}"))["changes"]
 

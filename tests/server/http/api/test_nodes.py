@@ -291,9 +291,9 @@ async def test_without_a_quorum_stale_reads_are_served(
 ) -> None:
     """The rest is refused at once, with what to do."""
     await api.post("/v1/nodes/q", {"value": "x"})
-    gateway = api.single.node.gateway
-    monkeypatch.setattr(gateway, "set_cut_off", lambda _: None)
-    gateway.is_cut_off = True
+    liveness = api.single.node.gateway.liveness
+    monkeypatch.setattr(liveness, "_set_cut_off", lambda _: None)
+    liveness.is_cut_off = True
     for method, path, body in (
         ("GET", "/v1/nodes/q", None),
         ("PUT", "/v1/nodes/q", {}),

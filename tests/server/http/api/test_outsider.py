@@ -36,7 +36,7 @@ from tests.node.single import Peer, Single, create, put
 from tests.protocol import jute
 from tests.protocol.jute import flag, i32, i64, text, texts
 from tests.server.http.api.conftest import ANN, BOB
-from tests.server.test_word_desk import SETTINGS
+from tests.server.office import SETTINGS
 
 DIGEST = digest_of("ann:secret")
 PRIVATE = (Acl(ALL, "digest", DIGEST),)
@@ -390,7 +390,7 @@ async def call_streams(scene, login):
     scene.fire_watches()
     last = scene.reader.revision
     for _ in range(2):  # The second round reaches streams that had an event before the first.
-        scene.single.node.gateway.streams.bookmark(scene.single.node.gateway.send)
+        scene.single.node.gateway.streams.bookmark()
     scene.single.node.gateway.replies.flush()
     for label, stream in zip(wanted, streams, strict=True):
         async with stream:

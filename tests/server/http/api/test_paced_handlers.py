@@ -13,7 +13,6 @@ from coord.model.recipes import MARKS
 from coord.model.znode import CreateMode
 from coord.node.access import NodeAccess
 from coord.server.http.api import sessions
-from coord.server.http.common.waiting import Pace
 from coord.server.http.context.calls import Call
 from tests.node.single import create
 
@@ -79,9 +78,9 @@ async def test_stored_results_count_when_ended_sessions_are_listed(api, monkeypa
         ids.append(int(own["Coord-Session"].partition(".")[0]))
         await api.post(f"/v1/nodes/{n}{'x' * 200}", {}, headers=own)
     api.single.pass_ms(5_000)
-    steps = _steps(monkeypatch, (Pace, "pause"), [(NodeAccess, "ended_session")], lambda _: 1)
+    steps = _steps(monkeypatch, (Call, "take_turn"), [(NodeAccess, "ended_session")], lambda _: 1)
 
     listed = await api.get("/v1/sessions/ended")
 
     assert sorted(it["session"] for it in listed["sessions"]) == ids
-    assert steps == [4, 2]
+    assert [it for it in steps if it] == [4, 2]

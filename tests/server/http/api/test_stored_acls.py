@@ -13,7 +13,7 @@ from coord.model.recipes import MARKS
 from coord.node.access import NodeAccess
 from coord.server.http.ui.feed import Feed, Listener
 from tests.node.single import create, put
-from tests.server.http.ui.test_feed import Page
+from tests.server.http.ui.feed_page import Page
 
 pytestmark = [
     pytest.mark.uncompiled,
@@ -42,15 +42,15 @@ def peer(api):
 @pytest.fixture
 def measure(api, monkeypatch):
     """Call it to empty the cache. From then on, no turn may index a whole ACL."""
-    turns, indexed, add = [], Counter(), acls._add_to_index
+    indexed, add = Counter(), acls._add_to_index
 
     def counted(index, entries):
-        indexed[len(turns)] += len(entries)
+        indexed[api.iteration] += len(entries)
         add(index, entries)
 
     def start():
         acls._large.clear()
-        api.single.node.slices.before_turn = lambda: turns.append(None)
+        api.slow_down()
         monkeypatch.setattr(acls, "_add_to_index", counted)
 
     yield start
@@ -115,7 +115,7 @@ async def test_the_feed_drops_a_decision_whose_acl_was_replaced(api, peer, measu
     for step, _ in enumerate(
         feed.join_in_steps(page.listener, since) if is_joining else feed.steps()
     ):
-        api.single.node.slices.before_turn()
+        api.iteration += 1
         if step == 30:
             peer.call(rq.SetAcl("/d/0", long_acl("new")[:1], -1))
     told = page.hear()[-1][1]["dirs"]["/d"]

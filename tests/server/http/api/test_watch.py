@@ -7,23 +7,20 @@ import gc
 import json
 import weakref
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, NamedTuple
 
 import aiohttp
 import pytest
 
 from coord.model.errors import OverloadedError
-from coord.model.events import Change
-from coord.node.gateway.watches import delivery
-from coord.node.scheduler import TimeSlices
+from coord.node.gateway.output import event_queues
 from coord.protocol.native.client import StreamPush
 from coord.server.http.api import watch
 from coord.server.http.api.watch import Feed
 from coord.server.http.backend import watch_feed
 from coord.server.http.common import waiting
 from coord.watch import notify
-from tests.node.single import Hands
 from tests.polling import until
 from tests.server.http.api.conftest import ANN, Api
 
@@ -254,7 +251,7 @@ async def test_a_revision_larger_than_the_buffer_arrives_whole(api, monkeypatch)
     monkeypatch.setattr(watch_feed, "PENDING_BYTES_MAX", 20_000)
     monkeypatch.setattr(watch_feed, "CONGESTED_BYTES", 5_000)
     monkeypatch.setattr(notify, "PART_EVENTS_MAX", 10)
-    monkeypatch.setattr(delivery, "SENT_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(event_queues, "SENT_BYTES_AT_ONCE", 1)
     monkeypatch.setattr(watch, "PACE_S", 0)
     paths, heard = [f"/big-{number:03}" for number in range(100)], []
     creates = [{"op": "create", "path": it} for it in paths]
@@ -268,17 +265,25 @@ async def test_a_revision_larger_than_the_buffer_arrives_whole(api, monkeypatch)
     assert heard == paths
 
 
-async def test_pushes_are_rendered_within_the_budget():
-    """Feeds with long pushes take turns, instead of all rendering in one iteration."""
-    hands = Hands()
-    slices = TimeSlices(hands, hands)
-    push = StreamPush(1, 5, 0, True, (Change(1, "/a", 5, None, None, None, None),) * 1_000)
-    tasks = [asyncio.create_task(watch_feed.wait_turn(slices, push)) for _ in range(3)]
-    for count in (0, 1, 2, 3):
-        await asyncio.sleep(0)
-        assert sum(task.done() for task in tasks) == count
-        if hands.soon:
-            hands.soon.popleft()()
+async def test_streams_take_turns_to_render_their_pushes(api, monkeypatch):
+    """Otherwise all streams would render a long push in one iteration."""
+    rendered_in, message = [], watch._Teller.message
+
+    def counted(*arguments):
+        rendered_in.append(api.iteration)
+        return message(*arguments)
+
+    async with AsyncExitStack() as stack:
+        streams = [await stack.enter_async_context(watching(api, "a")) for _ in range(5)]
+        for stream in streams:
+            await stream.next()
+        monkeypatch.setattr(watch._Teller, "message", counted)
+        api.slow_down()
+        await api.post("/v1/nodes/a", {})
+        for stream in streams:
+            await stream.change()
+
+    assert len(set(rendered_in)) == len(rendered_in) >= 5
 
 
 async def test_a_feed_that_nobody_reads_ends(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 from contextlib import asynccontextmanager
@@ -11,13 +12,20 @@ import aiohttp
 from coord.server.http.app import HttpDoor
 from coord.server.http.monitoring.plaintext import require_tls
 from tests.node.single import create
-from tests.server.test_word_desk import VERSION, Office
+from tests.server.office import VERSION, Office
 
 NAMES = {
     "ruok": "ruok", "isro": "is_read_only", "lead": "leader",
     "mntr": "monitor", "srvr": "server_stats", "stat": "stats",
 }  # fmt: skip
 PROBES = {"ruok", "isro", "is_read_only"}
+
+
+async def keep_running(single):
+    """Run the server's jobs. Its clock stands still."""
+    while True:
+        single.run()
+        await asyncio.sleep(0.001)
 
 
 @asynccontextmanager
@@ -33,7 +41,11 @@ async def serving(office, first=()):
                 async with client.get(url + name) as reply:
                     return reply.status, await reply.text()
 
-            yield ask
+            running = asyncio.create_task(keep_running(office.single))
+            try:
+                yield ask
+            finally:
+                running.cancel()
         await door.stop()
 
 

@@ -43,7 +43,7 @@ def _alarm(single: Single, _: pytest.MonkeyPatch) -> None:
 
 
 def _cut_off(single: Single, _: pytest.MonkeyPatch) -> None:
-    single.node.gateway.set_cut_off(True)
+    single.node.gateway.liveness.is_cut_off = True
 
 
 def _leaderless(single: Single, patch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import json
 import weakref
 from typing import Any
 
@@ -21,44 +20,14 @@ from coord.server.http.ui.feed import Feed, Listener, Token, gather
 from tests.node.single import Peer, Single, create
 from tests.polling import until
 from tests.server.http.conftest import House
+from tests.server.http.ui.feed_page import Page, messages_of
 
 MINE = ("digest", "ann:hash")
-
-
-class Page:
-    """A page that follows directories."""
-
-    def __init__(self, feed: Feed, *directories: str, since: Token | None = None) -> None:
-        self.listener = Listener(directories, ())
-        to_end(feed.join_in_steps(self.listener, since))
-
-    def hear(self) -> list[tuple[str, dict[str, Any]]]:
-        """(event, data) of all that waits, the pulse left out."""
-        raw = b"".join(self.listener._messages).decode()
-        self.listener._messages.clear()
-        return [message for message in messages_of(raw) if message[0] != "pulse"]
-
-    def dirs(self) -> dict[str, Any]:
-        """What it hears of directories; nothing else may have come."""
-        told: dict[str, Any] = {}
-        for kind, data in self.hear():
-            assert kind == "changes"
-            told |= data["dirs"]
-        return told
 
 
 def stat_of(numbers: list[int]) -> Stat:
     """A stat as the feed tells it."""
     return Stat(*numbers)
-
-
-def messages_of(raw: str) -> list[tuple[str, dict[str, Any]]]:
-    """Server-sent events, taken apart."""
-    found = []
-    for block in raw.split("\n\n")[:-1]:
-        lines = dict(line.split(": ", 1) for line in block.split("\n"))
-        found.append((lines["event"], json.loads(lines["data"])))
-    return found
 
 
 @pytest.fixture
@@ -270,7 +239,6 @@ async def test_a_snapshot_installed_during_a_tick(
 ) -> None:
     """The tree that the tick looks at is gone: pages start over, and hear of what follows."""
     monkeypatch.setattr(feeds, "TICK_S", 0.0)
-    monkeypatch.setattr(feeds, "STEP_S", 0.0)
     page = Page(feed, "/a")
     for number in range(5 * feeds.LOOK_A_STEP):
         client.call(create(f"/a/{number}"))

@@ -1,0 +1,40 @@
+"""Stands in for a page of the web UI that listens to the feed."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from coord.model.steps import to_end
+from coord.server.http.ui.feed import Feed, Listener, Token
+
+
+class Page:
+    """A page that follows directories."""
+
+    def __init__(self, feed: Feed, *directories: str, since: Token | None = None) -> None:
+        self.listener = Listener(directories, ())
+        to_end(feed.join_in_steps(self.listener, since))
+
+    def hear(self) -> list[tuple[str, dict[str, Any]]]:
+        """(event, data) of all that waits, the pulse left out."""
+        raw = b"".join(self.listener._messages).decode()
+        self.listener._messages.clear()
+        return [message for message in messages_of(raw) if message[0] != "pulse"]
+
+    def dirs(self) -> dict[str, Any]:
+        """What it hears of directories; nothing else may have come."""
+        told: dict[str, Any] = {}
+        for kind, data in self.hear():
+            assert kind == "changes"
+            told |= data["dirs"]
+        return told
+
+
+def messages_of(raw: str) -> list[tuple[str, dict[str, Any]]]:
+    """Server-sent events, taken apart."""
+    found = []
+    for block in raw.split("\n\n")[:-1]:
+        lines = dict(line.split(": ", 1) for line in block.split("\n"))
+        found.append((lines["event"], json.loads(lines["data"])))
+    return found
