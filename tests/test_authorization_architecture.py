@@ -11,7 +11,7 @@ RESERVED = {
     "permits": set(),
     "permits_packed": set(),
     # commands.redacted, which hides account records from the log, has the same name.
-    "redacted": {"admin.py"},
+    "redacted": {"admin/requests.py"},
     # These grant the identity, or keep it out of imported ACLs; they decide no access with it.
     "SUPER": {"accounts.py", "identity.py", "load.py", "lock_paths.py", "published_members.py"},
     # These build, parse or print ACLs.
@@ -44,7 +44,7 @@ def test_nothing_else_evaluates_acls():
         for path in ROOT.rglob("*.py")
         if path.relative_to(ROOT).as_posix() not in DECIDING
         for name in _used(path)
-        if name in RESERVED and path.name not in RESERVED[name]
+        if name in RESERVED and not any(map(path.match, RESERVED[name]))
     }
 
     assert not offenders, "call coord.model.authorization instead"

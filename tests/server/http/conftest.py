@@ -1,9 +1,11 @@
-"""A node that stands still, behind a real HTTP port of this machine."""
+"""A node whose clock stands still, behind a real HTTP port of this machine."""
 
 from __future__ import annotations
 
+import asyncio
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 
 import aiohttp
 import pytest
@@ -25,12 +27,28 @@ class House:
         return f"http://127.0.0.1:{self.port}{path}"
 
 
+@contextmanager
+def running(single: Single) -> Iterator[None]:
+    """Run the node's jobs, for which HTTP handlers wait."""
+
+    async def run() -> None:
+        while True:
+            single.run()
+            await asyncio.sleep(0.001)
+
+    task = asyncio.create_task(run())
+    try:
+        yield
+    finally:
+        task.cancel()
+
+
 @pytest.fixture
 async def house() -> AsyncIterator[House]:
     """Open while a test runs."""
     single = Single()
     door = HttpDoor(single.node, ("coord.example",))
-    with socket.create_server(("127.0.0.1", 0)) as sock:
+    with socket.create_server(("127.0.0.1", 0)) as sock, running(single):
         await door.start(sock)
         async with aiohttp.ClientSession() as client:
             yield House(single, client, sock.getsockname()[1])

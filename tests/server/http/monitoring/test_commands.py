@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import socket
 from contextlib import asynccontextmanager
@@ -12,6 +11,7 @@ import aiohttp
 from coord.server.http.app import HttpDoor
 from coord.server.http.monitoring.plaintext import require_tls
 from tests.node.single import create
+from tests.server.http.conftest import running
 from tests.server.office import VERSION, Office
 
 NAMES = {
@@ -19,13 +19,6 @@ NAMES = {
     "mntr": "monitor", "srvr": "server_stats", "stat": "stats",
 }  # fmt: skip
 PROBES = {"ruok", "isro", "is_read_only"}
-
-
-async def keep_running(single):
-    """Run the server's jobs. Its clock stands still."""
-    while True:
-        single.run()
-        await asyncio.sleep(0.001)
 
 
 @asynccontextmanager
@@ -41,11 +34,8 @@ async def serving(office, first=()):
                 async with client.get(url + name) as reply:
                     return reply.status, await reply.text()
 
-            running = asyncio.create_task(keep_running(office.single))
-            try:
+            with running(office.single):
                 yield ask
-            finally:
-                running.cancel()
         await door.stop()
 
 
