@@ -34,7 +34,7 @@ _READS_A_TICK: Final = 20
 
 COUNTING: Final = {
     "coord/node/gateway/dispatch.py": ("asked[kind] += 1",),
-    "coord/node/core/driver.py": ("self.proposed += count",),
+    "coord/node/core/driver.py": ("self.proposed += len(run)",),
     "coord/node/gateway/base/traffic.py": (
         "traffic.timed = request",
         "self._observe(traffic.timed, elapsed_ms)",
