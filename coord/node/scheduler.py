@@ -113,6 +113,11 @@ class Scheduler:
         self._is_exclusive = True
         self.add(self._alone(job), describe, Priority.CONTROL)
 
+    def take_over_slice(self) -> None:
+        """Begin the background slice that a job has given up in order to wake the calling task."""
+        self._deadline_ms = self._stopwatch() + SLICES_MS[Priority.BACKGROUND]
+        self._request_turn()
+
     def waiting(self) -> int:
         """The number of queued jobs."""
         return sum(map(len, self._queues))

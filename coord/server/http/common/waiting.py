@@ -61,10 +61,11 @@ async def take_turn(scheduler: Scheduler) -> None:
 
     def grant() -> Job:
         granted.set()
-        yield END_SLICE  # The step runs in the caller's task, in place of this slice.
+        yield END_SLICE  # The caller's task gets the slice instead.
 
     scheduler.add(grant(), named("HTTP"))
     await granted.wait()
+    scheduler.take_over_slice()
 
 
 async def in_turns(scheduler: Scheduler, chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
