@@ -209,7 +209,8 @@ async def drain(client: Client, name: str, instance_id: str, *, root: str = SERV
     except NodeExistsError:
         return
     except TimeoutError:
-        raise client.timed_out(f"draining instance {instance_id}", limit_s) from None
+        text = f"draining instance {instance_id}: timed out after {limit_s:g} s"
+        raise OperationTimeoutError(text, definite=False) from None
 
 
 async def undrain(

@@ -50,7 +50,7 @@ class Barrier:
         """Set the barrier. Returns False if it was already set."""
         try:
             async with self._dir.timeout("create", timeout_s, definite=False):
-                await self._dir.run(lambda: self._dir.create(_CLOSED))
+                await self._dir.run(lambda: self._dir.create(_CLOSED), at_most_once=True)
         except NodeExistsError:
             return False
         return True
@@ -58,7 +58,7 @@ class Barrier:
     async def remove(self, timeout_s: float | None = None) -> bool:
         """Release all waiters. Returns False if the barrier was not set."""
         async with self._dir.timeout("remove", timeout_s, definite=False):
-            return await self._dir.run(self._remove)
+            return await self._dir.run(self._remove, at_most_once=True)
 
     async def _remove(self) -> bool:
         try:

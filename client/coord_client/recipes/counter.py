@@ -20,7 +20,7 @@ _VALUE: Final = "value"
 class Counter:
     """An integer that starts at 0. A change that returns was applied exactly once.
 
-    A change that times out or is cancelled is applied at most once.
+    A change that is cancelled, or whose error is not ``definite``, is applied at most once.
     """
 
     KIND = "counter"
@@ -71,7 +71,7 @@ class Counter:
                 await self._client.update(self._dir / _VALUE, replace, timeout_s=math.inf)
 
         async with self._dir.timeout("update", timeout_s, definite=False), self._updating:
-            await self._dir.run(update)
+            await self._dir.run(update, at_most_once=True)
         return previous
 
     def _decode(self, data: bytes) -> int:

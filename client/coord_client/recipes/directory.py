@@ -80,10 +80,11 @@ class Directory:
             text = f"{verb} {self.path}: timed out after {limit_s:g} s"
             raise OperationTimeoutError(text, definite=definite) from None
 
-    async def run(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def run(self, step: Callable[[], Awaitable[T]], *, at_most_once: bool = False) -> T:
         """Run ``step`` once the path exists, and again if the path or the session is lost.
 
-        A write that raises either error was not applied. Raises ForeignPathError.
+        ``at_most_once`` is for a step whose write outlives the session: if that write may have
+        been applied, its SessionExpiredError is raised. Also raises ForeignPathError.
         """
         attempt = 0
         while True:
@@ -93,8 +94,10 @@ class Directory:
             except NoNodeError:
                 self._is_prepared = False
                 await pause_before_repair(self.client)
-            except SessionExpiredError:
+            except SessionExpiredError as error:
                 self._is_prepared = False
+                if at_most_once and not error.definite:
+                    raise
             attempt += 1
             await self.client.back_off(attempt)
 

@@ -124,7 +124,8 @@ class Job(Hold):
     async def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
         """Remove the item from the queue. Raises GuardError if the job was lost.
 
-        ``txn``, an uncommitted transaction, is committed atomically with the removal.
+        ``txn``, an uncommitted transaction, is committed atomically with the removal. After an
+        error that is not ``definite``, both may have been committed.
         """
         sender = self._queue.client.returning()
         txn = sender if txn is None else txn
@@ -175,8 +176,10 @@ class Job(Hold):
             async with self._queue.timeout(f"{verb} a job of", timeout_s, definite=False):
                 yield self.guard(), rq.Delete(item, -1), rq.Delete(self.path, -1)
             self._is_removed = True
-        except SessionExpiredError:
-            raise GuardError(lost) from None
+        except SessionExpiredError as error:
+            if error.definite:
+                raise GuardError(lost) from None
+            raise
         except CoordError:
             self._has_failed = True  # The caller's transaction may well fail every time.
             raise
@@ -257,13 +260,14 @@ class WorkQueue:
     ) -> str:
         """Add an item and return its id. A lower ``priority`` (0 to 999) is delivered first.
 
-        If the call times out or is cancelled, the item is added at most once.
+        If the call is cancelled or its error is not ``definite``, the item is added at most once.
         """
         data = checked_data(data)
         priority = checked_int("priority", priority, 0, PRIORITY_MAX)
         _check_delay(delay_s)
+        add = partial(_add_item, self._dir, data, priority, delay_s)
         async with self._dir.timeout("put to", timeout_s, definite=False):
-            return await self._dir.run(lambda: _add_item(self._dir, data, priority, delay_s))
+            return await self._dir.run(add, at_most_once=True)
 
     async def get(self, timeout_s: float | None = None) -> Job:
         """Wait for an item. Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
@@ -309,7 +313,7 @@ class WorkQueue:
             return None
 
         async with self._dir.timeout("requeue to", timeout_s, definite=False):
-            if (item := await self._dir.run(move)) is None:
+            if (item := await self._dir.run(move, at_most_once=True)) is None:
                 raise NoNodeError(f"dead letter {letter.path} does not exist")
             return item
 

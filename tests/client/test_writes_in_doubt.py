@@ -1,0 +1,116 @@
+"""Recipes must not repeat or deny a write whose outcome the cluster no longer knows."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from coord_client import Barrier, Counter, Service, WorkQueue, errors
+from coord_client.discovery import drain
+from tests.client.helpers import client_of, until
+from tests.client.virtual import in_virtual_time
+
+
+async def across_an_expiry(cluster, client, call, *, is_applied=True):
+    """Interrupt the call's next transaction, and end its session without keeping any result."""
+    session = client.session_id
+
+    def cut_off():
+        cluster.down = {"n1", "n2", "n3"}
+        cluster.replies_to_lose = 1
+
+    if is_applied:
+        cluster.before_multi = cut_off
+    else:
+        cluster.down, cluster.requests_to_lose = {"n1", "n2", "n3"}, 1
+    calling = asyncio.ensure_future(call)
+    await until(lambda: cluster.down and not cluster.replies_to_lose + cluster.requests_to_lose)
+    cluster.expire_silently(session)
+    cluster.sessions[session].results.clear()
+    cluster.down = set()
+    return await calling
+
+
+async def assert_in_doubt(cluster, client, call):
+    """The call must report that its write may have been applied."""
+    with pytest.raises(errors.SessionExpiredError) as caught:
+        await across_an_expiry(cluster, client, call)
+    assert not caught.value.definite
+
+
+@in_virtual_time
+async def test_a_put_is_repeated_only_if_it_was_not_applied(cluster):
+    """Each item is in the queue once."""
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put(b"first")
+        await assert_in_doubt(cluster, client, queue.put(b"in doubt"))
+        assert await queue.size() == 2
+        await across_an_expiry(cluster, client, queue.put(b"not applied"), is_applied=False)
+        assert await queue.size() == 3
+
+
+@pytest.mark.parametrize(("method", "size"), [("ack", 0), ("retry", 1)])
+@in_virtual_time
+async def test_a_job_that_may_be_settled_is_not_reported_lost(cluster, method, size):
+    """GuardError would promise that nothing was committed."""
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put(b"")
+        await assert_in_doubt(cluster, client, getattr(await queue.get(), method)())
+        assert await queue.size() == size
+
+
+@in_virtual_time
+async def test_a_requeued_letter_is_not_reported_missing(cluster):
+    """A second try would not find the letter."""
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q", max_attempts=1)
+        await queue.put(b"")
+        await (await queue.get()).release()
+        assert await queue.get_nowait() is None
+        (letter,) = await queue.dead_letters()
+        await assert_in_doubt(cluster, client, queue.requeue(letter))
+        assert await queue.size() == 1
+
+
+@in_virtual_time
+async def test_a_counter_does_not_add_twice(cluster):
+    """The value shows one addition per call."""
+    async with client_of(cluster) as client:
+        counter = Counter(client, "/c")
+        await counter.add()
+        await assert_in_doubt(cluster, client, counter.add())
+        assert await counter.get() == 2
+
+
+@in_virtual_time
+async def test_a_barrier_is_not_set_twice(cluster):
+    """A second try would return False, or set a barrier that someone has removed since."""
+    async with client_of(cluster) as client:
+        barrier = Barrier(client, "/b")
+        await barrier.wait()
+        await assert_in_doubt(cluster, client, barrier.create())
+
+
+@in_virtual_time
+async def test_a_claim_in_doubt_is_repeated(cluster):
+    """It has ended with its session in any case."""
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put(b"item")
+        job = await across_an_expiry(cluster, client, queue.get())
+        assert (job.data, job.is_held) == (b"item", True)
+
+
+@in_virtual_time
+async def test_an_unanswered_drain_is_in_doubt(cluster):
+    """The marker exists although the call has timed out."""
+    async with client_of(cluster) as client, Service(client, "web", address="10.0.0.1", port=80):
+        before = set(cluster.tree.nodes)
+        cluster.down, cluster.replies_to_lose = {"n1", "n2", "n3"}, 1
+        with pytest.raises(errors.OperationTimeoutError) as caught:
+            await drain(client, "web", "other")
+        assert set(cluster.tree.nodes) > before
+        assert not caught.value.definite
