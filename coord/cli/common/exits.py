@@ -73,6 +73,8 @@ def of_error(error: errors.CoordError) -> int:
     """The exit code that tells a script what ``error`` means for its operation."""
     if isinstance(error, errors.ConnectionLostError | errors.OperationTimeoutError):
         return UNAVAILABLE if error.definite else UNKNOWN
+    if isinstance(error, errors.SessionExpiredError) and not error.definite:
+        return UNKNOWN
     for kind, code in _BY_ERROR:
         if isinstance(error, kind):
             return code

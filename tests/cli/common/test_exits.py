@@ -45,6 +45,14 @@ def test_definite_errors_never_look_unknown(cls: type[errors.CoordError]) -> Non
     assert exits.of_error(error) != exits.OK
 
 
+def test_a_write_in_doubt_after_an_expiry_is_unknown() -> None:
+    """Code 1 would tell a script that nothing was changed."""
+    error = errors.SessionExpiredError("the session has ended")
+    assert exits.of_error(error) == exits.REFUSED
+    error.definite = False
+    assert exits.of_error(error) == exits.UNKNOWN
+
+
 def test_child_codes_follow_the_shell() -> None:
     """A command ended by signal n is reported as 128 + n, as a shell would."""
     assert exits.of_returncode(7) == 7
