@@ -22,6 +22,10 @@ T = TypeVar("T")
 Attributes = dict[str, str | int]
 
 _BUCKETS_S: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0, 60.0, 300.0)
+_ROUTINE: Final = frozenset(
+    {"NoNodeError", "NodeExistsError", "TransactionError", "CancelledError"}
+)
+"""``exists``, ``put`` and the recipes cause these errors, so they do not mark a span as failed."""
 
 
 def find_telemetry() -> Telemetry | None:
@@ -140,8 +144,8 @@ class Telemetry:
                     attributes | details,
                     start_time=started_ns,
                 )
-                if attributes.get("error.type", "NoNodeError") != "NoNodeError":
-                    span.set_status(trace.StatusCode.ERROR)  # exists() treats NoNode as an answer.
+                if "error.type" in attributes and attributes["error.type"] not in _ROUTINE:
+                    span.set_status(trace.StatusCode.ERROR)
                 span.end(started_ns + round(elapsed_s * 1e9))
 
         return lambda final: in_application(partial(record, final, time.monotonic() - started_s))

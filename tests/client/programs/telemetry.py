@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import importlib
 import sys
@@ -35,10 +36,18 @@ def points(name, attribute):
     }
 
 
+async def cancel_a_read(inner):
+    """Cancel a request before its reply can arrive."""
+    reading = asyncio.ensure_future(inner.get("/"))
+    await asyncio.sleep(0)
+    reading.cancel()
+
+
 with sync.connect(sys.argv[1], auth=[("digest", "ann:SECRET")]) as client:
     with trace.get_tracer("app").start_as_current_span("handler") as handler:
         client.create("/traced", b"SECRET")
         client.get("/traced")
+    client.call(cancel_a_read)
     with contextlib.suppress(errors.ForeignPathError):  # Its message quotes the value.
         client.lock("/traced").acquire()
     with client.election("/traced-leader", "SECRET") as leadership:
@@ -58,5 +67,11 @@ assert [(each.name, each.attributes["coord.path"]) for each in below] == [
 ]
 (term,) = (each for each in spans if each.name == "coord leadership")
 assert term.attributes["coord.token"] == leadership.token
+assert {each.attributes.get("error.type") for each in spans} >= {
+    "TransactionError",
+    "CancelledError",
+}
+failed = [(each.name, each.attributes["error.type"]) for each in spans if not each.status.is_ok]
+assert failed == [("coord acquire", "ForeignPathError")]
 assert "SECRET" not in reader.get_metrics_data().to_json() + "".join(s.to_json() for s in spans)
 sys.stdout.write("done\n")
