@@ -143,6 +143,8 @@ def _patterns(
 ) -> tuple[str, ...]:
     if any(set(each.split("/")) <= {"", "."} for each in given):
         raise click.BadParameter("give a name or a pattern, such as '*.swp'")
+    if any(each.startswith("!") for each in given):
+        raise click.BadParameter("patterns cannot be negated; '**/!x' matches the name !x")
     return given
 
 

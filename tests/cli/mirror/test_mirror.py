@@ -263,6 +263,7 @@ def test_excluded_entries_are_neither_copied_nor_deleted(client):
     once("pull /m out --delete --exclude *.tmp")
     assert read("out") == {"a": b"1", "e/mine.tmp": b"3"}
     once("push in /m --exclude /", code=2)
+    once("push in /m --exclude * --exclude !*.conf", code=2)
 
 
 def test_pull_in_place_with_backups(client):
