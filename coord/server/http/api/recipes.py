@@ -186,7 +186,9 @@ class _Look:
         for name in line[: WAITERS_TOLD_MAX + 1]:
             if child := (yield from self._child(path, name)):
                 told.append(_entry(*child))  # noqa: PERF401 - a comprehension cannot pause
-        waiters = [it for it in told if holder is None or it["session"] != holder["session"]]
+        # A stray znode is persistent, so it has no session.
+        not_waiting = {0, holder["session"] if holder else 0}
+        waiters = [it for it in told if it["session"] not in not_waiting]
         return {
             "path": path,
             "holder": holder,

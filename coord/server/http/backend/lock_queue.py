@@ -138,10 +138,22 @@ class Line:
 
     async def _advance(self, contender: str) -> Grant | Place:
         ahead, blocker = await self._steps.position(contender)
+        while ahead and await self._is_stray(ahead[-1]):
+            ahead.pop()
+            blocker = ahead[-1] if ahead else None
         if blocker is None and (stat := await self._steps.grant(contender, self._data)):
             await self._steps.confirm()
             return Grant(self._record, stat.mzxid)
         return Place(contender, len(ahead), blocker or HOLDER)
+
+    async def _is_stray(self, name: str) -> bool:
+        """A persistent znode with a contender's name would never leave the queue."""
+        request = rq.Exists(join(self._path, name), False, int(ReadLevel.SESSION))
+        try:
+            (packed,) = (await self._caller.ask(request)).body
+        except (NoAuthError, NoNodeError):
+            return False
+        return not Stat.unpack(packed).ephemeral_owner
 
     async def _own(self) -> list[str]:
         """Names of what this session owns here."""
@@ -160,10 +172,11 @@ class Line:
         watch_id, _ = await self._caller.listen(watch, lambda _push: changed.set())
         try:
             await self._caller.ask(rq.Exists(path, False, _LINEARIZABLE))
-            async with asyncio.timeout(wait_s):
-                await changed.wait()
-        except (NoNodeError, TimeoutError):
-            pass  # Gone, or time to look.
+            with contextlib.suppress(TimeoutError):  # It is time to look again.
+                async with asyncio.timeout(wait_s):
+                    await changed.wait()
+        except NoNodeError:
+            pass
         finally:
             await self._caller.unlisten(watch_id)
 
