@@ -6,7 +6,10 @@ import asyncio
 
 import pytest
 
-from coord.server.http.backend import lock_queue
+from coord.model import requests as rq
+from coord.model.errors import OperationTimeoutError
+from coord.model.types import ReadLevel
+from coord.server.http.backend import local_client, lock_queue
 from tests.server.http.api.conftest import Api
 
 LOCK = "/v1/locks/locks/report"
@@ -170,3 +173,33 @@ async def test_service_members_include_their_instance(api: Api) -> None:
     assert (told["count"], told["drained"], drained["status"]) == (3, ["a"], "draining")
     assert (unhealthy["status"], unhealthy["failure"]) == ("unhealthy", "status 503")
     assert invalid is None
+
+
+async def test_an_unanswered_read_ends_the_wait_for_a_lock(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The timeout of a request is not mistaken for the end of a pause."""
+    first, second = await api.lease(), await api.lease()
+    await api.post(LOCK, {}, headers=first)
+    ask = local_client.Caller.ask
+
+    async def ask_without_answer(caller, request):
+        if isinstance(request, rq.Exists) and request.level == ReadLevel.LINEARIZABLE:
+            raise OperationTimeoutError("no response")
+        return await ask(caller, request)
+
+    monkeypatch.setattr(local_client.Caller, "ask", ask_without_answer)
+    answer = await api.ask("POST", LOCK, {"wait_ms": 2_000}, headers=second)
+    assert answer.json["code"] == "operation-timeout"
+
+
+async def test_a_stray_znode_is_not_a_waiter(api: Api) -> None:
+    """As in the client's recipes, only ephemeral znodes count."""
+    first, second = await api.lease(), await api.lease()
+    await api.post(LOCK, {}, headers=first)
+    await api.post("/v1/nodes/locks/report/c-0000000001", {})
+    assert not (await api.post(LOCK, {}, headers=second))["granted"]
+    told = await api.get(LOCK)
+    assert (len(told["waiters"]), told["waiting"]) == (1, 1)
+    await api.ask("DELETE", LOCK, headers=first)
+    assert (await api.post(LOCK, {}, headers=second))["granted"]
