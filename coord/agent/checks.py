@@ -28,6 +28,7 @@ TIMEOUT_S: Final = 2.0
 RISE: Final = 2
 FALL: Final = 3
 STATUSES: Final = frozenset(range(200, 400))
+_TARGETS: Final = ("tcp", "http", "cmd")
 _HEADER: Final = re.compile(r"([\w!#$%&'*+.^`|~-]+): *([\t -~]*)", re.ASCII)
 _OUTPUT_BYTES_MAX: Final = 4_096
 _OUTPUT_CHARACTERS_SHOWN: Final = 200
@@ -65,8 +66,17 @@ class Check:
         ]
         if len(targets) != 1:
             raise ConfigError("a health check needs exactly one of tcp, http and cmd")
+        # Errors begin with the option, from which the agent finds the line in its file.
+        option = f"--check-{next(it for it in _TARGETS if getattr(self, it) is not None)}"
         if not isinstance(targets[0], str) or not targets[0].strip() or "\0" in targets[0]:
-            raise ConfigError(f"invalid health check target {targets[0]!r}")
+            raise ConfigError(f"{option} must not be empty or contain a NUL character")
+        if self.cmd is not None and self.cmd.startswith("-"):
+            raise ConfigError(
+                f"{option} must not start with '-': each value is a whole shell command, such as"
+                " 'pg_isready -q'"
+            )
+        if not all(map(_HEADER.fullmatch, self.headers)):  # Not shown: it may hold a secret.
+            raise ConfigError("--check-header must be 'Name: value', in printable ASCII")
         for name, seconds in (("interval", self.interval_s), ("timeout", self.timeout_s)):
             if type(seconds) not in {int, float} or not 0 < seconds < math.inf:
                 raise ConfigError(f"the check's {name} must be a duration greater than zero")
@@ -79,7 +89,7 @@ class Check:
             elif self.http is not None:
                 _parse_url(self.http, self.headers)
         except (BadArgumentsError, ValueError) as error:
-            raise ConfigError(f"invalid {'TCP' if self.tcp else 'HTTP'} check: {error}") from None
+            raise ConfigError(f"{option}: {error}") from None
 
 
 def parse_statuses(text: str) -> frozenset[int]:
@@ -110,8 +120,6 @@ def _parse_url(url: str, headers: tuple[str, ...]) -> tuple[str, int, bool, byte
     if parts.username is not None:
         login = unquote(f"{parts.username}:{parts.password or ''}").encode()
         lines.append(f"Authorization: Basic {base64.b64encode(login).decode()}")
-    if not all(map(_HEADER.fullmatch, headers)):  # The text is not shown: it may hold a secret.
-        raise ValueError("write each --check-header as 'Name: value', in printable ASCII")
     given = {each.partition(":")[0].lower() for each in headers}
     lines = [each for each in lines if each.partition(":")[0].lower() not in given]
     start = f"GET {quote(target, safe='%/:=&?~+!$,;@()*[]')} HTTP/1.1"

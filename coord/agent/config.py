@@ -33,7 +33,7 @@ class Document:
         """Raises ConfigError."""
         text = read_text(path)
         try:
-            return cls(path, text, tomllib.loads(text))
+            return cls(path, text, tomllib.loads(text, parse_float=_as_written))
         except RecursionError:
             raise ConfigError(f"{path}: values are nested too deeply") from None
         except ValueError as error:
@@ -45,12 +45,26 @@ class Document:
                 reason += f" (the line contains a {unicodedata.name(pasted[0]).lower()})"
             raise ConfigError(f"{path}, line {line}: invalid TOML: {reason}") from None
 
+    def is_octal(self, key: Key, number: int) -> bool:
+        """Whether the value of ``key`` is written like 0o644, which tomllib returns as 420."""
+        statement = dict(_statements(self.text)).get(self._line(key) or 0, "")
+        return re.search(rf"=\s*0o0*{number:o}\b", statement) is not None
+
     def error(self, key: Key, message: str) -> ConfigError:
         """An error that names the line of ``key``, or of the nearest table that contains it."""
+        line = self._line(key)
+        return ConfigError(f"{self.path}{f', line {line}' if line else ''}: {message}")
+
+    def _line(self, key: Key) -> int | None:
         lines = _lines(self.text)
         while key and key not in lines:
             key = key[:-1]
-        return ConfigError(f"{self.path}{f', line {lines[key]}' if key else ''}: {message}")
+        return lines.get(key)
+
+
+def _as_written(number: str) -> str | float:
+    """Values become command-line words, and the version 1.10 must not become 1.1."""
+    return number if re.fullmatch(r"-?[0-9]+\.[0-9]+", number) else float(number)
 
 
 def _statements(text: str) -> Iterator[tuple[int, str]]:
