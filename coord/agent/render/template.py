@@ -57,7 +57,8 @@ def read_includes(name: str, text: str) -> dict[str, str]:
         for node in _parse(parent, source).find_all(_REFERENCES):
             wanted = getattr(node, "template", None)
             if not isinstance(wanted, nodes.Const) or not isinstance(wanted.value, str):
-                raise _error(parent, node.lineno, "give the name of the other template in quotes")
+                message = "give one template name in quotes, not a variable or a list"
+                raise _error(parent, node.lineno, message)
             other, path = wanted.value, folder / wanted.value
             if Path(other).is_absolute() or ".." in Path(other).parts or "\0" in other:
                 message = f"cannot include {other}: give a name below the template's directory"
@@ -143,6 +144,10 @@ class Template:
             missing = re.fullmatch(r"'(\w+)' is undefined", message)
             if missing and missing[1] in self._used:
                 message += _hint(missing[1])
+            elif key := re.fullmatch(r"'dict object' has no attribute ('.*')", message):
+                message = f"there is no key {key[1]}; if it is optional, use .get(KEY, DEFAULT)"
+            elif isinstance(error, RecursionError):
+                message = "the recursion is too deep; does a template or a macro use itself?"
             raise _error(name, line, message) from None
 
 

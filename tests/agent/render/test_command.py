@@ -114,6 +114,22 @@ def test_includes(render):
     assert "a file that it includes" in render("in/t.j2 in/base.j2").stderr
 
 
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('{% include "t.j2" %}', "does a template or a macro use itself?"),
+        ("{{ {'a': 1}.zone }}", "there is no key 'zone'; if it is optional, use .get("),
+        ('{% include ["a", "b"] %}', "not a variable or a list"),
+    ],
+)
+def test_errors_are_in_the_templates_terms(render, text, expected):
+    """Python's words for them do not say what to change."""
+    Path("t.j2").write_text(text)
+    result = render("t.j2 -")
+    assert result.exit_code == 78
+    assert expected in result.stderr
+
+
 def test_a_shipped_template_saves_the_file_that_it_replaces(render):
     """Once, with its permissions. --backup keeps each previous version that was in use."""
     Path("out").write_text("the distribution's")
