@@ -58,6 +58,12 @@ def instance_metrics(service: str, available: int, retained: int) -> list[Metric
     ]
 
 
+def retained_note(metrics: Sequence[Metric]) -> str:
+    """An ending for a status summary, because ``coord services`` does not list lost instances."""
+    names = [it.labels["service"] for it in metrics if it.name == "instances_retained" and it.value]
+    return f"; keeping lost instances of {', '.join(names)}" if names else ""
+
+
 @dataclass(frozen=True, slots=True)
 class Status:
     """What a task is doing now."""

@@ -33,7 +33,7 @@ from coord.model.errors import (
 from coord.model.paths import join
 from coord.model.recipes import ForeignPathError
 from coord.model.requests import Compare, Set
-from coord_client import Client
+from coord_client import Client, ConnectionState
 from coord_client.recipes.directory import Directory, cause_of
 from coord_client.recipes.hold import Hold, release_on_exit
 
@@ -145,6 +145,8 @@ class _Scheduler:
             return Status("waiting", str(self._problem), False, metrics)
         if not self._has_joined:
             return Status("waiting", "the job's history has not been read yet", False, metrics)
+        if self._client.state is not ConnectionState.CONNECTED:
+            return Status("waiting", "no run starts until the cluster returns", False, metrics)
         return Status("running" if active else "scheduled", "; ".join(parts), True, metrics)
 
     def _adopt(self) -> None:

@@ -86,7 +86,8 @@ class Services:
             text = f"most instances of {name} lost their sessions; keeping them listed"
             self._report.warning("retaining", text, service=name)
         for name in sorted(self._retaining - retaining):
-            self._report("released", f"no lost instance of {name} is listed", service=name)
+            text = f"the lost instances of {name} have returned or are no longer listed"
+            self._report("released", text, service=name)
         self._retaining = retaining
 
     def _resolved(self) -> dict[str, str]:

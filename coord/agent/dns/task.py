@@ -22,7 +22,14 @@ from coord.agent.dns.wire import reply_to
 from coord.agent.dns.zone import Zone
 from coord.agent.shell import RETRY_S
 from coord.agent.state import state_path
-from coord.agent.tasks import Metric, Report, Status, connection_environment, instance_metrics
+from coord.agent.tasks import (
+    Metric,
+    Report,
+    Status,
+    connection_environment,
+    instance_metrics,
+    retained_note,
+)
 from coord.model.errors import ConfigError
 from coord_client import Client, ConnectionState
 from coord_client.discovery import SERVICES_ROOT
@@ -208,4 +215,4 @@ class _Server:
             return Status("waiting", "no services have been loaded yet", False, metrics)
         if self._services.catalog.is_stale:
             return Status("stale", f"{summary}, from the last known state", False, metrics)
-        return Status("serving", summary, True, metrics)
+        return Status("serving", summary + retained_note(metrics), True, metrics)

@@ -283,7 +283,8 @@ class Sources:
             message = f"most instances of {what} lost their sessions; keeping them listed"
             self._report.warning("retaining", message, service=state.name)
         elif had and not count:
-            self._report("released", f"no lost instance of {what} is listed", service=state.name)
+            message = f"the lost instances of {what} have returned or are no longer listed"
+            self._report("released", message, service=state.name)
 
 
 async def _wait_current(client: Client, watch: Watch) -> None:

@@ -15,7 +15,7 @@ from coord.agent.render.destination import Destination, write
 from coord.agent.render.sources import Sources
 from coord.agent.render.template import Template
 from coord.agent.shell import RETRY_S, failure_of
-from coord.agent.tasks import Metric, Report, Status
+from coord.agent.tasks import Metric, Report, Status, retained_note
 from coord.model.errors import BadArgumentsError, ConfigError, CoordError, StorageError
 from coord.model.instances import SERVICES_ROOT
 from coord_client import Client
@@ -147,7 +147,8 @@ class _Renderer:
             return Status("waiting", "nothing has been rendered yet", False, metrics)
         if self._sources.is_stale:
             return Status("stale", "the file has the last known state", False, metrics)
-        return Status("current", f"rendered from {self._settings.template}", True, metrics)
+        summary = f"rendered from {self._settings.template}{retained_note(metrics)}"
+        return Status("current", summary, True, metrics)
 
     async def aclose(self) -> None:
         await self._sources.aclose()

@@ -21,7 +21,7 @@ from coord.agent import monitoring
 from coord.agent.shell import RETRY_S
 from coord.agent.state import state_directory
 from coord.agent.supervisor import Supervisor
-from coord.agent.tasks import Metric
+from coord.agent.tasks import Metric, Report
 from coord.app.supervision import Notifier
 from coord.cli.agent import config
 from coord.cli.agent.runner import client_warnings, export_connection, printer
@@ -109,6 +109,24 @@ def _metrics_endpoint(found: config.Config) -> tuple[str, int] | None:
     )
 
 
+def _connection_log(
+    client: Client, hosts: str, report: Report
+) -> Callable[[ConnectionState], None]:
+    """A state listener that reports the start and the end of each outage once."""
+    was_connected = client.state is ConnectionState.CONNECTED
+
+    def on_state(state: ConnectionState) -> None:
+        nonlocal was_connected
+        is_connected = state is ConnectionState.CONNECTED
+        if is_connected and not was_connected:
+            report("connected", f"connected to {hosts}")
+        elif was_connected and not is_connected and state is not ConnectionState.CLOSED:
+            report.warning("disconnected", f"lost the connection to {hosts}; reconnecting")
+        was_connected = is_connected
+
+    return on_state
+
+
 class _Agent:
     def __init__(
         self,
@@ -143,6 +161,7 @@ class _Agent:
                 self._notifier.tell("READY=1")
                 while await arrived.get() == signal.SIGHUP and not arrived.has_stop:
                     await self._reload(arrived)
+                self._report("stopping", "stopping all tasks; a second signal cuts draining short")
                 self._notifier.tell("STOPPING=1")
             finally:
                 await self._stop(arrived)
@@ -238,6 +257,7 @@ class _Agent:
         export_connection(target)
         self._client, self._connections[client] = client, connection
         connection.callback(client.on_state(stop_if_rejected))
+        connection.callback(client.on_state(_connection_log(client, target.hosts, self._report)))
 
     async def _disconnect(self, client: Client) -> None:
         """Close a client once its tasks have stopped."""

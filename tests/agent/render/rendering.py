@@ -26,7 +26,8 @@ class Renderer:
         self.settings = defaults | {"text": text, "dest": dest} | settings
 
     def _run(self, **more):
-        return run(self.client, RenderSettings(**self.settings, **more), Report(self.events.append))
+        self.report = Report(self.events.append)
+        return run(self.client, RenderSettings(**self.settings, **more), self.report)
 
     async def once(self):
         """Render once; return the exit code."""

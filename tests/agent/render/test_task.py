@@ -196,6 +196,8 @@ async def test_a_mass_loss_keeps_the_instances(cluster, client, dest, is_running
                 await cluster.expire(client)
                 await owner.close()
                 await renderer.wait_said("retaining")
+                status = renderer.report.hooks.status
+                await wait_until(lambda: status().summary.endswith("lost instances of web"))
     await Renderer(client, dest, IDS).once()
     assert dest.read_text() == "abc"
 

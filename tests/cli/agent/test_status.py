@@ -73,7 +73,7 @@ def test_status_and_metrics_follow_the_agent(coord_cluster, file):
             while missing:
                 missing.discard(json.loads(agent.stdout.readline())["event"])
 
-        wait_events("metrics", "registered", "scheduled", "rendered")
+        wait_events("connected", "metrics", "registered", "scheduled", "rendered")
         while (result := status(file, "--json")).exit_code == 1:
             pass
         states = [each["state"] for each in json.loads(result.stdout)["tasks"]]
@@ -85,8 +85,9 @@ def test_status_and_metrics_follow_the_agent(coord_cluster, file):
         agent.send_signal(signal.SIGHUP)
         wait_events("reload_failed")
         coord_cluster.kill_all()
-        while (metrics := scrape(port))["connected", None]:
-            pass
+        wait_events("disconnected")
+        metrics = scrape(port)
+        assert metrics["connected", None] == metrics["task_ok", "cron /job"] == 0
         assert (
             metrics["last_reload_ok", None] == metrics["instance_registered", "register web"] == 0
         )
