@@ -95,7 +95,8 @@ class _Command(Resource):
             raise ResourceError(f"cannot run {argv[0]}: {error.strerror or error}") from None
         if code is None:
             raise ResourceError(f"{argv[0]} was terminated: the leadership was about to expire")
-        raise ResourceError(f"{argv[0]} exited with status {code}")
+        rule = "" if code else ", but it must keep running while this host leads"
+        raise ResourceError(f"{argv[0]} exited with status {code}{rule}; campaigning again")
 
     def _on_survivors(self, pids: list[int]) -> None:
         text = f"waiting for processes that could not be killed: {', '.join(map(str, pids))}"

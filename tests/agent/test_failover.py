@@ -249,6 +249,15 @@ async def test_command_follows_health(hosts):
     await until(hosts[1].file("ran").exists)
 
 
+async def test_a_command_that_exits_with_0_runs_again(hosts):
+    """The log says why a successful exit counts as a failure."""
+    runs = hosts[0].file("runs")
+    hosts[0].start(command=("sh", "-c", f"echo >>{runs}"))
+
+    await hosts[0].wait("sh exited with status 0, but it must keep running")
+    await until(lambda: runs.stat().st_size >= 2)
+
+
 async def test_watchdog_stops_at_the_deadline_unless_dismissed(tmp_path):
     """The deadline passes when coord is frozen."""
     dismissed = Watchdog(["touch", str(tmp_path / "dismissed")], os.environ, 60)

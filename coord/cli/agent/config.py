@@ -206,6 +206,8 @@ class _Table:
     def _hint(self, name: str) -> str:
         if self._key and name in map(_key_of, CONNECTION_PARAMS):
             return "connection settings go above the first table"
+        if self._key and name == _key_of(METRICS_PARAM):
+            return "it goes above the first table"
         known = [*self._params, *(() if self._key else KINDS)]
         close = difflib.get_close_matches(name.lower(), known, n=1)
         return f"did you mean {close[0]!r}?" if close else f"the keys are {', '.join(known)}"
@@ -219,6 +221,8 @@ class _Table:
             return [flag] if value else param.secondary_opts[:1]
         if isinstance(value, bool) and getattr(param, "flag_value", None) == "":
             return [f"{flag}="] if value else []  # The option's value is optional.
+        if name == "mode" and type(value) is int and self._document.is_octal(place, value):
+            value = f"{value:03o}"
         if name == "command" and isinstance(value, str):
             value = ["/bin/sh", "-c", value] if value.strip() else []
         if isinstance(value, dict) and param.metavar == "NAME=VALUE":

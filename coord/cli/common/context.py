@@ -134,6 +134,8 @@ async def limited(target: Target, body: Awaitable[T]) -> T:
     try:
         async with asyncio.timeout(target.timeout_s):
             return await body
+    except OperationTimeoutError:
+        raise  # The client's own error says whether the request may have been applied.
     except TimeoutError as error:
         raise OperationTimeoutError(
             f"no answer from {target.hosts} within {target.timeout_s:g} s"

@@ -45,6 +45,7 @@ def load(tmp_path):
         ("\n[[regster]]\n", "line 2: unknown key 'regster'; did you mean 'register'"),
         (f"{WEB}{WEB}wieght = 2", "line 9: [register] unknown key 'wieght'; did you mean 'weight'"),
         (f"{WEB}hosts = 'h'", "line 5: [register] unknown key 'hosts'; connection settings go"),
+        (f"{WEB}metrics_listen = 1", "line 5: [register] unknown key 'metrics_listen'; it goes"),
         (f"{WEB}weight = 0", "line 5: [register]"),
         (f"{WEB}weight = true", "line 5: [register] weight must be a string or a number"),
         (f"{WEB}backup = 'no'", "line 5: [register] backup must be true or false"),
@@ -146,6 +147,16 @@ def test_templates(load, tmp_path):
     shipped = load(RENDER.replace("t.j2", "haproxy") + "var = {service = 'web'}").tasks[0].task
     assert shipped.settings.variables == (("service", "web"),)
     assert shipped.settings.dest == tmp_path / "out"
+
+
+@pytest.mark.parametrize(
+    ("written", "mode"),
+    [("0o644", 0o644), ("0o0600", 0o600), ("644", 0o644), ("'0640'", 0o640), ("420", 0o420)],
+)
+def test_a_mode_is_octal_in_every_notation(load, tmp_path, written, mode):
+    """TOML's 0o644 is the number 420, whose digits are a valid mode too."""
+    (tmp_path / "t.j2").write_text("one")
+    assert load(f"# mode = 0o644\n{RENDER}mode = {written}").tasks[0].task.settings.mode == mode
 
 
 def test_tls_table(load):
