@@ -20,12 +20,15 @@ _REASONS: Final = {
             "not needed: the hosts meet in the cluster, at the table's path",
         ),
         ("authentication", "protect the table's path with an ACL, and give the agent credentials"),
-        ("global_defs", "coord has no equivalent of these settings"),
+        ("global_defs", "none of these settings is used; commands run as the agent's user"),
         ("smtp_alert", "alert on the agent's metrics instead"),
         ("use_vmac vmac_xmit_base use_ipvlan", "the addresses use the device's own MAC address"),
         ("virtual_routes virtual_rules", "add and remove them in on_gain and on_loss"),
         ("static_routes static_rules static_ipaddress", "move them to the network configuration"),
-        ("notify_fault notify_stop", "on_loss runs after every loss, whatever its cause"),
+        (
+            "notify_fault notify_stop",
+            "add its command to on_loss if that should run after every loss, whatever the cause",
+        ),
         ("vrrp_script", "no translated instance tracks it"),
         ("user", "commands run as the agent's user"),
         ("init_fail", "not needed: a check always starts as failed"),
@@ -57,9 +60,14 @@ class Omission(NamedTuple):
     is_partial: bool
     """The line is translated, except for what ``reason`` names."""
 
+    @property
+    def verdict(self) -> str:
+        """The heading under which it is listed."""
+        return "partly carried over" if self.is_partial else "not carried over"
+
     def __str__(self) -> str:
         lines = f"{self.line}" if self.line == self.last_line else f"{self.line}-{self.last_line}"
-        what = f"carried over without {self.reason}" if self.is_partial else self.reason
+        what = f"without {self.reason}" if self.is_partial else self.reason
         return printable(f"{self.file}:{lines}: {self.keyword}: {what}")
 
 
@@ -75,8 +83,9 @@ class Translation(NamedTuple):
         for kind, source, keys in self.tables:
             lines += ["", f"# {printable(source)}", f"[[{kind}]]"]
             lines += [f"{key} = {_value(value)}" for key, value in keys.items()]
-        if self.omitted:
-            lines += ["", "# Not carried over:", *(f"#   {each}" for each in self.omitted)]
+        for verdict in sorted({each.verdict for each in self.omitted}):
+            lines += ["", f"# {verdict.capitalize()}:"]
+            lines += [f"#   {each}" for each in self.omitted if each.verdict == verdict]
         return "\n".join(lines) + "\n"
 
 

@@ -47,8 +47,8 @@ def from_keepalived_command(
     """Translate keepalived.conf into a file for `coord agent --config`.
 
     Run it for each host. It translates vrrp_instance, vrrp_sync_group, vrrp_script and
-    virtual_server blocks, and follows includes. Each line that is not carried over is named on
-    standard error and at the end of the result. Passwords are never copied or printed.
+    virtual_server blocks, and follows includes. Each line that is not carried over in full is
+    named on standard error and at the end of the result. Passwords are never copied or printed.
 
     \b
     Example:
@@ -65,8 +65,8 @@ def from_keepalived_command(
     else:
         if made.tables and target is None:
             click.echo(made.toml(hosts), nl=False)
-        for each in made.omitted:
-            output.note(f"not carried over: {each}")
+        for each in sorted(made.omitted, key=lambda each: each.is_partial):
+            output.note(f"{each.verdict}: {each}")
     if not made.tables:
         raise ConfigError(f"{file} has no vrrp_instance or virtual_server that can be translated")
     if not as_json and any(each.kind == "render" for each in made.tables):

@@ -124,8 +124,10 @@ def test_a_sync_group_becomes_one_table(run):
             }
         ],
     }
-    named = re.findall(r"not carried over: k.conf:([\d-]+): ", result.stderr)
-    assert named == ["4", "12", "21-23", "25", "36-38"]
+    for verdict, lines in (("not", ["21-23", "36-38"]), ("partly", ["4", "12", "25"])):
+        assert re.findall(rf"{verdict} carried over: k.conf:([\d-]+): ", result.stderr) == lines
+        section = result.stdout.split(f"# {verdict.title()} carried over:")[1].split("\n\n")[0]
+        assert re.findall(r"k.conf:([\d-]+): ", section) == lines
     assert "s3c" not in result.output
     assert len(_load(result)) == 1
 
@@ -150,7 +152,7 @@ def test_a_virtual_server_becomes_instances_and_a_template(run):
         *(("check_status", "200,204"), ("check_header", "Host: www.example.com")),
         *(("port", 80), ("weight", 3), ("interval", 6), ("check_timeout", 3), ("fall", 3)),
     }
-    assert "not carried over" not in result.stderr
+    assert "carried over" not in result.stderr
     assert len(_load(result)) == 3
 
 
