@@ -190,6 +190,38 @@ async def test_a_kept_resource_stops_when_the_cluster_names_a_successor(join, co
     assert "standby has taken over" in [each.message for each in holder.events]
 
 
+async def test_the_log_gives_the_cause_of_a_stop_first_and_ends_with_the_new_state(
+    join, coord_cluster
+):
+    """The cause must not wait for a slow stop, and a healthy standby must not look stuck."""
+    old, _ = await join("old"), await join("new")
+    old.may_stop.clear()
+    old.events.clear()
+    coord_cluster.expire(old.client)
+    await old.wait("failed")
+    assert old.is_active
+
+    old.may_stop.set()
+    await old.wait("campaigning")
+    assert [each.name for each in old.events] == ["failed", "resigned", "campaigning"]
+
+
+async def test_a_failure_that_repeats_is_logged_once(join):
+    """The candidate wins each election, and finds the record of a failed stop."""
+    first, second = await join("first"), await join("second")
+    stuck = replace(Record("gone", "gone", "unknown"), stop_failed=True)
+    await first.client.set("/vip/active", stuck.encode())
+    second.events.clear()
+    await first.close()
+    await second.wait("failed")
+    seen = set()
+    await _until_listed(
+        second.client, lambda names: seen.update(n for n in names if n[:2] == "c-") or len(seen) > 3
+    )
+
+    assert [each.name for each in second.events] == ["failed", "campaigning"]
+
+
 async def test_candidates_do_not_yield_to_each_other_for_ever(join):
     """The record has the identity of the lower one, which does not know it as its own."""
     first, low = await join("first"), await join("low", priority=50, keeps=True)

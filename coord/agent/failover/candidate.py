@@ -87,6 +87,7 @@ class Candidate:
         self._is_stopped = True
         self._pause_s = 0.0
         self._last_warning = ""
+        self._has_new_warning = False
 
     async def run(self) -> int:
         """Run until cancelled. Then returns 1, instead of raising, if a stop has failed."""
@@ -166,7 +167,9 @@ class Candidate:
         async def acquire() -> Hold:
             if self._last_warning.startswith(_UNFIT):
                 self._last_warning = ""
-            if not self._last_warning:
+            # Attempts that keep failing for the same reason must not fill the log.
+            if self._has_new_warning or not self._last_warning:
+                self._has_new_warning = False
                 self._report("campaigning", f"waiting to be elected at {self._path}")
             self._state = "standby"
             preempting = asyncio.create_task(self._follow_priority(priority.preempt))
@@ -280,6 +283,9 @@ class Candidate:
         term = asyncio.create_task(first_of(work(), self._wait_unfit()))
         try:
             await asyncio.shield(term)
+        except ResourceError as error:
+            self._warn("failed", str(error))  # The cause comes before the stop, which can be slow.
+            raise
         finally:
             term.cancel()
             await finish(asyncio.create_task(end()))
@@ -337,5 +343,5 @@ class Candidate:
 
     def _warn(self, event: str, message: str) -> None:
         if message != self._last_warning:
-            self._last_warning = message
+            self._last_warning, self._has_new_warning = message, True
             self._report.warning(event, message)
