@@ -22,6 +22,14 @@ from tests.integration.processes import serve_command
 
 SERVER = "192.0.2.1:2181"
 _CLONE_NEWNET = 0x40000000
+_PATCHED = """
+import importlib, runpy
+for name, value in {!r}.items():
+    module, _, constant = name.rpartition(".")
+    getattr(importlib.import_module(module), constant)
+    setattr(importlib.import_module(module), constant, value)
+runpy.run_module("coord", run_name="__main__")
+"""
 
 
 def can_create_namespaces() -> bool:
@@ -54,10 +62,11 @@ class Host:
         self._stack.callback(process.kill)
         return process
 
-    def coord(self, *argv, **options):
-        """Start a coord command that uses the network's server."""
+    def coord(self, *argv, constants=None, **options):
+        """Start a coord command that uses the network's server. ``constants`` shortens waits."""
+        program = ("-c", _PATCHED.format(constants)) if constants else ("-m", "coord")
         environment = {**os.environ, "COORD_HOSTS": SERVER}
-        return self.start(sys.executable, "-m", "coord", *argv, env=environment, **options)
+        return self.start(sys.executable, *program, *argv, env=environment, **options)
 
     def has(self, address):
         """Whether the address is configured."""

@@ -83,13 +83,17 @@ def _start_load_balancer(host, directory, priority):
     host.vrrp = host.keepalived(host.file(".conf"), stderr=subprocess.DEVNULL)
 
 
-async def _migrate(host):
-    file, log = host.file(".toml"), host.file(".log")
+def _translate(host):
+    file = host.file(".toml")
     translate = ("config", "from-keepalived", host.file(".conf"), "--hosts", SERVER, "-o", file)
     assert host.coord(*translate).wait() == 0
     with file.open("a") as stream:
         stream.write(f"identity = '{host.name}'\n")  # The namespaces share a host name.
     assert host.coord("agent", "--check", "--config", file).wait() == 0
+
+
+async def _migrate(host):
+    file, log = host.file(".toml"), host.file(".log")
     host.vrrp.terminate()
     host.vrrp.wait()
     with log.open("w") as stream:
@@ -119,6 +123,8 @@ async def test_no_request_is_lost_through_a_reload_and_an_outage(tmp_path):
         traffic.start()
         stack.callback(traffic.join)
         stack.callback(traffic.stop.set)
+        # keepalived elects its master meanwhile.
+        await asyncio.gather(*(asyncio.to_thread(_translate, host) for host in network.hosts))
         await traffic.reaches(master)
 
         for host in (backup, master):

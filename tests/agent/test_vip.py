@@ -12,6 +12,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
+from click.testing import CliRunner
 
 from coord.agent.failover.election import Election
 from coord.agent.vip import announce
@@ -22,6 +23,7 @@ from coord.agent.vip.settings import (
     lifetime_for,
     parse_address,
 )
+from coord.cli.root import root
 from coord.model.errors import ConfigError
 from tests.agent.network import SERVER, Network, can_create_namespaces
 from tests.polling import until
@@ -38,6 +40,14 @@ def test_unusable_address_is_rejected(text):
     """The error comes before anything is changed."""
     with pytest.raises(ConfigError, match="invalid address"):
         parse_address(text)
+
+
+def test_a_missing_device_is_not_reported_as_a_missing_address():
+    """The last argument is the device, even if it is the only one."""
+    result = CliRunner().invoke(root, ["vip", "192.0.2.10/24"])
+
+    assert result.exit_code == 2
+    assert "and then the device" in result.stderr
 
 
 def test_lifetime_ends_before_the_leadership():
@@ -94,12 +104,12 @@ def network(tmp_path_factory):
 class Agent:
     """A ``coord vip`` process."""
 
-    def __init__(self, host, address, directory, *options):
+    def __init__(self, host, address, directory, *options, constants=None):
         self.host, self.address = host, address.partition("/")[0]
         self.log = directory / f"{host.name}-{self.address}"
         with self.log.open("w") as log:
             argv = ["vip", address, "eth0", "--json", "--identity", host.name, *options]
-            self.process = host.coord(*argv, stdout=log)
+            self.process = host.coord(*argv, stdout=log, constants=constants)
 
     def events(self):
         """The names of its events so far."""
@@ -111,9 +121,9 @@ class Agent:
         return self
 
 
-async def _pair(hosts, address, directory, *options):
-    leader = await Agent(hosts[0], address, directory, *options).wait("address_added")
-    return leader, await Agent(hosts[1], address, directory, *options).wait("campaigning")
+async def _pair(hosts, *arguments, **options):
+    leader = await Agent(hosts[0], *arguments, **options).wait("address_added")
+    return leader, await Agent(hosts[1], *arguments, **options).wait("campaigning")
 
 
 async def _moves(old, new):
@@ -190,11 +200,11 @@ async def test_short_failover_time_keeps_the_address_on_one_host(network, tmp_pa
     """A watchdog removes it for a process that is killed or frozen."""
     first, second, third = network.hosts
     quick = ("--failover-time", "5s")
-    killed, frozen, _ = pairs = [
-        await _pair([first, second], "192.0.2.40/24", tmp_path, *quick),
-        await _pair([first, second], "2001:db8::40/64", tmp_path, *quick),
-        await _pair([third, second], "192.0.2.42/24", tmp_path, *quick),
-    ]
+    killed, frozen, _ = pairs = await asyncio.gather(
+        _pair([first, second], "192.0.2.40/24", tmp_path, *quick),
+        _pair([first, second], "2001:db8::40/64", tmp_path, *quick),
+        _pair([third, second], "192.0.2.42/24", tmp_path, *quick),
+    )
     killed[0].process.kill()
     frozen[0].process.send_signal(signal.SIGSTOP)
     network.connect(third, connected=False)
@@ -210,26 +220,30 @@ async def test_short_failover_time_keeps_the_address_on_one_host(network, tmp_pa
 async def test_kept_address_stays_until_there_is_a_successor(network, tmp_path):
     """Without the cluster, the holder learns of one by ARP or by a neighbour advertisement."""
     hosts, options = network.hosts[:2], ("--on-outage", "keep", "--failover-time", "5s")
-    pairs = [
-        await _pair(hosts, a, tmp_path, *options) for a in ("192.0.2.50/24", "2001:db8::50/64")
-    ]
+    constants = {"coord.agent.failover.takeover.RETURN_S": 4}
+    pairs = await asyncio.gather(
+        _pair(hosts, "192.0.2.50/24", tmp_path, *options, constants=constants),
+        _pair(hosts, "2001:db8::50/64", tmp_path, *options, constants=constants),
+    )
     for host in hosts:
         network.route_to_server(host, exists=False)
-    while "holder" in await _listing(network, "/vips/2001:db8::50"):
-        pass
-    while "holder" in await _listing(network, "/vips/192.0.2.50"):
-        pass
+    for holder, _ in pairs:
+        await holder.wait("keeping")  # Spares most of the listings, each of which is a process.
+        while "holder" in await _listing(network, f"/vips/{holder.address}"):
+            pass
     network.route_to_server(hosts[1], exists=True)
-    for holder, standby in pairs:
+
+    async def succeed(holder, standby):
         await standby.wait("awaiting")
         assert holder.host.has(holder.address)
         assert "address_removed" not in holder.events()
 
-    for holder, standby in pairs:
         await standby.wait("address_added")
-        await holder.wait("failed")
+        await holder.wait("address_removed")
         assert not holder.host.has(holder.address)
         assert f"{standby.host.mac} has announced {holder.address}" in holder.log.read_text()
+
+    await asyncio.gather(*(succeed(*pair) for pair in pairs))
     network.route_to_server(hosts[0], exists=True)
     for agent in (agent for pair in pairs for agent in pair):
         agent.process.kill()
@@ -277,13 +291,27 @@ async def test_reload_changes_a_group_in_place(network, tmp_path):
 
 @namespaces
 async def test_periodic_announcements_correct_a_neighbour(network, tmp_path):
-    """The entry is wrong more often than the first announcements could correct it."""
+    """The entry is wrong more often than the first announcement could correct it."""
     host = network.hosts[0]
-    agent = Agent(host, "192.0.2.70/24", tmp_path, "--announce-interval", "1s")
+    once = {"coord.agent.vip.neighbours.GAPS_S": (0,)}
+    agent = Agent(host, "192.0.2.70/24", tmp_path, "--announce-interval", "1s", constants=once)
     await agent.wait("address_added")
-    for _ in range(10):
+    for _ in range(3):
         network.hub.ip("neigh replace 192.0.2.70 lladdr 02:00:00:00:00:99 dev br0 nud stale")
         await until(lambda: network.hub.mac_of("192.0.2.70") == host.mac)
+    agent.process.kill()
+
+
+@namespaces
+async def test_a_deleted_address_is_restored_with_a_warning(network, tmp_path):
+    """An operator who deletes it by hand can see why it came back."""
+    host = network.hosts[0]
+    agent = Agent(host, "192.0.2.80/24", tmp_path, "--failover-time", "60s")
+    await agent.wait("address_added")
+    while "address_restored" not in agent.events():  # A renewal can overtake the deletion.
+        host.ip("addr del 192.0.2.80/24 dev eth0")
+        await until(lambda: host.has(agent.address))
+        await asyncio.sleep(0.1)
     agent.process.kill()
 
 

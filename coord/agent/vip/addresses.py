@@ -236,6 +236,9 @@ class Addresses(Resource):
             if is_new:
                 text = f"added {binding.address} to {binding.device}"
                 self._report("address_added", text, **_fields(binding))
+            elif state.lifetime_s is None:
+                text = f"{binding} had disappeared; added it again"
+                self._report.warning("address_restored", text, **_fields(binding))
 
     async def _renew(self, binding: Binding, state: State) -> None:
         """A pause before the kernel gets the request extends the lifetime, so check again."""

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from coord.agent.vip.netlink import State
     from coord.agent.vip.settings import Binding
 
-_GAPS_S: Final = (0, 0.05, 0.2, 0.75, 1, 1, 1, 1)
+GAPS_S: Final = (0, 0.05, 0.2, 0.75, 1, 1, 1, 1)
 """Announcements can be lost, and a switch port that has just come up may drop them."""
 _ANSWER_GAP_S: Final = 1.0
 """Two hosts that both insist on an address must not flood the network."""
@@ -49,7 +49,7 @@ class Neighbours:
 
     def begin(self) -> None:
         """Announce several times over the next seconds, starting now."""
-        self._gaps = list(_GAPS_S)
+        self._gaps = list(GAPS_S)
 
     def answer(self) -> None:
         """Announce soon, to correct what the neighbours have just heard from another host."""

@@ -24,7 +24,17 @@ from coord.cli.common.arguments import DURATION_OR_ZERO, PATH, DurationType
 from coord.cli.common.checks import check_options
 
 
-@click.command("vip", cls=TaskCommand)
+class _VipCommand(TaskCommand):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.MissingParameter:
+            # click takes a lone address for the device, and would report the address as missing.
+            text = "give the addresses and then the device, such as 192.0.2.10/24 eth0"
+            raise click.UsageError(text, ctx) from None
+
+
+@click.command("vip", cls=_VipCommand)
 @click.argument("address", metavar="ADDRESS/PREFIX...", nargs=-1, required=True)
 @click.argument("device", metavar="DEV")
 @click.option("--path", type=PATH, help="The election's znode. Default: /vips/ADDRESS, the first.")
