@@ -82,10 +82,8 @@ def configure(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_RENEGOTIATION
     # cert-manager may put an intermediate CA in ca.crt.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if context.protocol == ssl.PROTOCOL_TLS_CLIENT and ssl.OPENSSL_VERSION_INFO < (3, 5):
-        # Debian's OpenSSL 3.0 takes three times as long for a handshake with its default, X25519.
-        # From 3.5 on the default is a post-quantum key exchange, which is worth keeping.
-        context.set_ecdh_curve("prime256v1")
+    # The curves stay OpenSSL's defaults. Python can only narrow them to one, and in TLS 1.2 they
+    # also limit the curve of the server's certificate.
     if files.ca is None:
         context.load_default_certs()
     else:
