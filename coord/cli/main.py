@@ -21,6 +21,9 @@ def main() -> None:
             "the command line needs the extra 'cli'; in your coord checkout, run: pip install"
             " '.[cli]'; or from git: pip install 'coord[cli] @ git+URL'"
         )
+    from coord.cli.common import hangup
+
+    hangup.install()
     root(prog_name="coord")
 
 

@@ -109,7 +109,7 @@ async def _until_signal(work: Coroutine[Any, Any, None]) -> int:
     The exit code.
     """
     code = exits.OK
-    with signals.signals() as arrived:
+    with signals.signals(signals.STOP_SIGNALS) as arrived:
         working = asyncio.create_task(work)
         while not working.done():
             asked = asyncio.create_task(arrived.get())

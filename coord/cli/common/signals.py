@@ -8,8 +8,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-STOP_SIGNALS: Final = tuple(
-    getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
+from coord.cli.common import hangup
+
+STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+STOP_SIGNALS_AND_HANGUP: Final = (
+    (*STOP_SIGNALS, signal.SIGHUP) if hasattr(signal, "SIGHUP") else STOP_SIGNALS
 )
 
 
@@ -23,14 +26,20 @@ class Signals(asyncio.Queue[int]):
     has_stop = False
     """SIGINT or SIGTERM has arrived, whoever dealt with it. SIGHUP may ask a command to reload."""
 
+    passes_hangup = False
+    """SIGHUP goes to a job, which decides for itself whether to outlive its terminal."""
+
     def arrive(self, number: int) -> None:
         """For the loop's signal handler."""
-        self.has_stop |= number in {signal.SIGINT, signal.SIGTERM}
+        if number in STOP_SIGNALS:
+            self.has_stop = True
+        elif not self.passes_hangup:
+            hangup.stop_if_terminal_closes()
         self.put_nowait(number)
 
 
 @contextmanager
-def signals(wanted: Iterable[signal.Signals] = STOP_SIGNALS) -> Iterator[Signals]:
+def signals(wanted: Iterable[signal.Signals] = STOP_SIGNALS_AND_HANGUP) -> Iterator[Signals]:
     """A queue of the signals that arrive. A handler replaces an inherited SIG_IGN as well:
     a shell starts background jobs with SIGINT ignored, and they must stop all the same. Only an
     ignored SIGHUP stays so: that is what ``nohup`` is for.
@@ -40,6 +49,8 @@ def signals(wanted: Iterable[signal.Signals] = STOP_SIGNALS) -> Iterator[Signals
     held = tuple(number for number in wanted if not _is_nohup(number))
     with ExitStack() as handlers:
         for number in held:
+            if (previous := signal.getsignal(number)) is not None and number not in STOP_SIGNALS:
+                handlers.callback(signal.signal, number, previous)
             try:
                 loop.add_signal_handler(number, arrived.arrive, int(number))
             except NotImplementedError:  # Windows
@@ -54,5 +65,15 @@ def signals(wanted: Iterable[signal.Signals] = STOP_SIGNALS) -> Iterator[Signals
 
 async def interrupted() -> int:
     """Wait for the first signal that asks to stop, and name it."""
-    with signals() as arrived:
+    with signals(STOP_SIGNALS) as arrived:
         return await arrived.get()
+
+
+@contextmanager
+def terminating() -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C, so that partial results and temporary files are removed."""
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)

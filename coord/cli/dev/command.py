@@ -170,7 +170,7 @@ async def _obey(
 
 
 async def _run(supervisor: Supervisor, announced: asyncio.Event, *, as_json: bool) -> bool:
-    with signals.signals() as arrived:
+    with signals.signals(signals.STOP_SIGNALS) as arrived:
         running = asyncio.create_task(supervisor.run())
         ready = asyncio.create_task(_announce(supervisor, announced, as_json=as_json))
         stopper = asyncio.create_task(_stop_on_signal(supervisor, arrived))

@@ -180,9 +180,11 @@ async def work(client: Client, target: Target, job: Job) -> int:
                     return hold
                 hold.defer_release()
                 leaving = asyncio.create_task(_wait_step_down(client, job, hold, health))
+                arrived.passes_hangup = True
                 try:
                     code = await _run(hold, target, job, arrived, inherited, leaving)
                 finally:
+                    arrived.passes_hangup = False
                     successor = "" if leaving.cancel() else leaving.result()
                     wait_s = min(target.timeout_s, client.cleanup_wait_s)
                     await _release(hold, job, successor, wait_s)
@@ -228,6 +230,13 @@ async def _acquire(recipe: Lock, job: Job, health: Monitor) -> Hold | None:
         raise OperationTimeoutError(f"acquire {job.path} timed out") from None
 
 
+async def _next_stop(arrived: asyncio.Queue[int]) -> int:
+    """Skip SIGHUP: a reload of the service must not end a standby, which has no command yet."""
+    while (number := await arrived.get()) not in signals.STOP_SIGNALS:
+        pass
+    return number
+
+
 async def _obtain(
     client: Client, job: Job, health: Monitor, arrived: asyncio.Queue[int]
 ) -> Hold | int:
@@ -240,7 +249,7 @@ async def _obtain(
     else:
         recipe = Lock(client, job.path, job.identity.encode())
     acquiring = asyncio.create_task(_acquire(recipe, job, health))
-    asked = asyncio.create_task(arrived.get())
+    asked = asyncio.create_task(_next_stop(arrived))
     both: set[asyncio.Task[Any]] = {acquiring, asked}
     try:
         await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from coord.agent.jobs import descendants, guardian, terminal
 from coord.agent.jobs.job import Job, start_helpers
 from coord.cli.common import output
-from coord.cli.common.signals import STOP_SIGNALS
+from coord.cli.common.signals import STOP_SIGNALS_AND_HANGUP
 
 _IGNORED_BY_PYTHON: Final = frozenset({signal.SIGPIPE, signal.SIGXFSZ})
 _NOT_FORWARDED: Final = _IGNORED_BY_PYTHON | {
@@ -179,12 +179,12 @@ def _handling_signals(forward: Callable[[int], None]) -> Iterator[None]:
     loop = asyncio.get_running_loop()
     before = {
         number: handler
-        for number in guardian.CATCHABLE - _NOT_FORWARDED - set(STOP_SIGNALS)
+        for number in guardian.CATCHABLE - _NOT_FORWARDED - set(STOP_SIGNALS_AND_HANGUP)
         if isinstance(handler := signal.getsignal(number), signal.Handlers)
     }
     for number in before:
         loop.add_signal_handler(number, forward, number)
-    mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, {*before, *STOP_SIGNALS})
+    mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, {*before, *STOP_SIGNALS_AND_HANGUP})
     # Printing a message while the job has the terminal must not stop this process.
     on_output = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
     try:

@@ -159,9 +159,7 @@ def _stop_signals() -> Iterator[None]:
 
     with ExitStack() as handlers:
         for number in STOP_SIGNALS:
-            is_nohup = number.name == "SIGHUP" and signal.getsignal(number) is signal.SIG_IGN
-            if not is_nohup:
-                handlers.callback(signal.signal, number, signal.signal(number, stop))
+            handlers.callback(signal.signal, number, signal.signal(number, stop))
         yield
 
 

@@ -1,0 +1,53 @@
+"""Let commands survive SIGHUP, unless it means that their terminal has closed.
+
+Service managers and logrotate send SIGHUP to ask for a reload. The kernel and shells send it when a
+terminal closes, and a command that ignored it then would keep running where nobody can stop it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import threading
+from typing import Final
+
+_CLOSING_S: Final = 5.0
+"""A shell passes SIGHUP on to its jobs before it exits and so releases the terminal."""
+_POLL_S: Final = 0.05
+
+_stop = threading.Lock()
+"""Free only if the command began on a terminal without nohup, and has not been stopped yet. A
+second SIGTERM would cut a clean shutdown short."""
+_stop.acquire()
+
+
+def install() -> None:
+    """Handle SIGHUP for the whole process. Under nohup it stays ignored."""
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        if _has_terminal():
+            _stop.release()
+        signal.signal(signal.SIGHUP, lambda *_: stop_if_terminal_closes())
+
+
+def stop_if_terminal_closes() -> None:
+    """Send SIGTERM to this process if its terminal closes soon. For handlers of SIGHUP."""
+    if not _stop.locked():
+        threading.Thread(target=_watch, daemon=True).start()
+
+
+def _watch() -> None:
+    for _ in range(round(_CLOSING_S / _POLL_S)):
+        if not _has_terminal():
+            if _stop.acquire(blocking=False):
+                os.kill(os.getpid(), signal.SIGTERM)
+            return
+        threading.Event().wait(_POLL_S)
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError as error:
+        return error.errno in (errno.EMFILE, errno.ENFILE)
+    return True
