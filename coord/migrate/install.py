@@ -12,6 +12,7 @@ from coord.config import Config
 from coord.migrate.reporting import Reporter, counted, shown
 from coord.migrate.staging import CONFIG_PATH, Staging, Znode, decoded_acl, parent_of
 from coord.migrate.transactions import CONTAINER_OWNER, TTL_OWNER
+from coord.migrate.usability import warnings
 from coord.model.errors import CorruptionError, LimitError, RequestError
 from coord.model.limits import TTL_MS_MAX
 from coord.model.znode import Stat
@@ -36,6 +37,8 @@ class Installed:
     session_timeout_ms_min: int | None
     source_zxid: int
     revision: int
+    warnings: tuple[str, ...]
+    """What was stored, but will not work until the operator acts."""
 
 
 def session_password(session: int) -> bytes:
@@ -69,17 +72,24 @@ def install(
     staging.add_system_znodes()
     refused = _add_sessions(staging, loader, config, reporter)
     counts = _add_znodes(staging, loader, reporter)
+    problems = tuple(warnings(staging, config))
+    for problem in problems:
+        reporter.note(f"warning: {problem}")
+    too_large = f"the data takes {loader.size:,} bytes: raise storage.quota_bytes"
+    is_too_large = loader.size > config.storage.quota_bytes
     if counts["children"] != counts["znodes"] - 1:
         for path in staging.orphans():
             reporter.note(f"{shown(path)}: its parent {shown(parent_of(path))} is missing")
         raise CorruptionError("the source is not a consistent tree; nothing was imported")
     if refused := refused + counts["refused"]:
+        if is_too_large:
+            reporter.note(too_large)
         raise LimitError(
             f"cannot store {refused:,} of the source's znodes and sessions; nothing was imported."
             " Change them in ZooKeeper, or leave znodes out with --exclude"
         )
-    if loader.size > config.storage.quota_bytes:
-        raise LimitError(f"the data takes {loader.size:,} bytes: raise storage.quota_bytes")
+    if is_too_large:
+        raise LimitError(too_large)
     members = {
         each.id: Member(
             NodeId(each.id), Incarnation(0), peer=each.peer, client=each.client, http=each.http
@@ -98,6 +108,7 @@ def install(
         shortest_ms,
         staging.zxid,
         revision,
+        problems,
     )
 
 

@@ -48,7 +48,7 @@ def push(connection: Connection, scope: Scope, staging: Staging, reporter: Repor
         _create(connection, scope, (it for it in staging.by_path() if is_system(it.path)), created)
         if had_root:
             _update_root(connection, root)
-    except (CoordError, KeyboardInterrupt):
+    except (CoordError, KeyboardInterrupt, OSError):  # OSError: the terminal has closed.
         _undo(connection, created, reporter)
         raise
     return len(created) + had_root

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coord.migrate import logs, transactions
+from coord.migrate import digests, logs, transactions
 from coord.migrate.reporting import Reporter, counted
 from coord.migrate.snapshots import read_snapshot
 from coord.migrate.staging import Staging
@@ -18,12 +19,32 @@ _SNAPSHOT: Final = re.compile(r"snapshot\.([0-9a-f]{1,16})(?:\.gz|\.snappy)?")
 _LOG: Final = re.compile(r"log\.([0-9a-f]{1,16})")
 _EPOCH: Final = 2**32
 """A zxid is an epoch and a 32-bit counter. The first transaction of an epoch has the counter 1."""
+_OR_SKIP: Final = ", or accept the difference with --ignore-digest"
 
 
-def read_file(path: Path, staging: Staging, reporter: Reporter) -> None:
+@dataclass(slots=True)
+class _Evidence:
+    """What the files show about the completeness of the replayed tree."""
+
+    skipped: dict[int, Path]
+    """The damaged snapshots, by zxid, whose transaction the log has not provided yet."""
+    required: int
+    """The log must reach this zxid."""
+    digest: digests.Digest | None = None
+    """That of the last transaction."""
+
+
+def read_file(
+    path: Path, staging: Staging, reporter: Reporter, *, check_digest: bool = True
+) -> None:
     """Read one snapshot or export. Raises CorruptionError, OSError."""
-    read_snapshot(path, staging, reporter)
+    digest = read_snapshot(path, staging, reporter)
     staging.zxid = staging.newest_zxid()
+    if check_digest and digest is not None and not digests.matches(digest, staging, reporter):
+        raise CorruptionError(
+            f"{path}: znodes changed while ZooKeeper wrote this snapshot, so it is incomplete"
+            f" without the log. Use `coord import zookeeper-files`{_OR_SKIP}"
+        )
 
 
 def read_directory(
@@ -33,6 +54,7 @@ def read_directory(
     reporter: Reporter,
     *,
     may_change: bool = False,
+    check_digest: bool = True,
 ) -> None:
     """Read ZooKeeper's dataDir and, if it is separate, its dataLogDir.
 
@@ -50,28 +72,57 @@ def read_directory(
             " --log-dir. To import a snapshot without later changes, use `coord import file`"
         )
     before = _stamps(log_dir)
-    _read_newest(snapshots, staging, reporter)
-    required = max(staging.newest_zxid(), snapshots[-1][0])
+    evidence = _read_newest(snapshots, staging, reporter)
+    snapshot_zxid = staging.zxid
     needed = [at for at, (first, _) in enumerate(files) if first <= staging.zxid + 1]
     for _, path in files[max(needed, default=0) :]:
         try:
-            _replay(path, staging, reporter)
+            _replay(path, staging, evidence, reporter)
         except CorruptionError:
             # A record that was read while it was being written looks damaged.
             if (path, path.stat().st_mtime_ns) in before:
                 raise
             break
-    if _stamps(log_dir) != before:
-        if may_change:
-            return
+    has_changed = _stamps(log_dir) != before
+    if has_changed and not may_change:
         raise DirectoryInUseError(f"{log_dir}: ZooKeeper is still writing its log; stop it first")
-    # A snapshot that was taken at the start of an epoch is named after a zxid that no log has.
-    if staging.zxid < required and required % _EPOCH:
+    if staging.zxid < evidence.required and not has_changed:
         raise CorruptionError(
             f"{log_dir}: the log ends at zxid {staging.zxid:#x}, but a snapshot has reached"
-            f" {required:#x}. Check --log-dir, or import the files of another server"
+            f" {evidence.required:#x}. Check --log-dir, or import the files of another server"
         )
-    staging.zxid = max(staging.zxid, required)
+    digest = evidence.digest if check_digest and staging.zxid >= evidence.required else None
+    _require_replaced(evidence.skipped, digest)
+    if digest is not None and not digests.matches(digest, staging, reporter):
+        raise CorruptionError(
+            f"{log_dir}: the tree differs from the digest that ZooKeeper logged at zxid"
+            f" {digest.zxid:#x}, so transactions are missing. Import the files of another"
+            f" server{_OR_SKIP}"
+        )
+    if digest is None and staging.zxid // _EPOCH > snapshot_zxid // _EPOCH:
+        reporter.note(
+            "warning: without a digest (ZooKeeper 3.6 and later), a log file that is missing from"
+            " the end of an epoch cannot be detected. Make sure that none was deleted"
+        )
+
+
+def _require_replaced(skipped: dict[int, Path], digest: digests.Digest | None) -> None:
+    """A server that catches up by snapshot never logs the transactions in that snapshot.
+
+    If they end an epoch, the zxids in the log show no gap. A snapshot from the start of an epoch is
+    named after a zxid that no log has, so only a later digest can show that nothing is missing.
+    """
+    for zxid, path in skipped.items():
+        if zxid % _EPOCH:
+            raise CorruptionError(
+                f"{path}: is damaged, and transactions up to its zxid {zxid:#x} are missing from"
+                " the log. Import the files of another server"
+            )
+        if digest is None or digest.zxid < zxid:
+            raise CorruptionError(
+                f"{path}: is damaged, and no digest proves that the log holds all its"
+                " transactions. Import the files of another server"
+            )
 
 
 def _files(directory: Path, pattern: re.Pattern[str]) -> list[tuple[int, Path]]:
@@ -86,24 +137,28 @@ def _stamps(log_dir: Path) -> list[tuple[Path, int]]:
     return [(path, path.stat().st_mtime_ns) for _, path in _files(log_dir, _LOG)]
 
 
-def _read_newest(snapshots: list[tuple[int, Path]], staging: Staging, reporter: Reporter) -> None:
+def _read_newest(
+    snapshots: list[tuple[int, Path]], staging: Staging, reporter: Reporter
+) -> _Evidence:
+    skipped: dict[int, Path] = {}
     for zxid, path in reversed(snapshots):
         try:
-            read_snapshot(path, staging, reporter)
+            digest = read_snapshot(path, staging, reporter)
         except CorruptionError as error:
             reporter.note(f"skipping a snapshot: {error}")
+            skipped[zxid] = path
         else:
             staging.zxid = zxid
-            return
+            skipped.pop(zxid, None)
+            return _Evidence(skipped, max(staging.newest_zxid(), digest.zxid if digest else 0))
     raise CorruptionError(f"{snapshots[0][1].parent}: no snapshot can be read")
 
 
-def _replay(path: Path, staging: Staging, reporter: Reporter) -> None:
+def _replay(path: Path, staging: Staging, evidence: _Evidence, reporter: Reporter) -> None:
     stage = f"transactions read from {path.name}"
     for raw in counted(logs.transactions(path, reporter), stage, reporter):
-        body = Body(raw, 0, len(raw))
         try:
-            header = transactions.Header.read(body)
+            header = transactions.Header.read(Body(raw, 0, len(raw)))
             if header.zxid <= staging.zxid:
                 continue
             is_new_epoch = header.zxid // _EPOCH > staging.zxid // _EPOCH
@@ -112,9 +167,10 @@ def _replay(path: Path, staging: Staging, reporter: Reporter) -> None:
                     f"{path}: the transactions between zxids {staging.zxid:#x} and"
                     f" {header.zxid:#x} are missing. Import the files of another server"
                 )
-            transactions.apply(staging, header, body)
+            evidence.digest = transactions.replay(staging, header, raw)
         except ProtocolError as error:
             raise CorruptionError(
                 f"{path}: cannot read the transaction after zxid {staging.zxid:#x}: {error}"
             ) from error
         staging.zxid = header.zxid
+        evidence.skipped.pop(header.zxid, None)

@@ -1,12 +1,11 @@
 """Reads and writes ZooKeeper's snapshot format, which ``coord export`` uses as well.
 
-    header    "ZKSN", version, database id
-    sessions  count, then id and timeout of each
-    ACLs      count, then number and entries of each
-    znodes    path, data, ACL number and StatPersisted of each, parents first; the root's path is ""
-    end       the path "/", the Adler-32 of everything so far, and "/" again
-
-Versions from 3.6 on append a digest, which is not needed here.
+header    "ZKSN", version, database id
+sessions  count, then id and timeout of each
+ACLs      count, then number and entries of each
+znodes    path, data, ACL number and StatPersisted of each, parents first; the root's path is ""
+end       the path "/", the Adler-32 of everything so far, and "/" again
+digest    from 3.6 on: a zxid, the digest's version, the digest, the Adler-32 and "/"
 """
 
 from __future__ import annotations
@@ -15,11 +14,12 @@ import gzip
 import struct
 import zlib
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from coord.migrate import snappy
+from coord.migrate import digests, snappy
 from coord.migrate.reporting import Reporter, counted
 from coord.migrate.staging import Staging, Znode
 from coord.model.errors import CorruptionError
@@ -33,6 +33,7 @@ _HEADER: Final = struct.Struct(">4siq")
 _SESSION: Final = struct.Struct(">qi")
 _LONG: Final = struct.Struct(">q")
 _ACL_AND_STAT: Final = struct.Struct(">qqqqqiiiqq")
+_DIGEST: Final = struct.Struct(">qiq")
 _OPEN_ACL_NUMBER: Final = -1
 _END: Final = b"/"
 FIELD_BYTES_MAX: Final = 256 * MIB
@@ -76,8 +77,11 @@ class _Stream:
         self._buffer, self._at = b"".join(parts), 0
 
 
-def read_snapshot(path: Path, staging: Staging, reporter: Reporter) -> None:
-    """Replace the contents of ``staging``. Raises CorruptionError, OSError."""
+def read_snapshot(path: Path, staging: Staging, reporter: Reporter) -> digests.Digest | None:
+    """Replace the contents of ``staging``. Raises CorruptionError, OSError.
+
+    Returns the digest that ZooKeeper's tree had when the last znode was saved, if the file has one.
+    """
     staging.clear()
     try:
         with path.open("rb") as file:
@@ -92,8 +96,20 @@ def read_snapshot(path: Path, staging: Staging, reporter: Reporter) -> None:
             staging.put(counted(znodes, f"znodes read from {path.name}", reporter))
             if stream.checksum() != _LONG.unpack(stream.take(_LONG.size))[0]:
                 raise ValueError("its checksum does not match")
+            return _digest(stream)
     except (ValueError, EOFError, zlib.error, gzip.BadGzipFile) as error:
         raise CorruptionError(f"{path}: {error}") from error
+
+
+def _digest(stream: _Stream) -> digests.Digest | None:
+    """The znodes have their own checksum, so a missing or damaged digest does not spoil them."""
+    with suppress(ValueError):
+        stream.take(stream.integer())
+        zxid, version, value = _DIGEST.unpack(stream.take(_DIGEST.size))
+        is_intact = stream.checksum() == _LONG.unpack(stream.take(_LONG.size))[0]
+        if is_intact and zxid and version == digests.VERSION:
+            return digests.Digest(zxid, value)
+    return None
 
 
 def _blocks(file: BinaryIO) -> Iterator[bytes]:

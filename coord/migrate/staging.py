@@ -132,10 +132,20 @@ class Staging:
         """The paths of a session's ephemeral znodes."""
         return [znode.path for znode in self._select("WHERE owner = ? AND owner != 0", session)]
 
-    def owners(self) -> list[int]:
-        """The distinct values of ``Znode.owner``, other than 0."""
-        rows = self._database.execute("SELECT DISTINCT owner FROM znodes WHERE owner != 0")
-        return [owner for (owner,) in rows]
+    def owners(self) -> dict[int, int]:
+        """The number of znodes for each value of ``Znode.owner`` other than 0."""
+        query = "SELECT owner, count(*) FROM znodes WHERE owner != 0 GROUP BY 1"
+        return dict(self._database.execute(query))
+
+    def longer_than(self, size: int) -> list[bytes]:
+        """The paths of znodes whose path and data together exceed ``size`` bytes."""
+        query = "SELECT path FROM znodes WHERE length(path) + length(data) > ? ORDER BY path"
+        return [path for (path,) in self._database.execute(query, (size,))]
+
+    def acl_uses(self) -> list[tuple[bytes, int, bytes]]:
+        """Each ACL but the open one, with the number of its znodes and the first of their paths."""
+        query = "SELECT acl, count(*), min(path) FROM znodes WHERE acl != ? GROUP BY 1"
+        return list(self._database.execute(query, (jute.OPEN_ON_WIRE,)))
 
     def acls(self) -> list[bytes]:
         """The distinct ACLs."""
@@ -145,6 +155,14 @@ class Staging:
         """The greatest zxid that a znode records."""
         query = "SELECT max(max(mzxid, pzxid)) FROM znodes"
         return int(self._database.execute(query).fetchone()[0] or 0)
+
+    def descendants(self, root: bytes) -> Iterator[Znode]:
+        """The znodes below ``root``, which must not be "/"."""
+        return self._select("WHERE path > ? AND path < ? ORDER BY path", root + b"/", root + b"0")
+
+    def unordered(self) -> Iterator[Znode]:
+        """All znodes, in the order that is fastest to read."""
+        return self._select("")
 
     def by_path(self, *, reverse: bool = False) -> Iterator[Znode]:
         """All znodes, parents before their children unless reversed."""

@@ -7,8 +7,10 @@ One that finds no znode is skipped, since a later one deletes that znode.
 
 from __future__ import annotations
 
+import struct
 from typing import Final, NamedTuple
 
+from coord.migrate import digests
 from coord.migrate.staging import Staging, Znode, parent_of
 from coord.model import requests as rq
 from coord.model.errors import ProtocolError
@@ -23,6 +25,8 @@ _ERROR: Final = -1
 _CREATE_SESSION: Final = -10
 _CLOSE_SESSION: Final = -11
 _DELETE_CONTAINER: Final = 20
+_HEADER_BYTES: Final = 32
+_DIGEST: Final = struct.Struct(">iq")
 
 
 class Header(NamedTuple):
@@ -40,30 +44,50 @@ class Header(NamedTuple):
         return cls(body.long(), body.integer(), body.long(), body.long(), body.integer())
 
 
-def apply(staging: Staging, header: Header, body: Body) -> None:
-    """Apply the transaction whose header has been read. Raises ProtocolError."""
+def replay(staging: Staging, header: Header, raw: bytes) -> digests.Digest | None:
+    """Apply a log record, and return the digest that ends it, if any. Raises ProtocolError."""
+    body = Body(raw, _HEADER_BYTES, len(raw))
+    version, value = _DIGEST.unpack(raw[-_DIGEST.size :])
+    is_bare = len(raw) == _HEADER_BYTES + _DIGEST.size and version == digests.VERSION
+    if header.kind == _CLOSE_SESSION and is_bare:  # It has a digest but no list of ephemerals.
+        _apply(staging, header, Body(b"", 0, 0))
+    else:
+        _apply(staging, header, body)
+    has_digest = version == digests.VERSION and not body.is_exhausted
+    return digests.Digest(header.zxid, value) if has_digest else None
+
+
+def _apply(staging: Staging, header: Header, body: Body) -> None:
+    """Reads every field of the transaction, so that only the digest can be left."""
     kind = header.kind
     if kind in (rq.CREATE, CREATE2, CREATE_CONTAINER, CREATE_TTL):
         _create(staging, header, body)
     elif kind in (rq.DELETE, _DELETE_CONTAINER):
         _delete(staging, _path(body), header.zxid)
     elif kind in (rq.SET, rq.RECONFIG):
-        if znode := staging.get(_path(body)):
-            znode = znode._replace(data=body.buffer(), version=body.integer())
+        znode, data, version = staging.get(_path(body)), body.buffer(), body.integer()
+        if znode:
+            znode = znode._replace(data=data, version=version)
             staging.put([znode._replace(mzxid=header.zxid, mtime_ms=header.time_ms)])
     elif kind == rq.SET_ACL:
-        if znode := staging.get(_path(body)):
-            staging.put([znode._replace(acl=packed_acl(body.acl()), aversion=body.integer())])
+        znode, acl, version = staging.get(_path(body)), packed_acl(body.acl()), body.integer()
+        if znode:
+            staging.put([znode._replace(acl=acl, aversion=version)])
     elif kind == rq.MULTI:
         parts = body.vector(lambda: (body.integer(), body.buffer() or b"")) or []
         if all(part != _ERROR for part, _ in parts):
             for part, raw in parts:
-                apply(staging, header._replace(kind=part), Body(raw, 0, len(raw)))
+                _apply(staging, header._replace(kind=part), Body(raw, 0, len(raw)))
     elif kind == _CREATE_SESSION:
         staging.sessions[header.session] = body.integer()
     elif kind == _CLOSE_SESSION:
         _close_session(staging, header, body)
-    elif kind not in (_ERROR, rq.CHECK):
+    elif kind == _ERROR:
+        body.integer()
+    elif kind == rq.CHECK:
+        _path(body)
+        body.integer()
+    else:
         raise ProtocolError(f"its type {kind} is unknown")
 
 
@@ -99,10 +123,7 @@ def _delete(staging: Staging, path: bytes, zxid: int) -> None:
 
 def _close_session(staging: Staging, header: Header, body: Body) -> None:
     """From 3.6 on the transaction lists the ephemerals, which a fuzzy snapshot may lack."""
-    try:
-        listed = body.vector(body.buffer) or []
-    except ProtocolError:
-        listed = []  # No list: the record ends here, or its digest follows.
+    listed = [] if body.is_exhausted else body.vector(body.buffer) or []
     staging.sessions.pop(header.session, None)
     paths = {path for path in listed if path and path.startswith(b"/")}
     for path in paths.union(staging.owned_by(header.session)):

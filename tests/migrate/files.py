@@ -56,6 +56,28 @@ def multi(*parts):
     return 14, INT.pack(len(parts)) + b"".join(INT.pack(kind) + buffer(raw) for kind, raw in parts)
 
 
+def with_digest(transaction, *znodes):
+    """End a transaction with the digest of a tree, given as the results of ``node``."""
+    return transaction[0], transaction[1] + struct.pack(">iq", 2, digest(*znodes))
+
+
+def digest(*znodes):
+    """ZooKeeper's digest of the results of ``node``."""
+    total = 0
+    for raw in znodes:
+        (length,) = INT.unpack_from(raw)
+        path, data = raw[4 : 4 + length], raw[8 + length : -68]
+        czxid, mzxid, *middle, pzxid = struct.unpack(">qqqqiiiqq", raw[-60:])
+        total += zlib.crc32(path + data + struct.pack(">qqqqqiiiq", czxid, mzxid, pzxid, *middle))
+    return total
+
+
+def append_digest(path, zxid, *znodes):
+    """Add to a snapshot what ZooKeeper 3.6 adds."""
+    body = path.read_bytes() + struct.pack(">qiq", zxid, 2, digest(*znodes))
+    path.write_bytes(body + struct.pack(">q", zlib.adler32(body)) + buffer(b"/"))
+
+
 def log(directory, first_zxid, *transactions):
     """A log without the zeros that ZooKeeper preallocates."""
     contents = struct.pack(">4siq", b"ZKLG", 2, 0)

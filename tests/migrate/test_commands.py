@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 import threading
 import time
 import urllib.request
@@ -11,10 +13,12 @@ import pytest
 
 from coord.migrate.install import session_password
 from coord.migrate.transactions import CONTAINER_OWNER, TTL_OWNER
+from coord.model.acl import ALL, Acl
 from coord.model.limits import NAME_BYTES_MAX, VALUE_BYTES_MAX
+from coord.protocol.zookeeper.jute import packed_acl
 from tests.integration.processes import HOST, free_port, initial_members
 from tests.migrate.conftest import Target, coord, dump, kazoo
-from tests.migrate.files import SESSION, create, log, node, snapshot
+from tests.migrate.files import SESSION, create, log, node, snapshot, with_digest
 
 
 def source(tmp_path, *nodes, sessions=()):
@@ -183,3 +187,68 @@ def test_an_export_can_be_imported(tmp_path, target):
             assert client.exists("/other") is None
     finally:
         second.kill()
+
+
+def test_a_dry_run_names_everything_that_will_not_work(tmp_path, target):
+    """All problems appear in one run, in the JSON and on standard error."""
+    directory = tmp_path / "zookeeper"
+    names = {"/u": ("sasl", "kafka"), "/c": ("x509", "CN=web"), "/p": ("plugin", "x")}
+    snapshot(directory, 0, sessions=[(SESSION, 4_000)])
+    log(
+        directory,
+        1,
+        *(create(path, acl=packed_acl([Acl(ALL, *name)])) for path, name in names.items()),
+        create("/big", bytes(1 << 20)),
+        create("/e", ephemeral=True),
+        *map(create, ["/zookeeper", "/zookeeper/quota", "/zookeeper/quota/u"]),
+        create("/zookeeper/quota/u/zookeeper_limits", b"count=-1,bytes=-1=;countHardLimit=2"),
+    )
+    target.directory.mkdir()
+    (target.directory / "precious").touch()
+    settings = [
+        "limits.sessions_max=1",
+        "limits.ephemerals_per_session_max=1",
+        f"zookeeper.super_digest_file={tmp_path}/absent",
+    ]
+    flags = [*target.flags, *(f"--set={it}" for it in settings), "--dry-run", "--json"]
+
+    done = coord("import", "zookeeper-files", directory, *flags)
+
+    expected = [
+        "contains precious",
+        "would not start",
+        "no scheme plugin",
+        "sasl:kafka is in the ACL of /u",
+        "no client certificates",
+        "/big: raise zookeeper.request_bytes_max",
+        "limits.sessions_max",
+        "limits.ephemerals_per_session_max",
+        "/u has a hard quota",
+    ]
+    for text, warning in zip(expected, json.loads(done.stdout)["warnings"], strict=True):
+        assert text in warning
+        assert warning in done.stderr
+
+
+def test_a_wrong_digest_can_be_overruled(tmp_path, target):
+    """An operator who has no better files can still migrate."""
+    directory = tmp_path / "zookeeper"
+    snapshot(directory, 0)
+    log(directory, 1, with_digest(create("/a"), node("/other")))
+    command = ["import", "zookeeper-files", directory, *target.flags]
+
+    assert "--ignore-digest" in coord(*command, code=74).stderr
+    assert "imported 5 znodes" in coord(*command, "--ignore-digest").stdout
+
+
+@pytest.mark.integration
+def test_a_piped_enter_cuts_over(coord_cluster, target):
+    """A script needs no terminal."""
+    source = ["zookeeper", coord_cluster.hosts, "--follow"]
+    command = [sys.executable, "-m", "coord", "import", *source, *target.flags]
+
+    done = subprocess.run(
+        command, input="\n", capture_output=True, text=True, timeout=60, check=True
+    )
+
+    assert "imported" in done.stdout

@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from coord.migrate.replay import read_directory
+from coord.migrate.replay import read_directory, read_file
 from coord.migrate.staging import staged
 from coord.model.acl import READ_ONLY
 from coord.model.errors import CorruptionError, DirectoryInUseError, StorageError
@@ -15,6 +15,7 @@ from coord.protocol.zookeeper.jute import INT, packed_acl
 from tests.migrate.files import (
     EPOCH,
     SESSION,
+    append_digest,
     buffer,
     create,
     delete,
@@ -23,6 +24,7 @@ from tests.migrate.files import (
     node,
     set_data,
     snapshot,
+    with_digest,
 )
 
 
@@ -95,8 +97,13 @@ def test_a_failed_multi_changes_nothing(tmp_path):
 
 @pytest.mark.parametrize(
     "rest",
-    [b"", struct.pack(">iq", 2, 99), INT.pack(1) + buffer(b"/e")],
-    ids=["3.5", "digest", "list"],
+    [
+        b"",
+        with_digest((-11, b""), node("", pzxid=2))[1],
+        INT.pack(1) + buffer(b"/e"),
+        with_digest((-11, INT.pack(1) + buffer(b"/e")), node("", pzxid=2))[1],
+    ],
+    ids=["3.5", "digest", "list", "both"],
 )
 def test_closing_a_session_deletes_its_ephemerals(tmp_path, rest):
     """Every layout of the closeSession transaction is understood."""
@@ -184,3 +191,71 @@ def test_a_dry_run_accepts_a_log_that_is_being_written(tmp_path):
     with staged() as staging:
         read_directory(tmp_path, None, staging, notes, may_change=True)
         assert staging.zxid >= 1_000
+
+
+FIRST = EPOCH + 1
+AFTER_FIRST = node("", created=1, pzxid=FIRST), node("/a", zxid=FIRST, time_ms=1_001)
+LOST = node("", created=2, pzxid=FIRST + 1), AFTER_FIRST[1], node("/b", zxid=FIRST + 1)
+NEW_SESSION = (-10, INT.pack(4_000))
+
+
+@pytest.mark.parametrize(
+    ("damaged_zxid", "next_epoch", "reason"),
+    [
+        (FIRST + 1, [NEW_SESSION], "are missing from the log"),
+        (FIRST + 1, [], "are missing from the log"),
+        (2 * EPOCH, [NEW_SESSION], "no digest proves"),
+        (2 * EPOCH, [], "no digest proves"),
+        (2 * EPOCH, [with_digest(NEW_SESSION, *LOST)], "differs from the digest"),
+        (None, [with_digest(NEW_SESSION, *LOST)], "differs from the digest"),
+    ],
+)
+def test_a_lost_end_of_an_epoch_is_refused(tmp_path, damaged_zxid, next_epoch, reason):
+    """The zxids in the log show no gap, because the next epoch starts again at 1."""
+    snapshot(tmp_path, 0)
+    log(tmp_path, FIRST, with_digest(create("/a"), *AFTER_FIRST))
+    log(tmp_path, 2 * EPOCH + 1, *next_epoch)
+    if damaged_zxid:
+        snapshot(tmp_path, damaged_zxid).write_bytes(b"ZKSN")
+
+    with pytest.raises(CorruptionError, match=reason):
+        read(tmp_path)
+
+
+def test_a_digest_proves_that_a_damaged_snapshot_is_not_needed(tmp_path):
+    """A snapshot from the start of an epoch is otherwise unaccounted for."""
+    snapshot(tmp_path, 0)
+    log(tmp_path, FIRST, create("/a"))
+    snapshot(tmp_path, 2 * EPOCH).write_bytes(b"ZKSN")
+    log(tmp_path, 2 * EPOCH + 1, with_digest(NEW_SESSION, *AFTER_FIRST))
+
+    assert list(read(tmp_path)[0]) == ["/", "/a"]
+
+
+@pytest.mark.parametrize("as_hashed", ["/é", "/?"])
+def test_the_digest_matches_in_any_locale_of_zookeeper(tmp_path, as_hashed):
+    """In the C locale, Java hashes a question mark for each other character."""
+    snapshot(tmp_path, 1, node("/é"))
+    log(tmp_path, 2, with_digest(NEW_SESSION, node(""), node(as_hashed)))
+
+    assert list(read(tmp_path)[0]) == ["/", "/é"]
+
+
+def test_data_that_looks_like_a_digest_is_not_one(tmp_path):
+    """Without a digest, these are the last 12 bytes of the record."""
+    snapshot(tmp_path, 0)
+    log(tmp_path, 1, set_data("/gone", struct.pack(">ii", 2, 0), 1))
+
+    assert read(tmp_path)[1] == 1
+
+
+def test_a_snapshot_that_was_overtaken_needs_its_log(tmp_path):
+    """No znode in it shows the last transaction, but its digest does."""
+    path = snapshot(tmp_path, FIRST, *AFTER_FIRST)
+    append_digest(path, FIRST + 1, *LOST)
+    log(tmp_path, FIRST, create("/a"))
+
+    with pytest.raises(CorruptionError, match="a snapshot has reached 0x100000002"):
+        read(tmp_path)
+    with staged() as staging, pytest.raises(CorruptionError, match="incomplete without the log"):
+        read_file(path, staging, Notes())

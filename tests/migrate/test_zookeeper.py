@@ -99,6 +99,7 @@ def fill(client, hosts):
     """A tree with every kind of znode, and a quota."""
     client.create("/app/static", b"text " * 9_000, makepath=True)
     client.create("/app/null", None)
+    client.create("/app/größe-名")
     client.create(f"/app/{'long' * 1_000}/child", makepath=True)
     limits = b"count=-1,bytes=-1=;countHardLimit=2"
     client.create("/zookeeper/quota/limited/zookeeper_limits", limits, makepath=True)
@@ -161,6 +162,22 @@ def test_files_give_the_tree_that_zookeeper_served(zookeeper, target, compressio
         client.exists("/container", watch=lambda _: gone.set())
         client.delete("/container/child")
         assert gone.wait(30)
+
+
+def test_the_digest_of_a_real_log_is_checked(zookeeper, target):
+    """A snapshot that lacks a znode is noticed, although its checksum and the zxids are right."""
+    zookeeper.start()
+    with kazoo(zookeeper.hosts) as client:
+        client.create("/first")
+        client.create("/second")
+        lost_zxid = client.exists("/first").czxid
+    zookeeper.kill()
+    command = ["import", "zookeeper-files", zookeeper.data, "--log-dir", zookeeper.logs]
+    coord(*command, *target.flags, "--dry-run")
+    (empty,) = zookeeper.data.glob("*/snapshot.*")
+    empty.rename(empty.with_suffix(f".{lost_zxid:x}"))
+
+    assert "differs from the digest" in coord(*command, *target.flags, code=74).stderr
 
 
 def test_follow_verify_and_the_way_back(zookeeper, target, tmp_path):

@@ -12,6 +12,7 @@ import click
 from coord.cli.common import context, output
 from coord.cli.common.arguments import PATH
 from coord.cli.common.progress import Progress
+from coord.cli.common.signals import terminating
 from coord.cli.migrate import shared
 from coord.migrate.replay import VERSION_DIRECTORY
 from coord.migrate.scan import Scope
@@ -68,7 +69,7 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
         return
     try:
         directory = file.parent if file else _empty_snapshot_directory(data_dir)
-        with shared.terminating(), staged(directory) as staging:
+        with terminating(), staged(directory) as staging:
             read(staging)
             staging.add_system_znodes()
             # The next epoch: ZooKeeper must not be behind any client that has used coord.

@@ -7,6 +7,7 @@ import signal
 import sys
 import threading
 import time
+from contextlib import suppress
 from typing import Final
 
 from coord.migrate.reporting import Reporter
@@ -26,7 +27,7 @@ def follow(source: Ensemble, scope: Scope, staging: Staging, reporter: Reporter)
     previous = signal.signal(
         signal.SIGUSR1, lambda *_: threading.Thread(target=cutover.set).start()
     )
-    if sys.stdin.isatty():
+    if sys.stdin is not None:
         threading.Thread(target=_read_lines, args=(cutover,), daemon=True).start()
     try:
         with connected(source) as connection:
@@ -71,6 +72,10 @@ def _until_cutover(
 
 
 def _read_lines(cutover: threading.Event) -> None:
-    # Not sys.stdin: a daemon thread that holds its lock aborts the interpreter at exit.
-    while os.read(0, 1_024):
-        cutover.set()
+    """The end of the input is no cutover: a service's input is empty, and nohup's unreadable."""
+    with suppress(OSError, ValueError):
+        descriptor = sys.stdin.fileno()
+        # Not sys.stdin.read: a daemon thread that holds its lock aborts the interpreter at exit.
+        while typed := os.read(descriptor, 1_024):
+            if b"\n" in typed:
+                cutover.set()

@@ -6,9 +6,9 @@ import os
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -16,6 +16,7 @@ import click
 
 from coord.cli.common import context, exits, output
 from coord.cli.common.progress import Progress
+from coord.cli.common.signals import terminating
 from coord.cli.migrate import shared
 from coord.cli.migrate.following import follow
 from coord.cli.server.serve import config_of
@@ -27,8 +28,9 @@ from coord.migrate.reporting import shown
 from coord.migrate.scan import Scope, scan_until_consistent
 from coord.migrate.staging import Staging, staged
 from coord.migrate.wire import Ensemble, connected
-from coord.model.errors import ConfigError
+from coord.model.errors import ConfigError, StorageError
 from coord.store.datadir.load import loading
+from coord.store.datadir.restore import require_empty
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -54,6 +56,11 @@ _TARGET_OPTIONS: Final = (
     click.option("--dry-run", is_flag=True,
                  help="Import into a temporary directory, to find problems and measure the time."),
 )  # fmt: skip
+_ignore_digest_option: Final = click.option(
+    "--ignore-digest",
+    is_flag=True,
+    help="Import even if the tree differs from ZooKeeper's digest of it. Writes may be missing.",
+)
 _json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
@@ -79,6 +86,7 @@ def import_group() -> None:
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="ZooKeeper's dataLogDir, if zoo.cfg sets one.",
 )
+@_ignore_digest_option
 @_target_options
 @_json_option
 def files_command(data_dir: Path, log_dir: Path | None, **values: Any) -> None:
@@ -91,13 +99,21 @@ def files_command(data_dir: Path, log_dir: Path | None, **values: Any) -> None:
     progress = Progress()
 
     def read(staging: Staging) -> None:
-        replay.read_directory(data_dir, log_dir, staging, progress, may_change=values["dry_run"])
+        replay.read_directory(
+            data_dir,
+            log_dir,
+            staging,
+            progress,
+            may_change=values["dry_run"],
+            check_digest=not values["ignore_digest"],
+        )
 
     _import(read, progress, values, values["excluded"], as_json=values["as_json"])
 
 
 @import_group.command("file", epilog=_EXIT_CODES)
 @click.argument("source", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@_ignore_digest_option
 @_target_options
 @_json_option
 def file_command(source: Path, **values: Any) -> None:
@@ -105,7 +121,7 @@ def file_command(source: Path, **values: Any) -> None:
     progress = Progress()
 
     def read(staging: Staging) -> None:
-        replay.read_file(source, staging, progress)
+        replay.read_file(source, staging, progress, check_digest=not values["ignore_digest"])
 
     _import(read, progress, values, values["excluded"], as_json=values["as_json"])
 
@@ -176,14 +192,18 @@ def _import(
     click.get_current_context().find_root().meta["coord.json"] = as_json
     config, began_s = _config(values), time.monotonic()
     with ExitStack() as stack:
-        stack.enter_context(shared.terminating())
+        stack.enter_context(terminating())
         directory = config.node.dir
+        obstacles = list(_obstacles(config)) if values["dry_run"] else []
+        for obstacle in obstacles:
+            progress.note(f"warning: {obstacle}")
         if values["dry_run"]:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-")))
         loader = stack.enter_context(loading(directory, time.time_ns() // 1_000_000))
         staging = stack.enter_context(staged(directory))
         read(staging)
         made = install(staging, loader, config, time.time_ns() // 1_000_000, progress, excluded)
+    made = replace(made, warnings=(*obstacles, *made.warnings))
     progress.clear()
     seconds = time.monotonic() - began_s
     if as_json:
@@ -193,10 +213,32 @@ def _import(
         _describe(made, config, seconds, is_dry_run=values["dry_run"])
 
 
+def _obstacles(config: Config) -> Iterator[str]:
+    """What would stop the real import or the server's start, but not a temporary import."""
+    from coord.app.wiring import make_tls, with_secrets
+
+    directory = config.node.dir
+    nearest = next(it for it in (directory, *directory.absolute().parents) if os.path.lexists(it))
+    try:
+        if not os.access(nearest, os.W_OK | os.X_OK):
+            yield f"the import would fail: this user cannot write to {nearest}"
+        elif nearest == directory:
+            require_empty(directory, "import")
+    except StorageError as error:
+        yield f"the import would fail: {error}"
+    try:
+        make_tls(with_secrets(config))
+    except ConfigError as error:
+        yield f"the server would not start: {error}"
+
+
 def _describe(made: Installed, config: Config, seconds: float, *, is_dry_run: bool) -> None:
     title = "dry run: can import" if is_dry_run else f"{config.node.dir}: imported"
     took = output.elapsed(seconds * 1_000)
-    click.echo(output.styled(f"{title} {made.znodes:,} znodes in {took}", output.GOOD))
+    headline = f"{title} {made.znodes:,} znodes in {took}"
+    if made.warnings:
+        headline += ", but see the warnings above"
+    click.echo(output.styled(headline, output.DOUBTFUL if made.warnings else output.GOOD))
     if made.session_timeout_ms_min is not None:
         output.echo(
             f"  sessions: {made.sessions:,}; ephemeral znodes: {made.ephemerals:,}; shortest"
@@ -220,7 +262,7 @@ def _verify(
     with_metadata: bool,
 ) -> None:
     count = 0
-    with shared.terminating(), staged() as source, staged() as copy:
+    with terminating(), staged() as source, staged() as copy:
         shared.read_cluster(zookeeper, scope, source, progress)
         with connected(shared.coord_ensemble(target)) as connection:
             scan_until_consistent(connection, scope, copy, progress)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import signal
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -15,6 +13,7 @@ from coord.cli.common import credentials, output
 from coord.cli.common.arguments import PATH
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
+from coord.cli.common.signals import terminating
 from coord.migrate.push import push, require_empty
 from coord.migrate.scan import Scanned, Scope, scan_until_consistent
 from coord.migrate.staging import SYSTEM_PATHS, Staging, staged
@@ -92,16 +91,6 @@ def coord_ensemble(target: Target) -> Ensemble:
     if hosts.chroot:
         raise click.UsageError("--hosts cannot have a chroot here: znodes keep their full paths")
     return Ensemble(hosts.hosts, target.auth, target.tls, target.timeout_s)
-
-
-@contextmanager
-def terminating() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that partial results and temporary files are removed."""
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, previous)
 
 
 def read_cluster(source: Ensemble, scope: Scope, staging: Staging, progress: Progress) -> None:
