@@ -11,6 +11,7 @@ import click
 
 from coord.cli.common import output
 from coord.cli.common.arguments import DurationType
+from coord.model.errors import ForeignDataError
 
 if TYPE_CHECKING:
     from coord.store.datadir.restore import Restored
@@ -71,31 +72,36 @@ def restore_command(
 ) -> None:
     """Create a new one-server cluster from a backup or a data directory.
 
-    SOURCE is a file from `coord backup` or the data directory of a stopped server. It is verified
-    first, and not changed. All sessions end and their ephemeral znodes are deleted. Revisions and
-    fencing tokens continue from a number derived from this host's clock, which must be correct.
+    SOURCE is a file from `coord backup`, which may be compressed with gzip, or the data directory
+    of a stopped server. It is verified first, and not changed. All sessions end and their ephemeral
+    znodes are deleted. Revisions and fencing tokens continue from a number derived from this host's
+    clock, which must be correct.
 
     Start the other servers with empty directories and `coord serve --join`, then add them with
     `coord member add`.
     """
+    from coord.cli.server.backup_input import decompressed, is_export
     from coord.store.datadir.restore import restore
     from coord.store.datadir.restore_revision import clock_revision
 
     if isolated and session_wait_s is not None:
         raise click.UsageError("--session-wait cannot be combined with --isolated")
+    if is_export(source):
+        raise ForeignDataError(f"{source}: is an export, not a backup; use `coord import file`")
     if not as_json:
         output.note(f"reading {source}")
     wall_ms = time.time_ns() // 1_000_000
-    made = restore(
-        source,
-        directory,
-        os.urandom,
-        wall_ms,
-        node_id,
-        revision_floor=revision_floor,
-        session_wait_ms=None if session_wait_s is None else round(session_wait_s * 1_000),
-        isolated=isolated,
-    )
+    with decompressed(source) as plain:
+        made = restore(
+            plain,
+            directory,
+            os.urandom,
+            wall_ms,
+            node_id,
+            revision_floor=revision_floor,
+            session_wait_ms=None if session_wait_s is None else round(session_wait_s * 1_000),
+            isolated=isolated,
+        )
     if revision_floor is not None and revision_floor > clock_revision(wall_ms):
         output.note(
             "revisions are now ahead of the clock: later restores need --revision-floor too"

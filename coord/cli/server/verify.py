@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import shlex
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from coord.cli.common import exits, output, report
-from coord.model.errors import DirectoryInUseError, StorageError
+from coord.cli.common.progress import Progress
+from coord.cli.common.signals import terminating
+from coord.cli.server.backup_input import NotCheckedError, decompressed, is_export
+from coord.migrate.replay import read_file
+from coord.migrate.staging import staged
+from coord.model.errors import CorruptionError, DirectoryInUseError, StorageError
 from coord.store.datadir.check_process import CheckProcessError
 from coord.store.datadir.examine import Examined, examine_backup, examine_directory
-from coord.store.datadir.quarantine import holds_data
-
-_COMPRESSED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zX", b"BZh")
-"""How gzip, zstd, xz and bzip2 files begin."""
+from coord.store.datadir.quarantine import Diagnosis, Finding, holds_data
 
 
 @click.command("verify")
@@ -25,10 +28,11 @@ _COMPRESSED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zX", b"BZh")
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one line for each PATH.")
 def verify_command(sources: tuple[Path, ...], *, as_json: bool) -> None:
-    r"""Check backups, or the data directory of a stopped server.
+    r"""Check backups, exports, or the data directory of a stopped server.
 
     Checks every page and record, then prints the revision, the time of the last write, the cluster
-    and counts. Nothing is written, so PATH can be on a read-only file system.
+    and counts. PATH is not changed, and can be on a read-only file system. An export, or a backup
+    that is compressed with gzip, is unpacked in TMPDIR.
 
     \b
     Exit codes:
@@ -70,16 +74,56 @@ def _verify(source: Path, *, as_json: bool) -> int:
             found = examine_directory(source, reading)
         else:
             reading(source)
-            found = examine_backup(source)
+            if is_export(source):
+                return _verify_export(source, as_json=as_json)
+            found = _examine_file(source)
     except StorageError as error:
         if isinstance(error, DirectoryInUseError):
             error = DirectoryInUseError(f"{error}; stop the server, or verify a backup of it")
         report.error(error)
-        return exits.SYSTEM if isinstance(error, CheckProcessError) else exits.of_error(error)
+        is_unchecked = isinstance(error, CheckProcessError | NotCheckedError)
+        return exits.SYSTEM if is_unchecked else exits.of_error(error)
     if as_json:
         output.json_line(_fields(source, found))
     else:
         _show(source, found)
+    return exits.OK if found.is_intact else exits.STORAGE
+
+
+def _examine_file(source: Path) -> Examined:
+    try:
+        with decompressed(source) as plain:
+            found = examine_backup(plain)
+    except CorruptionError as error:
+        return _verdict_on(source, str(error))
+    (part,) = found.diagnosis.findings
+    part = replace(part, path=source, problem=part.problem.replace(str(plain), str(source)))
+    return replace(found, diagnosis=replace(found.diagnosis, findings=(part,)))
+
+
+def _verdict_on(source: Path, problem: str) -> Examined:
+    return Examined(Diagnosis((Finding(source, problem),)))
+
+
+def _verify_export(source: Path, *, as_json: bool) -> int:
+    progress, znodes, problem = Progress(), None, ""
+    try:
+        with terminating(), staged() as staging:
+            read_file(source, staging, progress, check_digest=False)
+            znodes = len(staging)
+    except CorruptionError as error:
+        problem = str(error)
+    except (StorageError, OSError) as error:
+        raise NotCheckedError(f"{source}: cannot be checked: {error}") from error
+    progress.clear()
+    found = _verdict_on(source, problem)
+    if as_json:
+        output.json_line(_fields(source, found) | {"kind": "export", "znodes": znodes})
+    else:
+        _show(source, found)
+        if found.is_intact:
+            output.echo(f"  {'znodes':<12}{znodes:,}")
+            output.echo("  → this is an export, not a backup: load it with `coord import file`")
     return exits.OK if found.is_intact else exits.STORAGE
 
 
@@ -132,9 +176,6 @@ def _show(source: Path, found: Examined) -> None:
 def _remedy(source: Path) -> str:
     if source.is_dir():
         return f"run `coord repair --dir {source}`"
-    with suppress(OSError), source.open("rb") as file:
-        if file.read(4).startswith(_COMPRESSED):
-            return "the file is compressed: decompress it first"
     return "use another backup"
 
 

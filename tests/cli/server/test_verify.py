@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import gzip
 import json
+import lzma
 import tarfile
+import tempfile
 
 import pytest
 from click.testing import CliRunner
@@ -14,6 +16,7 @@ from coord.model.errors import DirectoryInUseError
 from coord.store.datadir.lock import DirectoryLock, reading
 from coord.store.log.commit_floor import FLOOR_FILE
 from tests.compat.releases import PINNED
+from tests.migrate.files import node, snapshot
 
 RELEASE = PINNED / "0.1.0"
 
@@ -62,9 +65,64 @@ def test_backups_are_described_or_their_damage_is_named(tmp_path):
     assert good["tree"]["last_write_ms"] >= max(stat["mtime_ms"] for stat in stats)
 
 
-def test_a_compressed_backup_is_recognised():
+def restore(source, directory):
+    """Run ``coord restore``."""
+    return CliRunner().invoke(root, ["restore", str(source), "--dir", str(directory)])
+
+
+def test_a_backup_compressed_with_gzip_is_verified_and_restored(tmp_path):
+    """The new directory is intact too, before any server has used it."""
+    done = verify(RELEASE / "backup.gz", "--json")
+
+    assert done.exit_code == 0
+    assert json.loads(done.stdout)["parts"][0]["path"] == str(RELEASE / "backup.gz")
+    assert restore(RELEASE / "backup.gz", tmp_path / "data").exit_code == 0
+    assert verify(tmp_path / "data").exit_code == 0
+
+
+@pytest.mark.parametrize("cut", ["before compression", "after compression"])
+def test_damage_in_a_compressed_backup_names_that_file(tmp_path, cut):
+    """The temporary copy is of no use to the reader."""
+    packed, path = (RELEASE / "backup.gz").read_bytes(), tmp_path / "cut.gz"
+    is_inside = cut == "before compression"
+    path.write_bytes(gzip.compress(gzip.decompress(packed)[:-1]) if is_inside else packed[:-1])
+
+    checked, restored = verify(path, "--json"), restore(path, tmp_path / "data")
+
+    assert (checked.exit_code, restored.exit_code) == (74, 74)
+    assert str(path) in json.loads(checked.stdout)["parts"][0]["problem"]
+    assert f"{path}: " in restored.stderr
+
+
+def test_a_file_that_cannot_be_unpacked_is_not_called_damaged(tmp_path, monkeypatch):
     """Its owner must not conclude that it is lost."""
-    assert "decompress it first" in verify(RELEASE / "backup.gz").stdout
+    (tmp_path / "backup.xz").write_bytes(lzma.compress(b"backup"))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "absent"))
+
+    for path, remedy in [
+        (tmp_path / "backup.xz", "decompress it first"),
+        (RELEASE / "backup.gz", "TMPDIR"),
+    ]:
+        done = verify(path)
+        assert done.exit_code == 71
+        assert remedy in done.stderr
+
+
+def test_an_export_is_checked_as_one(tmp_path):
+    """It is not taken for a damaged backup."""
+    directory = tmp_path / "zookeeper"
+    good, packed, cut = snapshot(directory, 1, node("/a")), tmp_path / "gz", tmp_path / "cut"
+    packed.write_bytes(gzip.compress(good.read_bytes()))
+    cut.write_bytes(good.read_bytes()[:-20])
+
+    done = verify(good, packed, cut, "--json")
+
+    found = [
+        (it["kind"], it["intact"], it["znodes"]) for it in map(json.loads, done.stdout.splitlines())
+    ]
+    assert found == [("export", True, 2), ("export", True, 2), ("export", False, None)]
+    assert verify(good).exit_code == 0
+    assert "coord import file" in restore(good, tmp_path / "data").stderr
 
 
 @pytest.mark.parametrize("ending", ["stopped", "killed"])

@@ -1,0 +1,75 @@
+"""Recognise the file that ``coord verify`` or ``coord restore`` was given, and decompress it."""
+
+from __future__ import annotations
+
+import gzip
+import shutil
+import tempfile
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from coord.cli.common.signals import terminating
+from coord.model.errors import CorruptionError, StorageError
+
+_GZIP: Final = b"\x1f\x8b"
+_EXPORT: Final = (b"ZKSN", b"\x82SNA")
+"""ZooKeeper's snapshot format, plain or compressed with snappy."""
+_OTHER_COMPRESSION: Final = {b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zX": "xz", b"BZh": "bzip2"}
+_MAGIC_BYTES: Final = 4
+
+
+class NotCheckedError(StorageError):
+    """The file could not be brought into a form that can be checked. It may be intact."""
+
+
+def is_export(source: Path) -> bool:
+    """Whether ``source`` comes from ``coord export`` or from ZooKeeper."""
+    start = _start(source)
+    if start.startswith(_GZIP):
+        with suppress(OSError, EOFError, zlib.error), gzip.open(source) as file:
+            start = file.read(_MAGIC_BYTES)
+    return start in _EXPORT
+
+
+@contextmanager
+def decompressed(source: Path) -> Iterator[Path]:
+    """``source``, or a temporary copy if it is compressed with gzip. Errors name ``source``.
+
+    Raises CorruptionError, NotCheckedError.
+    """
+    start = _start(source)
+    for magic, program in _OTHER_COMPRESSION.items():
+        if start.startswith(magic):
+            raise NotCheckedError(f"{source}: is compressed with {program}; decompress it first")
+    if not start.startswith(_GZIP):
+        yield source
+        return
+    with terminating(), ExitStack() as stack:
+        try:
+            copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-")), "backup")
+            with gzip.open(source) as packed, copy.open("wb") as file:
+                shutil.copyfileobj(packed, file)
+        except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+            raise CorruptionError(f"{source}: the compressed data is damaged: {error}") from error
+        except OSError as error:
+            raise NotCheckedError(
+                f"{source}: cannot decompress it: {error.strerror}. Set TMPDIR to a writable"
+                " directory with room for the backup"
+            ) from error
+        try:
+            yield copy
+        except StorageError as error:
+            error.args = (str(error).replace(str(copy), str(source)),)
+            raise
+
+
+def _start(source: Path) -> bytes:
+    """Empty if ``source`` is unreadable, which whoever reads it next reports."""
+    with suppress(OSError):
+        if source.is_file():
+            with source.open("rb") as file:
+                return file.read(_MAGIC_BYTES)
+    return b""
