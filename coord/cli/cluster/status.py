@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -22,6 +23,7 @@ from coord.model.text import printable
 
 PATIENCE_S = 2.0
 """How long one node may be silent before it counts as down; the whole command has --timeout."""
+_DIGEST_PAUSE_S = 0.1
 
 
 async def gather(target: Target, op: int) -> list[ask.Answer]:
@@ -44,12 +46,17 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
         and not is_everywhere(member.client)
     ]
     answers += await answers_of(others, requests.STATUS)
-    if op == requests.STATUS:
-        return answers
+    return answers if op == requests.STATUS else await _ask_again(target, answers, op)
+
+
+async def _ask_again(target: Target, answers: Sequence[ask.Answer], op: int) -> list[ask.Answer]:
+    """Send ``op`` to the servers that gave their status. Raises ConfigError."""
     diagnosis.require_one_cluster([NodeView.of(answer) for answer in answers])
     # A server that did not report its cluster is not asked again: it may belong to another.
     up = [answer.address for answer in answers if answer.body]
-    asked = {answer.address: answer for answer in await answers_of(up, op)}
+    patience = min(target.timeout_s, PATIENCE_S)
+    again = await ask.answers_of(up, op, patience, auth=target.auth, tls=target.tls)
+    asked = {answer.address: answer for answer in again}
     return [asked.get(answer.address, answer) for answer in answers]
 
 
@@ -179,37 +186,88 @@ def compare_digests(views: Sequence[DigestView]) -> tuple[list[int], list[int]]:
     return agreed, sorted(shared.keys() - set(agreed))
 
 
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """What the digests of a cluster's members prove."""
+
+    agreed: list[int]
+    """The indexes at which every member that answered has the same digest."""
+    differing: list[int]
+    read: list[int]
+    unread: list[int]
+    """Both hold server ids."""
+
+    @classmethod
+    def of(cls, members: Sequence[int], views: Mapping[int, DigestView]) -> Comparison:
+        """Compare the views of ``members``, which are given by server id."""
+        found = [views[member] for member in members if member in views]
+        _, differing = compare_digests(found)
+        shared = set.intersection(*(set(view.digests) for view in found)) if found else set()
+        read = [member for member in members if member in views]
+        return cls(sorted(shared - set(differing)), differing, read, sorted({*members} - {*read}))
+
+    @property
+    def agree(self) -> bool | None:
+        """None if that is unknown."""
+        if self.differing:
+            return False
+        return True if self.agreed and not self.unread else None
+
+
 @click.command("digest")
 @context.data_options
 def digest_command(target: Target) -> None:
-    """Compare the replicas' data by digest.
+    r"""Compare the replicas' data by digest.
 
-    Digests are compared at every log index for which at least two servers have one. Exits with 1 if
-    they differ, and with 78 if the servers belong to different clusters.
+    Digests are compared at every log index for which at least two servers have one. The command
+    succeeds only if all members agree at one index.
+
+    \b
+    Exit codes:
+      0   all replicas agree
+      1   replicas differ
+      69  a member could not be read or compared
+      78  the servers belong to different clusters
     """
-    answers = context.run(gather(target, requests.DIGEST))
-    views = [view for view in map(DigestView.of, answers) if view is not None]
-    agreed, differing = compare_digests(views)
+    answers, found = context.run(_compare(target))
     if target.as_json:
-        output.json_line(_digest_fields(answers, agreed, differing))
+        output.json_line(_digest_fields(answers, found))
     else:
         _digest_table(answers).show()
-        _digest_verdict(agreed, differing)
-    if differing:
-        click.get_current_context().exit(exits.REFUSED)
-    if not views:
-        click.get_current_context().exit(exits.UNAVAILABLE)
+        _digest_verdict(found)
+    if not found.agree:
+        click.get_current_context().exit(exits.REFUSED if found.differing else exits.UNAVAILABLE)
 
 
-def _digest_fields(
-    answers: Sequence[ask.Answer], agreed: Sequence[int], differing: Sequence[int]
-) -> dict[str, Any]:
+async def _compare(target: Target) -> tuple[list[ask.Answer], Comparison]:
+    """Ask until the replicas have an index in common: under load, they move between answers."""
+    deadline_s = time.monotonic() + target.timeout_s
+    while True:
+        statuses = await gather(target, requests.STATUS)
+        answers = await _ask_again(target, statuses, requests.DIGEST)
+        nodes = [NodeView.of(answer) for answer in statuses]
+        views = zip(nodes, map(DigestView.of, answers), strict=True)
+        found = Comparison.of(
+            [member.id for member in diagnosis.members_of(nodes)],
+            {node.id: view for node, view in views if view is not None},
+        )
+        if found.agreed or found.differing or not found.read or time.monotonic() >= deadline_s:
+            return answers, found
+        await asyncio.sleep(_DIGEST_PAUSE_S)
+
+
+def _digest_fields(answers: Sequence[ask.Answer], found: Comparison) -> dict[str, Any]:
     nodes = []
     for answer in answers:
         view = DigestView.of(answer)
         fields = {"applied": view.applied, "digest": view.digests[view.applied]} if view else {}
         nodes.append({"address": answer.address, "error": answer.error or None, **fields})
-    return {"agree": not differing, "compared_at": list(agreed), "nodes": nodes}
+    return {
+        "agree": found.agree,
+        "compared_at": found.agreed if len(found.read) > 1 else [],
+        "unread": found.unread,
+        "nodes": nodes,
+    }
 
 
 def _digest_table(answers: Sequence[ask.Answer]) -> output.Table:
@@ -223,14 +281,23 @@ def _digest_table(answers: Sequence[ask.Answer]) -> output.Table:
     return table
 
 
-def _digest_verdict(agreed: Sequence[int], differing: Sequence[int]) -> None:
-    if differing:
-        text = f"the replicas differ at index {differing[0]}"
-        click.echo(output.styled(text, output.BAD))
-    elif agreed:
-        click.echo(output.styled(f"the replicas agree at index {max(agreed)}", output.GOOD))
+def _digest_verdict(found: Comparison) -> None:
+    count = len(found.read)
+    if found.differing:
+        text = f"the replicas differ at index {found.differing[0]}"
+    elif not count:
+        text = "nothing was compared: no member answered"
+    elif not found.agreed:
+        text = "not compared: the replicas have no digest at the same index; see `coord status`"
+    elif found.unread:
+        servers = f"server{'s' * (len(found.unread) > 1)} {output.listed(found.unread)}"
+        rest = f"the others agree at index {found.agreed[-1]}"
+        text = f"{servers} could not be read; {rest if count > 1 else 'nothing was compared'}"
+    elif count == 1:
+        text = "the cluster has one replica, so there is nothing to compare"
     else:
-        click.echo("no two servers have a digest at the same index: try again")
+        text = f"the replicas agree at index {found.agreed[-1]}"
+    click.echo(output.styled(text, output.GOOD if found.agree else output.BAD))
 
 
 @click.command("snapshot")

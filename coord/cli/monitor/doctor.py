@@ -55,7 +55,8 @@ def doctor_command(target: Target, fail_on: str, skip: Sequence[str], *, quiet: 
     One reachable server is enough: it fetches the reports of the others. On an idle cluster, a few
     sessions are opened and closed to time the disks. No znode is changed.
 
-    Exits with 1 if there are findings, and with 69 if the cluster has no quorum or is unreachable.
+    Exits with 1 if there are findings, and with 69 if the cluster has no quorum, is unreachable, or
+    has a server that could not be examined.
     """
     opener = None if "disk-latency" in skip else context.opener()
     reports = context.run(_collect(target, opener))
@@ -87,6 +88,10 @@ def doctor_command(target: Target, fail_on: str, skip: Sequence[str], *, quiet: 
         click.get_current_context().exit(exits.UNAVAILABLE)
     if LEVELS.index(worst) >= LEVELS.index(fail_on):
         click.get_current_context().exit(exits.REFUSED)
+    unexamined = [report.id for report in reports if report.id and not report.details]
+    if unexamined and fail_on != CRITICAL and "members" not in skip:
+        output.note(f"{checks.servers_text(unexamined)} could not be examined")
+        click.get_current_context().exit(exits.UNAVAILABLE)
 
 
 async def _collect(target: Target, opener: Opener | None) -> list[Report]:

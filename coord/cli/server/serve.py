@@ -142,9 +142,9 @@ def serve_command(*, check: bool, **values: Any) -> None:
     try:
         config = config_of(values)
         if check:
-            from coord.app.wiring import make_tls
+            from coord.app.wiring import make_tls, with_secrets
 
-            make_tls(config)
+            make_tls(with_secrets(config))
             click.echo("the configuration is valid")
             return
         from coord.app.application import run

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from click.testing import CliRunner
 
 from coord.cli.cluster.diagnosis import NodeView
 from coord.cli.cluster.member import seats_of
 from coord.cli.cluster.status import DigestView, compare_digests, plain
+from coord.cli.common import ask
 from coord.cli.common.ask import Answer
 from coord.cli.root import root
 from coord.model import requests
@@ -92,3 +95,44 @@ def test_commands_refuse_hosts_of_different_clusters(command, monkeypatch):
     assert done.exit_code == (69 if command == "status" else 78), done.output
     assert "h1:1 belongs to cluster c1" in done.output
     assert "h2:1 belongs to cluster c2" in done.output
+
+
+def _digest_of_cluster(monkeypatch, answers, size=3):
+    """Run the command against servers whose successive (index, digest) answers are given."""
+    members = [{"id": n, "role": "voter", "client": f"h{n}:1"} for n in range(1, size + 1)]
+    remaining = {f"h{n}:1": list(each) for n, each in answers.items()}
+
+    async def answer_of(address, op, *_, **__):
+        if address not in remaining:
+            return Answer(address, None, "refused")
+        if op == requests.STATUS:
+            return Answer(address, ({"node": int(address[1]), "members": members},))
+        left = remaining[address]
+        return Answer(address, (*(left.pop(0) if len(left) > 1 else left[0]), []))
+
+    monkeypatch.setattr(ask, "answer_of", answer_of)
+    timeout = "30" if any(len(each) > 1 for each in answers.values()) else "0.2"
+    return CliRunner().invoke(root, ["digest", "--hosts", "h1:1", "--timeout", timeout, "--json"])
+
+
+SAME = [(5, "aa")]
+
+
+@pytest.mark.parametrize(
+    ("answers", "size", "code", "agree"),
+    [
+        ({1: SAME, 2: SAME, 3: SAME}, 3, 0, True),
+        ({1: SAME, 2: SAME, 3: [(4, "bb"), *SAME]}, 3, 0, True),
+        ({1: SAME}, 1, 0, True),
+        ({1: SAME, 2: [(5, "bb")]}, 3, 1, False),
+        ({1: SAME, 2: SAME, 3: [(4, "bb")]}, 3, 69, None),
+        ({1: SAME, 2: SAME}, 3, 69, None),
+        ({1: SAME}, 3, 69, None),
+        ({}, 3, 69, None),
+    ],
+)
+def test_digest_succeeds_only_if_every_member_agrees(monkeypatch, answers, size, code, agree):
+    """A replica that is behind is asked again; one that stays behind or silent is a failure."""
+    done = _digest_of_cluster(monkeypatch, answers, size)
+
+    assert (done.exit_code, json.loads(done.stdout)["agree"]) == (code, agree)

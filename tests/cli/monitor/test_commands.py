@@ -95,6 +95,16 @@ async def test_a_server_without_the_request_gives_its_status(coord_cluster, monk
     assert [(it.status["node"], it.error) for it in reports] == [(n, TOO_OLD) for n in (1, 2, 3)]
 
 
+def test_doctor_fails_if_it_could_not_examine_a_server(coord_cluster, monkeypatch):
+    """No finding is not the same as no problem."""
+    monkeypatch.delitem(decoders.OTHERS, rq.DIAGNOSTICS)
+
+    done = _run("doctor", "--hosts", coord_cluster.hosts)
+
+    assert done.exit_code == 69
+    assert "servers 1, 2 and 3 could not be examined" in done.stderr
+
+
 def test_no_secret_path_or_address_is_sent(tmp_path):
     """They would leak, or be reported as differences."""
     flags = {

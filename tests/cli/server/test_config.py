@@ -6,6 +6,7 @@ import json
 
 from click.testing import CliRunner
 
+from coord.cli.root import root
 from coord.cli.server.config import config_group
 from coord.config import OPTIONS
 
@@ -49,3 +50,12 @@ def test_show_tells_that_a_secret_is_set_and_not_which() -> None:
     assert "(set, not shown)" in line
     assert "environment COORD_ZOOKEEPER_SUPER_DIGEST" in line
     assert DIGEST not in "".join(lines)
+
+
+def test_check_reads_the_superusers_file(tmp_path):
+    """The server would not start without it."""
+    flags = ["--id=1", f"--dir={tmp_path}", "--initial=1=127.0.0.1:2281/127.0.0.1:2181"]
+    absent = f"--set=zookeeper.super_digest_file={tmp_path}/absent"
+
+    assert CliRunner().invoke(root, ["serve", "--check", *flags]).exit_code == 0
+    assert CliRunner().invoke(root, ["serve", "--check", *flags, absent]).exit_code == 78
