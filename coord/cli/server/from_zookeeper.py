@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import re
+import socket
 import textwrap
 from pathlib import Path
 from typing import Final
@@ -88,7 +89,8 @@ def from_zookeeper_command(
         if theirs and os.path.realpath(theirs) == os.path.realpath(directory):
             raise ConfigError(f"{directory} is ZooKeeper's {key}: choose another --dir")
         properties.used.discard(key)  # Read, but still not carried over.
-    made = translate(properties, Local(myid, directory, host, tls_dir and _absolute(tls_dir)))
+    local = Local(myid, directory, host, tls_dir and _absolute(tls_dir), is_dual_stack())
+    made = translate(properties, local)
     if target is not None:
         _write(target, _toml(made))
     if as_json:
@@ -103,6 +105,15 @@ def from_zookeeper_command(
     output.note("note: Java flags, such as -Djute.maxbuffer, were not read")
     if target is not None:
         output.note(f"wrote {target}; check it with `coord serve --check --config {target}`")
+
+
+def is_dual_stack() -> bool:
+    """Whether a server that listens on [::] accepts IPv4 connections as well on this host."""
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            return not probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
+    except OSError:
+        return False
 
 
 def _absolute(path: str) -> str:

@@ -10,6 +10,7 @@ import tomllib
 import pytest
 from click.testing import CliRunner
 
+from coord.cli.server import from_zookeeper
 from coord.cli.server.config import config_group
 from coord.config import load
 from coord.model.errors import ConfigError
@@ -29,8 +30,9 @@ SECRET = "hunter2"
 
 @pytest.fixture(autouse=True)
 def server_2(tmp_path, monkeypatch):
-    """The working directory has the data directory of ZooKeeper server 2."""
+    """The working directory has the data directory of ZooKeeper server 2, without IPv6."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(from_zookeeper, "is_dual_stack", lambda: False)
     (tmp_path / "zk").mkdir()
     (tmp_path / "zk/myid").write_text("2\n")
 
@@ -221,3 +223,16 @@ async def test_the_files_start_a_cluster(tmp_path, monkeypatch):
         )
     finally:
         cluster.close()
+
+
+@pytest.mark.parametrize("line", ["", "clientPortAddress=0.0.0.0"])
+@pytest.mark.parametrize(("is_dual_stack", "host"), [(True, "[::]"), (False, "0.0.0.0")])
+def test_a_wildcard_keeps_ipv6_or_says_why_not(monkeypatch, line, is_dual_stack, host):
+    """Java's wildcard accepts both families."""
+    monkeypatch.setattr(from_zookeeper, "is_dual_stack", lambda: is_dual_stack)
+
+    settings, _, notes = translated(f"{ENSEMBLE}quorumListenOnAllIPs=true\n{line}")
+
+    listeners = [settings[f"node.{name}"] for name in ("client", "peer", "http")]
+    assert listeners == [f"{host}:{port}" for port in (2181, 2888, 8080)]
+    assert sum("IPv4 only" in note for note in notes) == (not is_dual_stack)
