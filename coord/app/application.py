@@ -249,8 +249,15 @@ class Application:
     def _listen_for_the_end(self, loop: asyncio.AbstractEventLoop) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._on_signal, number)
+        loop.add_signal_handler(signal.SIGHUP, self._on_hangup, signal.getsignal(signal.SIGHUP))
         if self._parent_fd is not None:
             loop.add_reader(self._parent_fd, self._on_parent)
+
+    def _on_hangup(self, previous: object) -> None:
+        if callable(previous):  # The command line's handler notices a terminal that has closed.
+            previous(signal.SIGHUP, None)
+        certificates = "certificates reload by themselves, and " if self._tls else ""
+        log.info("ignoring SIGHUP: %schanged settings need a restart", certificates)
 
     def _start_reloading(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._tls is None:
@@ -262,8 +269,6 @@ class Application:
 
         self._reloading = loop.create_task(self._tls.keep_reloading())
         self._reloading.add_done_callback(on_done)
-        # Renewal hooks often send SIGHUP, which would otherwise end the process.
-        loop.add_signal_handler(signal.SIGHUP, log.info, "ignoring SIGHUP: reload is automatic")
 
     async def _take_over(self, transport: PeerTransport) -> None:
         """If the directory was restored, wait until it may replace its former cluster."""

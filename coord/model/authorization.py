@@ -283,7 +283,8 @@ def require_operator(who: Who, address: str, super_digest: str) -> None:
         )
     if not is_loopback(address.rpartition(":")[0]):
         raise NoAuthError(
-            "permission denied: no superuser is configured. Run this on the server's host, "
+            "permission denied: no superuser is configured. Connect to 127.0.0.1 on the server's "
+            "host (only a loopback address counts, and the server must listen on it), "
             "log in as a user with the admin role, "
             "or set zookeeper.super_digest on every server to the output of `coord acl "
             "digest USER` and authenticate as USER (coord: --auth-file or --auth-user)"

@@ -16,6 +16,7 @@ from coord.agent.shell import RETRY_S, run_shell
 from coord.cli.common import context, exits, output
 from coord.cli.common.arguments import path_argument
 from coord.cli.common.context import Target
+from coord.cli.common.hangup import stop_if_terminal_closes
 from coord.cli.mirror.directory import Options
 from coord.cli.mirror.options import file_options
 from coord.cli.mirror.plan import Step
@@ -127,8 +128,13 @@ def _run(
 
     async def run(client: Client) -> int:
         hangup = asyncio.Event()
+
+        def on_hangup() -> None:
+            stop_if_terminal_closes()
+            hangup.set()
+
         if keeps_running:
-            asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, hangup.set)
+            asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_hangup)
         async with await TreeCache(client, path).start(wait=False) as cache:
             await _load(client, cache, keeps_running=keeps_running)
             transfer = direction(client, cache, directory, Options(**options))

@@ -20,6 +20,10 @@ _TICK_MS: Final = 3_000
 _ADMIN_PORT: Final = 8_080
 """ZooKeeper's defaults."""
 _STANDALONE_PEER: Final = Address("127.0.0.1", 2_281)
+_IPV4_ONLY: Final = (
+    "this host cannot listen on IPv4 and IPv6 at once, so coord listens on IPv4 only: for IPv6,"
+    " replace 0.0.0.0 with [::]"
+)
 _CLIENT_AUTH: Final = {"need": "required", "want": "optional", "none": "off"}
 
 
@@ -30,6 +34,8 @@ class Local(NamedTuple):
     directory: str
     host: str = ""
     tls_dir: str = ""
+    is_dual_stack: bool = False
+    """Whether a listener on [::] accepts IPv4 as well on this host."""
 
 
 class Translation(NamedTuple):
@@ -87,6 +93,14 @@ class _Translator:
 
     # --- addresses ------------------------------------------------------------------------------
 
+    def _wildcard(self, own: Server) -> str:
+        """Java listens on both IPv4 and IPv6 where it can, even if it is given 0.0.0.0."""
+        if self._local.is_dual_stack or own.peer.host.startswith("["):
+            return "[::]"
+        if _IPV4_ONLY not in self._notes:
+            self._notes.append(_IPV4_ONLY)
+        return "0.0.0.0"  # noqa: S104 - as in ZooKeeper
+
     def _members(self) -> Server:
         """Set the id, the peer addresses and the initial members. Return this server."""
         servers, myid = read_servers(self._zoo), self._local.myid
@@ -111,7 +125,7 @@ class _Translator:
         ids = self._renumbered(list(servers))
         # Without client addresses, the list is the same whichever server's file it comes from.
         voters = [f"{ids[n]}={it.peer}" for n, it in servers.items() if not it.is_observer]
-        peer = own.peer._replace(host=_wildcard(own)) if listens_everywhere else own.peer
+        peer = own.peer._replace(host=self._wildcard(own)) if listens_everywhere else own.peer
         self._settings |= {
             "node.id": ids[myid],
             "node.dir": self._local.directory,
@@ -158,7 +172,7 @@ class _Translator:
                 f"coord has one client port: TLS clients must use {plain.port}, not {secure.port}"
             )
         client = plain if plain.port else secure
-        listen = Address(client.host or _wildcard(own), client.port)
+        listen = Address(client.host or self._wildcard(own), client.port)
         advertised = Address(client.host or self._local.host or own.peer.host, client.port)
         if not (own.key or client.host or self._local.host):
             self._notes.append(
@@ -174,7 +188,7 @@ class _Translator:
             return
         host = client.host
         if self._zoo.text("admin.serverAddress"):
-            host = self._host("admin.serverAddress") or _wildcard(own)
+            host = self._host("admin.serverAddress") or self._wildcard(own)
         address = str(Address(host, self._zoo.port("admin.serverPort", _ADMIN_PORT)))
         self._settings["node.http"] = address
         names = {host, own.peer.host, self._local.host} - {"", "localhost"}
@@ -292,7 +306,3 @@ class _Translator:
         settings["zookeeper.words"] = "*" if "*" in words else sorted(words & known)
         if unknown := sorted(words - known - {"*"}):
             self._omitted["4lw.commands.whitelist"] = f"coord does not have {', '.join(unknown)}"
-
-
-def _wildcard(own: Server) -> str:
-    return "[::]" if own.peer.host.startswith("[") else "0.0.0.0"  # noqa: S104 - as in ZooKeeper

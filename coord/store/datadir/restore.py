@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -176,6 +176,8 @@ def make_log(directory: Path, member: Member, cluster_id: bytes, meta: SnapshotM
     ]
     identity = format_records(Identity(member.id, member.incarnation))
     create_environment(directory / LOG, map_bytes=MAP_BYTES, meta=[*identity, *records])
+    with closing(open_environment(directory / LOG, sync=True)) as env:
+        env.table("log")  # A read-only check cannot create it, and would report damage.
 
 
 def _founder(members: Membership, node_id: NodeId, random_bytes: Callable[[int], bytes]) -> Member:
