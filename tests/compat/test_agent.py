@@ -28,6 +28,9 @@ INSTANCES = {
     "c": {"address": "192.0.2.3", "draining": True, "tags": ["blue"]},
     "d": {"address": "2001:db8::1", "healthy": False},
 }
+CORRECTED = ("hard-stop-after ", "proxy_set_header Host ")
+"""Lines whose released values were wrong. They cut idle TCP connections after a reload, and passed
+on another host than the one that Nginx had matched."""
 EVENTS = Counter(
     started=1, registered=1, healthy=1, rendered=13, reloaded=1, elected=1, run_succeeded=1
 )
@@ -121,4 +124,4 @@ async def _read_events(output):
 def _lines(file):
     """A shipped template may gain lines and change its comments."""
     lines = (line.partition("#")[0].strip(" ,") for line in file.read_text().splitlines())
-    return dict.fromkeys(lines, True)
+    return {line: True for line in lines if not line.startswith(CORRECTED)}
