@@ -233,3 +233,37 @@ async def test_a_reload_lets_the_active_run_finish(coord_cluster, tmp_path):
         await asyncio.wait([running])
     ends = [each.name for each in events if each.name in {"run_succeeded", "run_stopped"}]
     assert ends[0] == "run_succeeded"
+
+
+def _jumped(now):
+    """The history of a minutely job after all clocks were 60 days ahead for one run."""
+    history = History(MINUTELY.expression, MINUTELY.timezone).add([Run(now - 60, "succeeded")], 50)
+    ahead = history.plan(MINUTELY, now + 60 * 86_400, 60, is_blocked=False)
+    return history.add([ahead[0], replace(ahead[1], status="succeeded")], 50)
+
+
+def test_runs_resume_after_a_jump_ahead_but_do_not_repeat_after_a_jump_back():
+    """Only a jump ahead leaves the present inside a gap of missed runs."""
+    history = _jumped(6_000)
+
+    resumed = history.rewind(MINUTELY, 6_030)
+
+    assert resumed.plan(MINUTELY, 6_061, 60, is_blocked=False) == [Run(6_060, "running")]
+    assert resumed.runs == (Run(5_940, "succeeded"),)
+    assert history.rewind(MINUTELY, 3_000) == history
+
+
+async def test_a_host_resumes_a_job_whose_history_is_in_the_future(coord_cluster):
+    """The job used to wait for 60 days."""
+    now = int(time.time())
+    gap = Run(now - 5, "missed", until=now + 60 * 86_400, count=COUNT_MAX)
+    history = History(EVERY_SECOND.expression, EVERY_SECOND.timezone).add([gap], 50)
+    async with _host(coord_cluster, "true") as events:
+        await until(lambda: _named(events, "scheduled"))
+    async with connect(coord_cluster.hosts) as client:
+        await client.set("/job/history", history.encode())
+
+    async with _host(coord_cluster, "true") as events:
+        await until(lambda: _named(events, "run_succeeded"))
+
+    assert len(_named(events, "clock_jump")) == 1

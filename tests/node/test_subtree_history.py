@@ -1,20 +1,19 @@
-"""The work done for one page, and finding the revision that was current at a time."""
+"""The work done for one page."""
 
 from __future__ import annotations
 
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
 
 from coord.model import acl as acls
 from coord.model.acl import ALL, OPEN, READ, Acl
-from coord.model.errors import CompactedError, NoAuthError
+from coord.model.errors import NoAuthError
 from coord.model.requests import HISTORY, Admin, Create, Delete, SetAcl
 from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.node.admin import subtree_history
-from coord.node.admin.subtree_history import _revision_at, changed_since, changed_since_in_steps
+from coord.node.admin.subtree_history import changed_since, changed_since_in_steps
 from coord.store.query import history
 from tests.node.single import Single, create
 from tests.node.stepping import ONE_STEP, count_entries, growth
@@ -86,18 +85,6 @@ def test_the_last_acl_in_a_large_entry_protects_the_history(log, monkeypatch):
     log.multi(delete, *creates, Create("/secret", b"", closed, 0, 0), delete)
     with pytest.raises(NoAuthError):
         read_pages(log, monkeypatch, since=since, until=since + 1)
-
-
-def test_entries_without_a_time_do_not_mislead_the_search():
-    """Membership changes have none. A time before the first entry used to select revision 1."""
-    times = {1: 0, 3: 100, 4: 200, 5: 0, 6: 0, 7: 300, 8: 0}
-    journal = SimpleNamespace(
-        floor=0,
-        rows_after=lambda after: (SimpleNamespace(wall_ms=times[it]) for it in times if it > after),
-    )
-    assert [_revision_at(journal, it, 8) for it in (100, 199, 200, 299, 300)] == [3, 3, 4, 4, 7]
-    with pytest.raises(CompactedError, match="older than the retained history"):
-        _revision_at(journal, 99, 8)
 
 
 def below_containers(entries):

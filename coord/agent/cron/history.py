@@ -54,7 +54,7 @@ class History:
     since: float = 0
     """When the schedule took effect. Earlier times do not count as missed."""
     last: int = 0
-    """Invariant: never decreases, and no host starts a run that was due at or before it."""
+    """No host starts a run that was due at or before it. Only ``rewind`` lowers it."""
     runs: tuple[Run, ...] = ()
 
     @classmethod
@@ -86,6 +86,22 @@ class History:
         if self.uses(schedule):
             return self
         return replace(self, schedule=schedule.expression, timezone=schedule.timezone, since=since)
+
+    def rewind(self, schedule: Schedule, now: float) -> Self:
+        """Forget what was recorded for the future while the clocks were ahead.
+
+        A jump ahead leaves a gap of missed runs. Without one at ``now``, the clocks may instead be
+        behind, and rewinding would start runs a second time.
+        """
+        history = replace(self, since=min(self.since, now))
+        for at, run in enumerate(self.runs):
+            if (run.until or run.scheduled) <= now:
+                continue
+            if run.status != "missed" or schedule.latest(now, run.scheduled - 1) is not None:
+                break
+            active = [each for each in self.runs[at:] if each.status == "running"]
+            return replace(history, last=int(now), runs=(*self.runs[:at], *active))
+        return history
 
     def mark_lost(self, active: Collection[int]) -> Self:
         """Mark the unfinished runs whose due time is not in ``active``."""

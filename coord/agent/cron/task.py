@@ -40,6 +40,8 @@ from coord_client.recipes.hold import Hold, release_on_exit
 KEEP_MAX: Final = 1_000
 SKEW_S: Final = 5.0
 """How far a host's clock may be ahead of the cluster's before the host waits for the cluster."""
+AHEAD_S: Final = 60.0
+"""A history that reaches this far into the future was written with a wrong clock."""
 SLEEP_MAX_S: Final = 30.0
 """Timers do not follow changes of the wall clock, so long waits are split."""
 RETRY_S: Final = 1.0
@@ -113,6 +115,7 @@ class _Scheduler:
         self._began = time.monotonic()
         self._has_joined = False
         self._is_skewed = False
+        self._waits_until = 0.0
         self._jobs: set[asyncio.Task[None]] = set()
         self._wanted = settings
         self._reloaded = asyncio.Event()
@@ -194,13 +197,14 @@ class _Scheduler:
             return 0
         now, settings = self._clock(), self._settings
         self._due = self._next(stored.settled)
-        if self._has_joined and now < self._due:
+        if self._has_joined and stored.settled - AHEAD_S < now < self._due:
             return self._due - now
         now = await self._checked_time()
         checked_at = time.monotonic()
         if self._has_joined and not stored.schedule:
             self._began = checked_at  # The history was deleted; earlier runs must not start again.
         history = stored.adopt(self._schedule, now - (checked_at - self._began))
+        history = self._rewind(history, now)
         is_blocked = bool(active) and not settings.allow_overlap
         runs = history.plan(self._schedule, now, settings.max_delay_s, is_blocked=is_blocked)
         claim = None
@@ -225,6 +229,20 @@ class _Scheduler:
         self._announce(stored, history, runs)
         self._due = self._next(history.settled)
         return self._due - now - (time.monotonic() - checked_at)
+
+    def _rewind(self, history: History, now: float) -> History:
+        """Undo a jump of this host's and the leader's clocks, once both have been corrected."""
+        if self._is_skewed or history.settled < now + AHEAD_S:
+            return history
+        rewound, path = history.rewind(self._schedule, now), self._settings.path
+        text = f"the history of {path} reaches {self._schedule.show(history.settled)}"
+        if rewound.settled <= now:
+            self._report.warning("clock_jump", f"{text}, because a clock was ahead; resuming now")
+        elif self._waits_until != rewound.settled:
+            self._waits_until = rewound.settled
+            advice = f"if the clock is right, delete {self._record} to resume earlier"
+            self._report.warning("clock_jump", f"{text}, and no run starts before that; {advice}")
+        return rewound
 
     async def _remove_abandoned(self, active: set[int]) -> bool:
         """A claim whose outcome was unknown may have left a znode that blocks every later run."""

@@ -7,10 +7,8 @@ being decoded.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -32,6 +30,7 @@ from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.znode import CreateMode
 from coord.node.admin.arguments import integer_in
+from coord.node.admin.revision_times import revision_at
 from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError, forget_rows
 from coord.store.tables import znode_record
 from coord.store.tables.journal_rows import count_changes
@@ -132,7 +131,7 @@ def changed_since(
     journal = history.journal
     until = min(until or reader.revision, reader.revision)
     if time_ms:
-        since = _revision_at(journal, time_ms, until)
+        since = revision_at(journal, time_ms, until)
     if since < journal.floor:
         raise CompactedError(
             f"revision {since} is older than the retained history, which starts at revision"
@@ -175,7 +174,7 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
         scanned += SCANNED_MAX // 4 if row and row.spilled else max(2, 1 + inline)
         if row is None or not row.wall_ms:
             continue
-        if known.wall_ms - row.wall_ms > DELETE_PAUSE_MS_MAX:
+        if known.log_ms - row.log_ms > DELETE_PAUSE_MS_MAX:
             break
         deletes = _only_deletes(journal, row, root)
         if deletes and row.session == known.session:
@@ -201,25 +200,6 @@ def _is_inside(change: ChangeRow, root: str) -> bool:
 
 def _number(arguments: dict[str, Any], name: str) -> int:
     return integer_in(name, arguments.get(name, 0), 0, REVISION_MAX)
-
-
-def _revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
-    """The revision that was current at a wall-clock time. Raises CompactedError."""
-
-    def superseded_ms(revision: int) -> int:
-        # The entry of a membership change has no time.
-        times = (row.wall_ms for row in journal.rows_after(revision) if row.wall_ms)
-        return next(times, time_ms + 1)
-
-    revisions = range(journal.floor, until)
-    passed = bisect_right(revisions, time_ms, key=superseded_ms)
-    if not passed:
-        start = datetime.fromtimestamp(superseded_ms(journal.floor) / 1_000, UTC)
-        raise CompactedError(
-            "that time is older than the retained history, which starts at revision"
-            f" {max(journal.floor, 1)} ({start:%Y-%m-%dT%H:%M:%SZ})"
-        )
-    return journal.floor + passed
 
 
 def _fill(

@@ -14,6 +14,7 @@ from aiohttp import web
 
 from coord.model.acl import Identity
 from coord.model.errors import AuthFailedError
+from coord.node.ports import Clock
 
 COOKIE: Final = "coord_login"
 CSRF: Final = "Coord-Csrf"
@@ -30,6 +31,8 @@ class Login(NamedTuple):
     identities: tuple[Identity, ...]
     csrf: str
     expires_ms: int
+    """The time of day that the page shows. ``deadline_ms``, on the monotonic clock, decides."""
+    deadline_ms: int
 
 
 class Logins:
@@ -37,11 +40,11 @@ class Logins:
 
     def __init__(
         self,
-        wall_ms: Callable[[], int],
+        clock: Clock,
         is_current: Callable[[tuple[Identity, ...]], bool] = lambda _: True,
     ) -> None:
         self._is_current = is_current
-        self._wall_ms = wall_ms
+        self._clock = clock
         self._by_token: dict[str, Login] = {}
 
     def begin(self, identities: tuple[Identity, ...]) -> tuple[str, Login]:
@@ -49,9 +52,8 @@ class Logins:
         while len(self._by_token) >= LOGINS_MAX:
             del self._by_token[next(iter(self._by_token))]
         token = secrets.token_urlsafe(_TOKEN_BYTES)
-        login = Login(
-            identities, secrets.token_urlsafe(_TOKEN_BYTES), self._wall_ms() + LOGIN_S * 1_000
-        )
+        csrf, clock, lasts_ms = secrets.token_urlsafe(_TOKEN_BYTES), self._clock, LOGIN_S * 1_000
+        login = Login(identities, csrf, clock.wall_ms() + lasts_ms, clock.monotonic_ms() + lasts_ms)
         self._by_token[token] = login
         return token, login
 
@@ -78,7 +80,8 @@ class Logins:
         token = request.cookies.get(COOKIE, "")
         login = self._by_token.get(token)
         if login is not None and (
-            login.expires_ms <= self._wall_ms() or not self._is_current(login.identities)
+            login.deadline_ms <= self._clock.monotonic_ms()
+            or not self._is_current(login.identities)
         ):
             del self._by_token[token]
             return None

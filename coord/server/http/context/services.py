@@ -39,7 +39,7 @@ class Services:
         self.gathering = Gathering(node)
         self.samples = Samples(node)
         self.pasts = Pasts(node)
-        self.logins = Logins(node.clock.wall_ms, self.is_current)
+        self.logins = Logins(node.clock, self.is_current)
         self.authentication = Authentication(node, self.trust, self.logins)
         self.feeds: set[Feed] = set()
         """Watches that are open."""

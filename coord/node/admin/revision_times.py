@@ -1,0 +1,78 @@
+"""Finds the revision that was current at a time of day, even if a leader's clock was once wrong.
+
+Each history row has the leader's time of day and the log time, which never jumps. With correct
+clocks their difference, the offset, is constant under one leader and can only grow when the leader
+changes. A row whose offset is outside those of the oldest and the newest row had a wrong clock.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+
+from coord.model.errors import BadArgumentsError, CompactedError
+
+if TYPE_CHECKING:
+    from coord.store.query.history import JournalReader
+    from coord.store.tables.journal_rows import Row
+
+SKEW_MS: Final = 2_000
+"""Offsets that differ by no more than this count as equal."""
+
+
+def revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
+    """Raises CompactedError, or BadArgumentsError if a wrong clock makes the answer uncertain."""
+    oldest, newest = _row_after(journal, journal.floor), _row_up_to(journal, until)
+    if oldest is None or newest is None:
+        raise CompactedError("that time is older than the retained history, which is empty")
+    low_ms, high_ms = min(_offset_ms(oldest), _offset_ms(newest)), _offset_ms(newest)
+
+    def is_wrong(row: Row) -> bool:
+        return not low_ms - SKEW_MS <= _offset_ms(row) <= high_ms + SKEW_MS
+
+    def time_of(row: Row) -> int:
+        offset_ms = _offset_ms(row)
+        return row.log_ms + (min(max(offset_ms, low_ms), high_ms) if is_wrong(row) else offset_ms)
+
+    def superseded_ms(revision: int) -> int:
+        row = _row_after(journal, revision)
+        return time_ms + 1 if row is None else time_of(row)
+
+    revision = journal.floor + bisect_right(range(journal.floor, until), time_ms, key=superseded_ms)
+    if revision == journal.floor:
+        start = datetime.fromtimestamp(time_of(oldest) / 1_000, UTC)
+        raise CompactedError(
+            "that time is older than the retained history, which starts at revision"
+            f" {max(journal.floor, 1)} ({start:%Y-%m-%dT%H:%M:%SZ})"
+        )
+    before, after = _row_up_to(journal, revision), _row_after(journal, revision)
+    if before is None or after is None:
+        return revision
+    # A new leader's first entry has no row, so adjacent rows have the same leader.
+    is_adjacent = after.revision == before.revision + 1
+    has_jumped = is_adjacent and abs(_offset_ms(after) - _offset_ms(before)) > SKEW_MS
+    is_exact = abs(_offset_ms(newest) - _offset_ms(oldest)) <= SKEW_MS
+    if not is_exact and (has_jumped or is_wrong(before) or is_wrong(after)):
+        raise BadArgumentsError(
+            f"the leader's clock was wrong near revision {revision}, so the revision at that time"
+            " is uncertain; find it with `coord history`, and give it instead of a time"
+        )
+    return revision
+
+
+def _offset_ms(row: Row) -> int:
+    return row.wall_ms - row.log_ms
+
+
+def _row_after(journal: JournalReader, revision: int) -> Row | None:
+    """The entry of a membership change has no time."""
+    return next((row for row in journal.rows_after(revision) if row.wall_ms), None)
+
+
+def _row_up_to(journal: JournalReader, revision: int) -> Row | None:
+    for index in range(revision, journal.floor, -1):
+        row = journal.row_at(index)
+        if row is not None and row.wall_ms:
+            return row
+    return None

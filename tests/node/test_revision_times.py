@@ -1,0 +1,75 @@
+"""Finding the revision that was current at a time of day."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from coord.model.errors import BadArgumentsError, CompactedError
+from coord.node.admin.revision_times import revision_at
+
+START, MINUTE, DAY = 1_700_000_000_000, 60_000, 86_400_000
+
+
+def journal_of(stamps):
+    """``stamps``: (time of day, log time) by revision."""
+    rows = {
+        revision: SimpleNamespace(revision=revision, wall_ms=wall_ms, log_ms=log_ms)
+        for revision, (wall_ms, log_ms) in stamps.items()
+    }
+    return SimpleNamespace(
+        floor=0, row_at=rows.get, rows_after=lambda after: (rows[it] for it in rows if it > after)
+    )
+
+
+def with_a_wrong_clock(wrong, error_ms, lost_ms=0):
+    """Revision n is written at minute n. The log loses ``lost_ms`` at an election at 90."""
+    return journal_of({
+        n: (START + n * MINUTE + (error_ms if n in wrong else 0), n * MINUTE - lost_ms * (n > 90))
+        for n in range(1, 101)
+        if n != 90
+    })  # fmt: skip
+
+
+def test_entries_without_a_time_do_not_mislead_the_search():
+    """Membership changes have none. A time before the first entry used to select revision 1."""
+    times = {1: 0, 3: 100, 4: 200, 5: 0, 6: 0, 7: 300, 8: 0}
+    journal = journal_of({revision: (at, at) for revision, at in times.items()})
+
+    assert [revision_at(journal, it, 8) for it in (100, 199, 200, 299, 300)] == [3, 3, 4, 4, 7]
+    with pytest.raises(CompactedError, match="older than the retained history"):
+        revision_at(journal, 99, 8)
+
+
+@pytest.mark.parametrize("error_ms", [60 * DAY, -60 * DAY, 10 * MINUTE, -10 * MINUTE])
+@pytest.mark.parametrize("wrong", [range(50, 52), range(20, 80)])
+def test_a_clock_that_was_wrong_for_a_while_changes_no_answer(wrong, error_ms):
+    """The search used to end at the first or last write under the wrong clock."""
+    journal = with_a_wrong_clock(wrong, error_ms)
+
+    found = [revision_at(journal, START + n * MINUTE + 1, 100) for n in range(1, 89)]
+
+    assert found == list(range(1, 89))
+
+
+@pytest.mark.parametrize("error_ms", [60 * DAY, -60 * DAY])
+@pytest.mark.parametrize("wrong", [range(50, 52), range(2, 5)])
+def test_an_uncertain_time_is_refused(wrong, error_ms):
+    """After an election, the log time no longer says exactly when the wrong stretch was."""
+    journal, refused = with_a_wrong_clock(wrong, error_ms, lost_ms=50_000), []
+    for n in range(1, 89):
+        try:
+            assert revision_at(journal, START + n * MINUTE + 1, 100) == n
+        except BadArgumentsError:
+            refused.append(n)
+
+    assert refused
+    assert set(refused) <= set(range(wrong.start - 1, wrong.stop + 1))
+
+
+def test_an_election_after_a_pause_is_not_a_wrong_clock():
+    """The log time stands still while there is no leader."""
+    journal = with_a_wrong_clock((), 0, lost_ms=50_000)
+
+    assert [revision_at(journal, START + n * MINUTE + 1, 100) for n in (89, 95)] == [89, 95]
