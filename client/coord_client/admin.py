@@ -86,6 +86,15 @@ class Admin:
         (data,) = await self._call(rq.BACKUP_READ, {"checksum": checksum, "offset": offset})
         return bytes(data)
 
+    async def drop_history(self, through: int | None = None, timeout_s: float | None = None) -> int:
+        """Delete the history of all znodes up to revision ``through``, by default the current one.
+
+        Returns the newest revision without history, which can be up to 63 above ``through``.
+        """
+        arguments = {} if through is None else {"through": through}
+        (floor,) = await self._call(rq.DROP_HISTORY, arguments, timeout_s=timeout_s)
+        return int(floor)
+
     async def sessions(self) -> list[dict[str, Any]]:
         """Open sessions, in the order they were opened. ``ephemerals`` has up to 10,000 paths of
         each, and ``ephemeral_count`` the number of all."""
@@ -221,7 +230,7 @@ class Admin:
         return await self._list_accounts("roles", "name")
 
     async def add_role(self, name: str, grants: Mapping[str, str] | None = None) -> None:
-        """Create a role. ``grants`` maps paths to "read", "write" or "admin".
+        """Create a role. ``grants`` maps paths to "read", "write" or "admin", or "/" to "backup".
 
         Granted paths are absolute: the client's chroot is not added.
         """
@@ -229,7 +238,7 @@ class Admin:
         await self._change_accounts("add_role", role=name, grants=pairs)
 
     async def grant(self, role: str, access: str, path: str, *, force: bool = False) -> None:
-        """Set the role's access to ``path`` and its descendants: "read", "write" or "admin"."""
+        """Set the role's access to ``path`` and its descendants; see :meth:`add_role`."""
         await self._change_accounts("grant", force, role=role, access=access, path=path)
 
     async def revoke(self, role: str, path: str, *, force: bool = False) -> None:

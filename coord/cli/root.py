@@ -94,6 +94,9 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
             "Create a cluster from a backup or data directory.",
         ),
         "snapshot": Entry("cluster.status", "snapshot_command", "Take a snapshot on one server."),
+        "drop-history": Entry(
+            "cluster.drop_history", "drop_history_command", "Delete old history on every server."
+        ),
         "bench": Entry("bench.command", "bench_command", "Measure throughput and latency."),
         "version": Entry("version", "version_command", "Print versions."),
     },

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from coord.model import passwords
 from coord.model.accounts import (
     ADMIN_ROLE,
+    BACKUP,
     EDITS_PER_STEP,
     Accounts,
     Edit,
@@ -26,7 +27,12 @@ from coord.model.acl import ALL, CREATE, DELETE, READ, WRITE
 from coord.model.errors import BadArgumentsError, LimitError, NodeExistsError, NoNodeError
 from coord.model.paths import ROOT, check_path
 
-ACCESS: Final = {"read": READ, "write": READ | WRITE | CREATE | DELETE, "admin": ALL}
+ACCESS: Final = {
+    "read": READ,
+    "write": READ | WRITE | CREATE | DELETE,
+    "admin": ALL,
+    "backup": BACKUP,
+}
 RECORDS_MAX: Final = 10_000
 """Each of users, roles and tokens."""
 GRANTS_MAX: Final = 256
@@ -71,6 +77,13 @@ def edits_of(accounts: Accounts, change: Change) -> Generator[int, None, list[Ed
         edits += some
         yield len(some)
     return edits
+
+
+def grants_backup(change: Change) -> bool:
+    """Whether the request, which may be invalid, gives a role the backup grant."""
+    pairs = change.arguments.get("grants")
+    is_listed = type(pairs) is list and [ROOT, "backup"] in pairs
+    return is_listed or change.arguments.get("access") == "backup"
 
 
 def _pass_work(accounts: Accounts) -> int:
@@ -249,6 +262,8 @@ def _granted(grants: Grants, arguments: Mapping[str, Any]) -> Grants:
     check_path(path)
     if access not in ACCESS:
         raise BadArgumentsError(f"access must be one of {', '.join(ACCESS)}")
+    if access == "backup" and path != ROOT:
+        raise BadArgumentsError("a backup contains the whole tree, so its grant must be on /")
     if path not in grants and len(grants) >= GRANTS_MAX:
         raise LimitError(f"a role can have at most {GRANTS_MAX} grants")
     return {**grants, path: ACCESS[access]}
@@ -285,16 +300,22 @@ def _create_token(accounts: Accounts, change: Change) -> Iterable[Edit]:
     ttl_ms = arguments.get("ttl_ms") or 0
     if type(ttl_ms) is not int or not 0 <= ttl_ms <= _TTL_MS_MAX:
         raise BadArgumentsError("a token's lifetime must be positive and at most 100 years")
-    expired = [key for key, it in accounts.tokens.items() if 0 < it.expires_ms <= now_ms]
-    if len(accounts.tokens) - len(expired) >= RECORDS_MAX:
-        raise LimitError(f"a cluster can have at most {RECORDS_MAX} tokens")
     secret = change.token.encode()
     description = _printable(arguments, "description")
     token = Token(
         name, passwords.token_hash(secret), now_ms, ttl_ms and now_ms + ttl_ms, description
     )
-    created = edit("token", passwords.token_id(secret), token)
-    return chain((edit("token", key, None) for key in expired), [created])
+    return [*_room_for_token(accounts, now_ms), edit("token", passwords.token_id(secret), token)]
+
+
+def _room_for_token(accounts: Accounts, now_ms: int) -> list[Edit]:
+    """An expired token is deleted only when its place is needed, because the clock may be wrong."""
+    if len(accounts.tokens) < RECORDS_MAX:
+        return []
+    expiries = [(it.expires_ms, key) for key, it in accounts.tokens.items() if it.expires_ms]
+    if not expiries or min(expiries)[0] > now_ms:
+        raise LimitError(f"a cluster can have at most {RECORDS_MAX} tokens")
+    return [edit("token", min(expiries)[1], None)]
 
 
 def _revoke_token(accounts: Accounts, change: Change) -> list[Edit]:

@@ -25,6 +25,8 @@ KEY_PREFIX: Final = b"accounts/"
 VERSION_KEY: Final = KEY_PREFIX + b"version"
 ADMIN_ROLE: Final = "admin"
 """Built in: grants admin on the root."""
+BACKUP: Final = 32
+"""A grant on the root that allows backups and gives no access to znodes."""
 EDITS_PER_STEP: Final = 1_000
 """Deleting a user also deletes its tokens, of which there can be 10,000."""
 _WHO_CACHED_MAX: Final = 4_096
@@ -214,6 +216,8 @@ class Accounts:
             grants: Grants = {}
             for role in roles:
                 added = self.roles[role]
+                if added.get(ROOT) == BACKUP:
+                    added = {path: perms for path, perms in added.items() if path != ROOT}
                 shared = {it: grants[it] | added[it] for it in added.keys() & grants.keys()}
                 grants.update(added)
                 grants.update(shared)
@@ -236,6 +240,11 @@ class Accounts:
             is_enabled = method == "password" or bool(user.sasl)
             is_valid = is_enabled and credential == str(user.password_version)
         return user if is_valid else None
+
+    def may_back_up(self, proven: tuple[Identity, ...]) -> bool:
+        """Whether one of the user's roles has the backup grant."""
+        user = self._user(proven) if value_of(PROOF, proven) else None
+        return user is not None and BACKUP in [self.roles[it].get(ROOT) for it in user.roles]
 
     def expiry_ms(self, proven: tuple[Identity, ...]) -> int:
         """When the token behind ``proven`` expires; 0: never, or there is none."""

@@ -291,6 +291,15 @@ def require_operator(who: Who, address: str, super_digest: str) -> None:
         )
 
 
+def require_backup_access(who: Who, address: str, super_digest: str, *, has_grant: bool) -> None:
+    """Backups are for operators and for users with the backup grant. Raises NoAuthError."""
+    if has_grant:
+        return
+    if is_confined(who) and not is_superuser(who):
+        raise NoAuthError("permission denied: this requires backup or admin access to /")
+    require_operator(who, address, super_digest)
+
+
 def require_account_access(
     owner: str, password_user: str, who: Who, address: str, super_digest: str
 ) -> None:

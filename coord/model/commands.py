@@ -36,6 +36,7 @@ END_ALL_SESSIONS: Final = 306
 EDIT_ACCOUNTS: Final = 307
 WRITE_PART: Final = 308
 JOIN_PARTS: Final = 309
+DROP_HISTORY: Final = 310
 COUNT_SUBTREE: Final = 320
 """Release 0.2.0 proposed it as a hint. It changes nothing, but logs can contain it."""
 
@@ -217,6 +218,11 @@ def reap_node(path: str, mzxid: int, pzxid: int) -> bytes:
 def raise_feature_level(level: int) -> bytes:
     """Allow the entry types of ``level`` once every member has announced it."""
     return _pack((RAISE_FEATURE_LEVEL, 0, 0, 0, 0, None, level))
+
+
+def drop_history(through: int) -> bytes:
+    """Drop every complete history block that starts at or before revision ``through``."""
+    return _pack((DROP_HISTORY, 0, 0, 0, 0, None, through))
 
 
 def count_subtree(path: str) -> bytes:

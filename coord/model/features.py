@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from coord.model import limits
 
-FEATURE_LEVEL: Final = 2
+FEATURE_LEVEL: Final = 3
 """The highest feature level that this version supports."""
 ACCOUNTS_LEVEL: Final = 2
 """Users, roles and tokens."""
@@ -14,6 +14,10 @@ LIMITS_LEVEL: Final = 2
 """``LEVEL_2`` below, null data, sequential containers and writes that span several log entries."""
 PUBLISHING_LEVEL: Final = 2
 """A member's ``publish_client`` and ``election_port``."""
+HISTORY_DROP_LEVEL: Final = 3
+"""The command that drops history."""
+BACKUP_GRANT_LEVEL: Final = 3
+"""A role that may only take backups."""
 
 
 class Bounds(NamedTuple):

@@ -60,6 +60,7 @@ BACKUP: Final = 240
 BACKUP_READ: Final = 241
 DIAGNOSTICS: Final = 242
 ACTIVITY: Final = 243
+DROP_HISTORY: Final = 244
 CONNECT: Final = 300
 
 

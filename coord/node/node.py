@@ -13,12 +13,13 @@ from coord.node.admin.accounts import AccountAdmin
 from coord.node.admin.inspection import BASELINE_MS, Inspector
 from coord.node.admin.peer_calls import CALL_MS_MAX, PeerCalls
 from coord.node.admin.reconfig import Reconfigurer
-from coord.node.admin.requests import Admin
+from coord.node.admin.requests import Admin, Maintenance
 from coord.node.admin.status import NodeStatus, describe
 from coord.node.core.digest_exchange import DigestExchange
 from coord.node.core.driver import Driver
 from coord.node.core.features import FeatureKeeper
 from coord.node.core.forwarding import PROGRESS_CHECK_MS, Forwarder
+from coord.node.core.history_drop import HistoryDropper
 from coord.node.core.housekeeping import Housekeeping
 from coord.node.core.leaders import LeaderBook
 from coord.node.core.quota_warnings import QuotaWarnings
@@ -53,6 +54,8 @@ if TYPE_CHECKING:
 
 UPKEEP_MS: Final = 100
 HOUSEKEEPING_MS: Final = 1_000
+MAKE_ROOM_MS: Final = 3_000
+"""Longer than an idle server takes to flush, which is when dropped history frees its pages."""
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 40
 """Between two batches of nodes to reap when one look has found many."""
@@ -106,6 +109,7 @@ class Node:
         self.keeper = MembershipKeeper(driver, self.id)
         self.features = FeatureKeeper(driver, store, self.id, settings.feature_level)
         self.housekeeping = Housekeeping(driver, store, log_writer)
+        self.history = HistoryDropper(store, self.forwarder, self.spaces, clock)
         context = Context(settings, driver, self.forwarder, clock, loop, scheduler, self)
         self.registry = context.registry
         self.rounds = context.rounds
@@ -116,9 +120,8 @@ class Node:
         self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter)
         hashing = HashQueue(offload or _inline(loop))
         self.account_admin = accounts = AccountAdmin(context, hashing, random_bytes)
-        self.admin = admin = Admin(
-            context, self.keeper, self.housekeeping, status, accounts, self.inspector, calls
-        )
+        maintenance = Maintenance(self.keeper, self.housekeeping, self.history)
+        self.admin = admin = Admin(context, maintenance, status, accounts, self.inspector, calls)
         self.gateway = Gateway(
             context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit
         )
@@ -146,6 +149,8 @@ class Node:
             (PROGRESS_CHECK_MS, self.gateway.reads.pages.expire),
             (HOUSEKEEPING_MS, self.housekeeping.check),
             (HOUSEKEEPING_MS, self.disk_guard.check_space),
+            (UPKEEP_MS, self.history.upkeep),
+            (MAKE_ROOM_MS, self.history.make_room),
             (STUCK_LOOK_MS, self.disk_guard.check_log),
             (CALL_MS_MAX, self.calls.expire),
             (HOUSEKEEPING_MS, self.account_admin.expire),

@@ -248,9 +248,9 @@ class Single(Moved):
         self.hands.step_ms = step_ms
         assert self.node.driver.accepts_proposals
 
-    def client(self) -> Peer:
+    def client(self, address: str = "198.51.100.7:4000") -> Peer:
         """A connected client with a session."""
-        peer = Peer(self)
+        peer = Peer(self, address)
         assert peer.connect().code == 0
         return peer
 

@@ -23,7 +23,8 @@ class Server:
     def __init__(self, trio, number):
         self.id = NodeId(number)
         self.noise = random.Random(number)
-        self.store = open_memory_store(SimDisk(), StoreOptions(self.id, self.noise.randbytes))
+        self.disk = SimDisk()
+        self.store = open_memory_store(self.disk, StoreOptions(self.id, self.noise.randbytes))
         self.run = trio.run
         self.drops = ()
         """The types of messages that it fails to send."""

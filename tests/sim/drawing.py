@@ -70,6 +70,7 @@ LARGE: Final = {
 CURRENT_CHANCE: Final = 0.8
 LARGE_CHANCE: Final = 0.85
 PROGRAM_CHANCE: Final = 0.8
+DROP_CHANCE: Final = 0.25
 OBSERVER_CHANCE: Final = 0.6
 SHORTENED_FROM_MS: Final = 20_000
 SHORTENED_TO: Final = 0.6
@@ -81,6 +82,7 @@ def draw(seed: int) -> Plan:
     """The plan of a seed."""
     plan = draw_at_level_1(seed)
     _draw_level_2(Streams(seed).get("plan/level-2"), plan)
+    _draw_history_drops(Streams(seed).get("plan/history"), plan)
     return plan
 
 
@@ -115,6 +117,13 @@ def _draw_level_2(stream: random.Random, plan: Plan) -> None:
         plan.programs = (*plan.programs[:at], "bulk", *plan.programs[at:])
         plan.clients += "user" in plan.programs
     plan.faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_ms))
+
+
+def _draw_history_drops(stream: random.Random, plan: Plan) -> None:
+    if plan.level == FEATURE_LEVEL and stream.random() < DROP_CHANCE:
+        times = (stream.randrange(plan.fault_ms) for _ in range(3))
+        drops = (Fault(at_ms, "drop-history", pick=stream.randrange(PICKS)) for at_ms in times)
+        plan.faults = tuple(sorted((*plan.faults, *drops), key=lambda fault: fault.at_ms))
 
 
 def _shorten(plan: Plan) -> None:

@@ -50,8 +50,8 @@ DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "fold-error")
 meaning when one is added."""
 MORE_FAULTS: Final = ("tree-lost", "count")
 """Kinds that ``drawing`` adds to some plans, for themselves."""
-LEVEL_2_FAULTS: Final = ("accounts",)
-"""Kinds that ``drawing`` adds to most plans."""
+LEVEL_2_FAULTS: Final = ("accounts", "drop-history")
+"""Kinds that ``drawing`` adds to plans that start at the current feature level."""
 ROLES: Final = ("any", "leader", "follower", "learner")
 """Whom a fault strikes; ``n1``, ``n2``, … name one machine. Who is not there is anybody."""
 PHASES: Final = ("", "uncommitted", "election", "snapshot", "joint", "transfer")

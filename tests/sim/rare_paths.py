@@ -48,6 +48,7 @@ PROBES: Final = {
     "history stored in steps": "coord.store.tables.journal:JournalWriter.spill_in_steps",
     "large commit": "coord.store.tables.write_behind:BehindTable.merge_ahead",
     "large commit of deletes": "coord.store.tables.write_behind:_in_key_order",
+    "history dropped": "coord.node.core.history_drop:HistoryDropper.drop",
     "listing merge": "coord.node.gateway.reads.listings:Listing.update",
     "write waited for the window": "coord.node.gateway.writes.window:Window.wait",
     "watches matched in steps": "coord.node.scheduler:Scheduler.run_alone",

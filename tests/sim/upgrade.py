@@ -85,15 +85,16 @@ _fold_narrow: Final = retention._fold
 def fold_sessions(run: Run) -> Steps:
     """Write the sessions that changed since the last fold, as the version that applies does.
 
-    The next one writes these and no others: this version may write a row once more as it was, which
-    changes nothing here and would change its width there.
+    The next one writes exactly those that changed since the last regular fold. Replicas of this
+    version may differ in which rows they write once more, which would change their width there.
     """
     if not isinstance(run.limits, NextLimits):
         yield from _fold_narrow(run)
         return
     last = retention.last_fold(run.index - 1)
-    for row in run.sessions.fold(run.index):
-        if row.touched > last:
+    run.sessions.fold(run.index)
+    for row in map(run.sessions.get, run.sessions.open_ids()):
+        if row is not None and row.touched > last:
             _write_row(run, row)
 
 
@@ -153,9 +154,6 @@ class NextMachine(StateMachine):
     def _load_sessions(self, txn: ReadTxn) -> None:
         both = _BothWidths(txn, self._tables.sessions, self.widths)
         super()._load_sessions(cast("ReadTxn", both))
-        # Whoever did not start again just now writes these at the next fold, too.
-        last, table = retention.last_fold(self.applied_index), self.sessions
-        table.unfolded.update({row.id: None for row in table if row.touched > last})
 
 
 def open_machine(env: WriteBehind, limits: ApplyLimits) -> StateMachine:

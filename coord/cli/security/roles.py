@@ -21,9 +21,10 @@ def role_group() -> None:
 
     \b
     Access levels:
-      read   get, list and watch
-      write  also create, set and delete
-      admin  also change ACLs, whatever the current ACLs say
+      read    get, list and watch
+      write   also create, set and delete
+      admin   also change ACLs, whatever the current ACLs say
+      backup  only take backups; its path is /
     """
 
 
@@ -32,8 +33,9 @@ def role_group() -> None:
 @click.option("--read", multiple=True, type=PATH, help="Grant read access. Repeatable.")
 @click.option("--write", multiple=True, type=PATH, help="Grant write access. Repeatable.")
 @click.option("--admin", multiple=True, type=PATH, help="Grant admin access. Repeatable.")
+@click.option("--backup", is_flag=True, help="Allow backups, which contain all data.")
 @context.data_options
-def add_command(target: Target, name: str, **paths: tuple[str, ...]) -> None:
+def add_command(target: Target, name: str, backup: bool, **paths: tuple[str, ...]) -> None:
     r"""Create the role NAME.
 
     \b
@@ -41,13 +43,15 @@ def add_command(target: Target, name: str, **paths: tuple[str, ...]) -> None:
       coord role add app --write /app --read /config
     """
     grants = {path: access for access in ("read", "write", "admin") for path in paths[access]}
+    if backup and grants.setdefault("/", "backup") not in ("backup", "admin"):
+        raise click.UsageError("a role has one grant on /: put --backup in a role of its own")
     accounts.call(target, lambda admin: admin.add_role(name, grants))
     accounts.report(target, "role", name, "created")
 
 
 @role_group.command("grant")
 @click.argument("name")
-@click.argument("access", type=click.Choice(["read", "write", "admin"]))
+@click.argument("access", type=click.Choice(["read", "write", "admin", "backup"]))
 @path_argument
 @accounts.force_option
 @context.data_options

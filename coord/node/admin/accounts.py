@@ -12,8 +12,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import authorization, commands, passwords
-from coord.model.account_changes import ACCESS, Change, edits_of, require_administrator, text_of
-from coord.model.accounts import Accounts, Edit, method_of, value_of
+from coord.model.account_changes import (
+    ACCESS,
+    Change,
+    edits_of,
+    grants_backup,
+    require_administrator,
+    text_of,
+)
+from coord.model.accounts import Accounts, Edit, Token, method_of, value_of
 from coord.model.acl import USER
 from coord.model.errors import (
     OK,
@@ -24,7 +31,7 @@ from coord.model.errors import (
     OverloadedError,
     UnimplementedError,
 )
-from coord.model.features import ACCOUNTS_LEVEL
+from coord.model.features import ACCOUNTS_LEVEL, BACKUP_GRANT_LEVEL
 from coord.node.gateway.auth.throttle import source_of
 from coord.node.gateway.base.connection import Phase
 from coord.node.scheduler import named
@@ -41,6 +48,7 @@ if TYPE_CHECKING:
 QUEUED_MAX: Final = 1_000
 COMMIT_MS_MAX: Final = 8_000
 LISTED_MAX: Final = 50
+EXPIRED_LISTED_MS: Final = 24 * 3_600_000
 _ACCESS_NAMES: Final = {perms: name for name, perms in ACCESS.items()}
 
 
@@ -103,7 +111,8 @@ class AccountAdmin:
 
         def reply() -> None:
             self._authorize(conn, name if kind == "tokens" else "")
-            records = _records(self._store.machine.accounts, kind, after, name)
+            expired_ms = self._clock.wall_ms() - EXPIRED_LISTED_MS
+            records = _records(self._store.machine.accounts, kind, after, name, expired_ms)
             done([records[:LISTED_MAX], len(records) > LISTED_MAX])
 
         self._when_current(done, reply)
@@ -136,9 +145,12 @@ class AccountAdmin:
     def _check(self, request: _Request) -> None:
         machine = self._store.machine
         self._authorize(request.conn, _owner(machine.accounts, request.change))
-        if machine.feature_level < ACCOUNTS_LEVEL:
+        what, level = "users, roles and tokens", ACCOUNTS_LEVEL
+        if grants_backup(request.change):
+            what, level = "backup grants", BACKUP_GRANT_LEVEL
+        if machine.feature_level < level:
             raise UnimplementedError(
-                f"users, roles and tokens need feature level {ACCOUNTS_LEVEL}, but the cluster is"
+                f"{what} need feature level {level}, but the cluster is"
                 f" at level {machine.feature_level}: upgrade and start every member, then try again"
             )
 
@@ -231,13 +243,19 @@ def _owner(accounts: Accounts, change: Change) -> str:
     return text_of(given, "name") if is_password or action == "create_token" else ""
 
 
-def _records(accounts: Accounts, kind: str, after: str, user: str) -> list[dict[str, Any]]:
-    """One more than a page, sorted by name or id. ``user`` selects tokens."""
+def _records(
+    accounts: Accounts, kind: str, after: str, user: str, expired_ms: int
+) -> list[dict[str, Any]]:
+    """One more than a page, sorted by name or id. ``user`` selects tokens, and those that expired
+    before ``expired_ms`` are left out."""
+
+    def is_listed(token: Token) -> bool:
+        return user in ("", token.user) and not 0 < token.expires_ms < expired_ms
 
     def page(table: dict[str, Any]) -> list[tuple[str, Any]]:
         found = []
         for key in accounts.keys_after(kind, after):
-            if kind != "tokens" or user in ("", table[key].user):
+            if kind != "tokens" or is_listed(table[key]):
                 found.append((key, table[key]))
             if len(found) > LISTED_MAX:
                 break

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 from hashlib import sha256
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from coord.model import authorization, commands
 from coord.model import requests as rq
@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from coord.node.admin.accounts import AccountAdmin
+    from coord.node.core.history_drop import HistoryDropper
     from coord.node.core.housekeeping import Housekeeping
     from coord.node.core.replacement import MembershipKeeper
     from coord.node.gateway.base.connection import Connection
@@ -95,10 +96,19 @@ RECONFIGURE: Final = "reconfigure"
 (whether members that are not named stay), and optionally ``addresses``
 ([[id, peer, client, election port]])."""
 LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER})
-FOR_OPERATORS: Final = frozenset(
-    {rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL, rq.BACKUP, rq.BACKUP_READ}
-)
+FOR_BACKUPS: Final = frozenset({rq.BACKUP, rq.BACKUP_READ})
+FOR_OPERATORS: Final = FOR_BACKUPS | {
+    rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL, rq.DROP_HISTORY,
+}  # fmt: skip
 """They change the cluster, or show data whatever its ACLs say."""
+
+
+class Maintenance(NamedTuple):
+    """The objects that carry out an operator's changes."""
+
+    keeper: MembershipKeeper
+    housekeeping: Housekeeping
+    history: HistoryDropper
 
 
 class Admin:
@@ -109,8 +119,7 @@ class Admin:
     def __init__(
         self,
         context: Context,
-        keeper: MembershipKeeper,
-        housekeeping: Housekeeping,
+        maintenance: Maintenance,
         status: Callable[[], dict[str, Any]],
         accounts: AccountAdmin,
         inspector: Inspector,
@@ -121,8 +130,7 @@ class Admin:
         self._driver = context.driver
         self._store = context.store
         self._replies = context.replies
-        self._keeper = keeper
-        self._housekeeping = housekeeping
+        self._keeper, self._housekeeping, self._history = maintenance
         self._status = status
         self._super_digest = context.settings.super_digest
         self._inspector = inspector
@@ -169,7 +177,12 @@ class Admin:
         try:
             if conn.needs_login and request.op != rq.STATUS:
                 raise NoAuthError(authorization.LOGIN_REQUIRED)
-            if request.op in FOR_OPERATORS:
+            if request.op in FOR_BACKUPS:
+                has_grant = self._store.machine.accounts.may_back_up(conn.identities or ())
+                authorization.require_backup_access(
+                    conn.identities_here, conn.address, self._super_digest, has_grant=has_grant
+                )
+            elif request.op in FOR_OPERATORS:
                 self._require_operator(conn)
             if request.op in (rq.SNAPSHOT, rq.BACKUP):
                 self._snapshot(conn, xid, with_checksum=request.op == rq.BACKUP)
@@ -179,6 +192,8 @@ class Admin:
                 self.accounts.change(conn, request.arguments, partial(self._finish, conn, xid))
             elif request.op == rq.DIGEST:
                 self._driver.applier.when_flushed(partial(self._answer, conn, xid, request))
+            elif request.op == rq.DROP_HISTORY:
+                self._context.rounds.wait(partial(self._drop_history, conn, xid, request))
             elif request.op in REPORTS:
                 self._inspector.call(conn, request, partial(self._finish, conn, xid))
             elif request.op in LEADER_ONLY and value_of(USER, conn.identities or ()):
@@ -233,6 +248,20 @@ class Admin:
             if conn.is_served:  # Otherwise its credential may have been revoked meanwhile.
                 self._require_operator(conn)
                 self.ask_leader(conn, request, partial(self._finish, conn, xid))
+        except CoordError as error:
+            self._fail(conn, xid, error)
+
+    def _drop_history(
+        self, conn: Connection, xid: int, request: rq.Admin, is_current: bool
+    ) -> None:
+        try:
+            if not is_current:
+                raise NotLeaderError("this server cannot reach a leader; try again")
+            if conn.is_served:
+                self._require_operator(conn)
+                through = request.arguments.get("through", self._store.machine.applied_index)
+                done = partial(self._finish, conn, xid)
+                self._history.drop(integer_in("through", through, 1, REVISION_MAX), done)
         except CoordError as error:
             self._fail(conn, xid, error)
 

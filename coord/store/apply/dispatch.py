@@ -9,7 +9,7 @@ import msgpack
 
 from coord.model import commands, requests
 from coord.model.errors import OK, NewerFormatError
-from coord.model.features import ACCOUNTS_LEVEL, bounds_at
+from coord.model.features import ACCOUNTS_LEVEL, BACKUP_GRANT_LEVEL, bounds_at
 from coord.model.steps import Steps
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
@@ -19,6 +19,7 @@ from coord.store.apply.long_commands import decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
 from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
 from coord.store.apply.reaping import apply_reap
+from coord.store.apply.retention import drop_history
 from coord.store.apply.session_commands import (
     attach_session,
     close_session,
@@ -28,7 +29,7 @@ from coord.store.apply.session_commands import (
 )
 from coord.store.apply.write_parts import join_parts, keep_part
 from coord.store.apply.writes import apply_write, apply_writes, operations_of
-from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL
+from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL, NEWEST_FORMAT
 
 
 def apply_command(run: Run, index: int, payload: bytes) -> Steps[None]:
@@ -59,20 +60,28 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps[None]:
             yield from end_all_sessions(run)
         case commands.REAP_NODE:
             apply_reap(run, *arguments)
+        case commands.WRITE_PART:
+            keep_part(run, session, generation, seq, *arguments)
+        case commands.JOIN_PARTS:
+            yield from _joined_write(run, session, generation, seq, *arguments)
+        case _:
+            yield from _cluster_command(run, kind, arguments)
+
+
+def _cluster_command(run: Run, kind: int, arguments: list[Any]) -> Steps[None]:
+    match kind:
         case commands.RAISE_FEATURE_LEVEL:
             _raise_feature_level(run, *arguments)
         case commands.EDIT_ACCOUNTS:
             yield from edit_accounts(run, *arguments)
-        case commands.WRITE_PART:
-            keep_part(run, session, generation, seq, *arguments)
+        case commands.DROP_HISTORY:
+            yield from drop_history(run, *arguments)
         case commands.COUNT_SUBTREE:
             pass
-        case commands.JOIN_PARTS:
-            yield from _joined_write(run, session, generation, seq, *arguments)
         case _:
             raise NewerFormatError(
-                f"entry {index} is of kind {kind}, which this version does not support: upgrade "
-                "coord"
+                f"entry {run.index} is of kind {kind}, which this version does not support: "
+                "upgrade coord"
             )
 
 
@@ -119,8 +128,10 @@ def _raise_feature_level(run: Run, level: int) -> None:
         run.put("facts", FEATURE_LEVEL, packed)
         current = level
         run.tree.bounds = bounds_at(level)
-        if level >= ACCOUNTS_LEVEL:
-            # An older release would ignore users and roles, so it must refuse to open this tree.
+        # An older release would misread users and roles, so it must refuse to open this tree.
+        if level >= BACKUP_GRANT_LEVEL:
+            run.format = NEWEST_FORMAT
+        elif level >= ACCOUNTS_LEVEL:
             run.format = ACCOUNTS_FORMAT
     run.keep(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, (OK, None, ()))
     run.answer(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, OK, (current,))

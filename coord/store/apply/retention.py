@@ -18,7 +18,7 @@ from coord.model.limits import (
 from coord.model.steps import Steps
 from coord.store.apply.batch import STEP_OPERATIONS, Run
 from coord.store.engine.kv import Table
-from coord.store.tables.journal_rows import block_end, block_key, rows_of
+from coord.store.tables.journal_rows import block_end, block_key, block_of, rows_of
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, GRAVE_BLOB, U64, unseal
 from coord.store.tables.sessions import session_key
 
@@ -55,6 +55,17 @@ def end_block(run: Run) -> Steps[None]:
         _forget_ended(run)
 
 
+def drop_history(run: Run, through: int) -> Steps[None]:
+    """Drop the complete blocks that start at or before revision ``through``."""
+    stop = min(block_of(through) + 1, block_of(run.index))
+    if run.first_block < stop:
+        yield from _fold(run)  # A restart could no longer recover the sessions from these rows.
+        # The next trim finds it again. Not every replica has stored the incomplete block yet.
+        run.oldest_ms = None
+    while run.first_block < stop:
+        yield from _drop_block(run)
+
+
 def _is_oversized(run: Run) -> bool:
     """The entries between two regular folds can add a gigabyte of history."""
     if run.history_size <= run.limits.history_bytes * 9 // 8:
@@ -80,6 +91,7 @@ def _trim(run: Run) -> Steps[None]:
         or (run.oldest_ms is not None and run.oldest_ms < run.log_ms - limits.history_age_ms)
     ):
         yield from _drop_block(run)
+        run.oldest_ms = _oldest_ms(run)
 
 
 def _drop_block(run: Run) -> Steps[None]:
@@ -94,7 +106,6 @@ def _drop_block(run: Run) -> Steps[None]:
         yield from _worked(run, sum([1 + len(record) // _OPERATION_BYTES for _, record in page]))
     yield from _empty_graves(run, floor_of(block), floor_of(block + 1))
     run.first_block = block + 1
-    run.oldest_ms = _oldest_ms(run)
 
 
 def _journal_page(run: Run, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:

@@ -36,7 +36,7 @@ from coord.store.apply.long_acls import may_have_long_acl
 from coord.store.apply.long_commands import is_transaction, takes_long
 from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
-from coord.store.apply.retention import end_block, last_fold
+from coord.store.apply.retention import end_block, floor_of, last_fold
 from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import ReadTxn, WriteTxn
 from coord.store.engine.layers import Layer
@@ -154,6 +154,16 @@ class StateMachine:
         """Those that the quota counts: all but history's, which nobody can delete and which has a
         bound of its own."""
         return max(0, self.replicated_bytes - self._state.history_size)
+
+    @property
+    def history_bytes(self) -> int:
+        """The size of the history, including large values that only it refers to."""
+        return self._state.history_size
+
+    @property
+    def history_floor(self) -> int:
+        """History is kept for the revisions above this one."""
+        return floor_of(self._state.first_block)
 
     def result_of(self, session: int, seq: int) -> Result | None:
         """(code, revision, body) of a write of an open or lately ended session, if kept."""

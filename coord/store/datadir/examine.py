@@ -114,23 +114,19 @@ def _contents(env: Environment) -> Contents:
             counts = map(txn.count, (tables.nodes, tables.ephemerals, tables.sessions))
             znodes, ephemerals, sessions = counts
             size = state.size - state.history_size
-            return Contents(facts, _last_write_ms(txn, tables), znodes, ephemerals, sessions, size)
+            return Contents(facts, last_write_ms(txn, tables), znodes, ephemerals, sessions, size)
 
 
-def _last_write_ms(txn: ReadTxn, tables: Tables) -> int:
-    """From the history, which includes deletes; from the znodes once the history has expired."""
+def last_write_ms(txn: ReadTxn, tables: Tables) -> int:
+    """The time of the write with the highest revision. An earlier one can have a later time, if
+    the leader's clock was wrong. It comes from the znodes once the history has expired."""
     for key, record in txn.scan_back(tables.journal, b""):
         if len(key) == len(block_key(0)):
-            times = [row.wall_ms for row in rows_of(record[CRC_BYTES:])]
+            times = [row.wall_ms for row in rows_of(record[CRC_BYTES:]) if row.wall_ms]
             if times:
-                return max(times)
-    return newest_mtime_ms(txn, tables)
-
-
-def newest_mtime_ms(txn: ReadTxn, tables: Tables) -> int:
-    """The newest mtime of any znode."""
-    newest = 0
+                return times[-1]
+    newest = (0, 0)
     for _, record in txn.scan(tables.nodes, b""):
-        _crc, _czxid, _mzxid, _ctime, mtime, *_ = STAMPED.unpack_from(record)
-        newest = max(newest, mtime)
-    return newest
+        _crc, _czxid, mzxid, _ctime, mtime, *_ = STAMPED.unpack_from(record)
+        newest = max(newest, (mzxid, mtime))
+    return newest[1]

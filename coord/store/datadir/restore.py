@@ -38,7 +38,7 @@ from coord.store.apply.applied import ApplyLimits
 from coord.store.apply.retention import last_fold
 from coord.store.apply.state_machine import StateMachine
 from coord.store.datadir import former_cluster, modes
-from coord.store.datadir.examine import newest_mtime_ms
+from coord.store.datadir.examine import last_write_ms
 from coord.store.datadir.files import SNAPSHOT_SUFFIX, SNAPSHOTS, TREE_PREFIX, DirectoryShelf
 from coord.store.datadir.lock import LOCK_FILE, DirectoryLock, reading
 from coord.store.datadir.open import INCARNATION_BYTES, LOG
@@ -292,12 +292,11 @@ def _replay(scratch: Path, log: RaftLog | None) -> _Source:
 
 
 def _last_write_ms(scratch: Path) -> int:
-    """The newest mtime of any znode."""
     env = open_environment(scratch, sync=False)
     try:
         tables = open_tables(env)
         with env.read() as txn:
-            return newest_mtime_ms(txn, tables)
+            return last_write_ms(txn, tables)
     finally:
         env.close()
 

@@ -9,7 +9,7 @@ import msgpack
 from coord.model.decoding import checked_fields, unpack
 from coord.model.errors import CorruptionError, NewerFormatError
 from coord.store.engine.kv import ReadTxn
-from coord.store.tables.schema import ACCOUNTS_FORMAT, STATE, Tables, seal, unseal
+from coord.store.tables.schema import NEWEST_FORMAT, STATE, Tables, seal, unseal
 
 _FIELD_TYPES: Final[tuple[Any, ...]] = (*[int] * 8, (int, type(None)), (int, type(None)))
 
@@ -19,8 +19,8 @@ class State(NamedTuple):
 
     ``size``: key and record bytes of everything the digest covers. ``history_size``: those of the
     journal, and of large data that only history still names. ``first_block``: blocks below it have
-    been trimmed. ``oldest_ms``: log_ms of the oldest row, None without rows. ``ended_due``: log_ms
-    at which the next ended session is forgotten.
+    been trimmed. ``oldest_ms``: log_ms of the oldest row, None if it is not known. ``ended_due``:
+    log_ms at which the next ended session is forgotten.
     """
 
     format: int
@@ -51,10 +51,9 @@ def load_state(txn: ReadTxn, tables: Tables) -> State | None:
     try:
         fields = unpack(unseal("meta", STATE, record))
         version = fields[0] if type(fields) is list and fields else None
-        if type(version) is int and version > ACCOUNTS_FORMAT:
+        if type(version) is int and version > NEWEST_FORMAT:
             raise NewerFormatError(
-                f"the tree has format {version}, this version knows {ACCOUNTS_FORMAT}: "
-                "upgrade coord"
+                f"the tree has format {version}, this version knows {NEWEST_FORMAT}: upgrade coord"
             )
         return State(*checked_fields(fields, *_FIELD_TYPES, signed=True))
     except ValueError as error:

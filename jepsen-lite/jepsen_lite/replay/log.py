@@ -13,6 +13,7 @@ from jepsen_lite.replay.codes import (
     CLOSE_SESSION,
     CREATE,
     DELETE,
+    DROP_HISTORY,
     END_ALL_SESSIONS,
     EXPIRE_SESSION,
     MEMBERSHIP_ENTRY,
@@ -68,7 +69,7 @@ class Answer:
 class Model:
     """State after the entries applied so far."""
 
-    no_ops: ClassVar[tuple[int, ...]] = (RAISE_FEATURE_LEVEL,)
+    no_ops: ClassVar[tuple[int, ...]] = (RAISE_FEATURE_LEVEL, DROP_HISTORY)
     """Commands that change neither znodes nor sessions."""
 
     def __init__(self, *, check_acls: bool = True) -> None:

@@ -311,7 +311,7 @@ def test_a_change_during_the_prompt_is_not_overwritten(world, monkeypatch, reque
             world.client.set("/app/z", b"3")
         seen.update(world.tree())
 
-    monkeypatch.setattr(command, "_confirm", meanwhile)
+    monkeypatch.setattr(command, "confirm", meanwhile)
     failed = world.run("revert", "/app", "--to", good, "-r", code=exits.REFUSED)
     assert "nothing was changed" in failed.stderr
     assert "/app/z" in failed.stderr
@@ -341,7 +341,7 @@ def test_a_delete_needs_no_admin_permission(world, monkeypatch):
     good = world.make(app=b"")
     world.client.create("/app/z", acl=(*OWN, Acl(READ, "world", "anyone")))
     acl = (*OWN, Acl(READ | WRITE, "world", "anyone"))
-    monkeypatch.setattr(command, "_confirm", lambda _: world.client.set_acl("/app/z", acl))
+    monkeypatch.setattr(command, "confirm", lambda _: world.client.set_acl("/app/z", acl))
     world.run("revert", "/app", "--to", good, "-r", code=exits.REFUSED)
     world.revert("/app", good, "-r")
     assert list(world.tree()) == ["/app"]

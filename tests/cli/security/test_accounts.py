@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from coord.cli.common import credentials, exits
 from coord.cli.root import root
 from coord.model.errors import ConfigError, OperationTimeoutError
+from coord.model.features import FEATURE_LEVEL
 from coord_client import connect
 from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 
@@ -23,9 +24,9 @@ def run(*argv, code=0, **env):
     return result
 
 
-async def wait_level_2(client):
+async def wait_for_current_level(client):
     """A new cluster raises its feature level shortly after the first election."""
-    while (await client.admin.status())["feature_level"] < 2:
+    while (await client.admin.status())["feature_level"] < FEATURE_LEVEL:
         await asyncio.sleep(0.02)
 
 
@@ -34,7 +35,7 @@ def ready(hosts, **options):
 
     async def wait():
         async with connect(hosts, **options) as client:
-            await wait_level_2(client)
+            await wait_for_current_level(client)
 
     asyncio.run(wait())
 
@@ -80,7 +81,7 @@ async def test_a_client_reports_that_its_token_was_revoked(coord_cluster, caplog
     """It keeps reconnecting, which would otherwise look like an idle watch or an outage."""
     host = next(iter(coord_cluster.servers.values()))
     async with connect(host) as operator:
-        await wait_level_2(operator)
+        await wait_for_current_level(operator)
         await operator.admin.add_user("ann", roles=["admin"])
         token = await operator.admin.create_token("ann")
         async with connect(host, auth=[("token", token)]) as ann:
@@ -128,7 +129,7 @@ async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
     """They conflict and are retried. The listing needs more than one page."""
     first, second, _ = coord_cluster.servers.values()
     async with connect(first) as one, connect(second) as two:
-        await wait_level_2(one)
+        await wait_for_current_level(one)
         names = [f"user{n:02}" for n in range(60)]
         await asyncio.gather(*((one, two)[n % 2].admin.add_user(it) for n, it in enumerate(names)))
 
@@ -225,3 +226,35 @@ def test_the_last_administrator_is_kept_unless_forced(coord_cluster):
     run("user", "delete", "bob", "--force", **env)
     run("role", "revoke", "ops", "/", code=exits.REFUSED, **env)
     run("role", "revoke", "ops", "/", "--force", **env)
+
+
+def test_a_backup_job_needs_no_other_rights(coord_cluster, tmp_path):
+    """Its token takes a backup, and reads no znode."""
+    hosts = ("--hosts", coord_cluster.hosts)
+    ready(coord_cluster.hosts)
+    run("role", "add", "backups", "--backup", *hosts)
+    run("role", "add", "both", "--backup", "--read", "/", *hosts, code=exits.USAGE)
+    run("user", "add", "job", "--no-password", "--role", "backups", *hosts)
+    (tmp_path / "token").write_text(run("token", "create", "job", *hosts).stdout)
+    job = (*hosts, "--auth-file", tmp_path / "token")
+
+    run("backup", tmp_path / "copy", *job)
+
+    assert (tmp_path / "copy").stat().st_size
+    assert "no role" in run("get", "/", *job, code=exits.REFUSED).stderr
+    assert "permission denied" in run("drop-history", "--all", "-y", *job, code=exits.REFUSED).stderr
+
+
+def test_an_operator_purges_a_leaked_value(coord_cluster):
+    """Without a terminal, the command needs --yes."""
+    hosts = ("--hosts", coord_cluster.hosts)
+    ready(coord_cluster.hosts)
+    run("create", "/password", "hunter2", *hosts)
+    run("set", "/password", "new", *hosts)
+    assert "--yes" in run("drop-history", "--all", *hosts, code=exits.REFUSED).stderr
+    assert "hunter2" in run("history", "/password", *hosts).stdout
+
+    assert "is dropped" in run("drop-history", "--all", "--yes", *hosts).stdout
+
+    assert "hunter2" not in run("history", "/password", *hosts).stdout
+    assert run("get", "/password", *hosts).stdout.strip() == "new"

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from coord.model import account_changes, commands, passwords
 from coord.model import acl as acls
-from coord.model import commands, passwords
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.errors import (
     BadArgumentsError,
+    LimitError,
     NodeExistsError,
     NoNodeError,
     NotReadyError,
@@ -162,15 +163,40 @@ def test_revocation_reaches_watches_and_pending_writes(world, action, arguments,
 
 
 def test_a_token_expires_on_open_connections(world):
-    """And is dropped from the records by the next token."""
+    """And it cannot be used again."""
     token = change(world.root, "create_token", name="ann", ttl_ms=1_000)
     peer = logged_in(world.single, token)
     world.single.pass_ms(2_100)
 
     assert peer.link.is_closed
     assert attempt(world, token) == attempt(world, world.token[:-1] + "x") == FAILED
+
+
+def test_a_wrong_clock_deletes_no_token(world, monkeypatch):
+    """Creating a token used to delete all that had expired by this server's clock."""
+    token = change(world.root, "create_token", name="ann", ttl_ms=3_600_000)
+    listing, hands = rq.Admin(rq.ACCOUNTS, {"kind": "tokens"}), world.single.hands
+    with monkeypatch.context() as patch:
+        ahead_ms = hands.wall_ms() + 60 * 86_400_000
+        patch.setattr(hands, "wall_ms", lambda: ahead_ms)
+        change(world.root, "create_token", name="ann")
+        assert len(world.root.call(listing).body[0]) == 2, "long expired tokens are not listed"
+
+    assert attempt(world, token) == 0
+    assert len(world.root.call(listing).body[0]) == 3
+
+
+def test_the_token_that_expired_first_makes_room_at_the_limit(world, monkeypatch):
+    """Valid tokens never do."""
+    monkeypatch.setattr(account_changes, "RECORDS_MAX", 3)
+    later, first = (change(world.root, "create_token", name="ann", ttl_ms=it) for it in (900, 500))
+    assert world.root.call(request("create_token", name="ann")).code == LimitError.code
+    world.single.pass_ms(1_000)
+
     change(world.root, "create_token", name="ann")
-    assert len(world.single.store.machine.accounts.tokens) == 2
+
+    kept = world.single.store.machine.accounts.tokens
+    assert [passwords.token_id(it.encode()) in kept for it in (first, later)] == [False, True]
 
 
 def test_zookeeper_clients_log_in_after_the_handshake(world):

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from coord.model import requests as rq
+from coord.model.features import HISTORY_DROP_LEVEL
 from coord.model.limits import SECRET_BYTES
 from coord.node.admin.requests import RECONFIGURE
 from coord.protocol.native.client import Reply
@@ -150,6 +151,18 @@ def _count(strike: Strike) -> None:
         strike.cluster.history.counts.append(counted)
 
 
+def _drop_history(strike: Strike) -> None:
+    """An operator drops all history, or the older part of it."""
+    member = strike.whom()
+    node = member.node
+    if node is None or member.process.paused:
+        strike.in_vain = True
+    elif node.store.machine.feature_level >= HISTORY_DROP_LEVEL:
+        applied = node.store.machine.applied_index
+        through = strike.stream.choice((applied, strike.stream.randint(1, applied)))
+        member.process.call_soon(lambda: node.history.drop(through, lambda _outcome: None))
+
+
 # --- parts --------------------------------------------------------------------------------------
 
 
@@ -226,4 +239,5 @@ TABLE: Final[dict[str, Callable[[Strike], None]]] = {
     "upgrade": _upgrade,
     "inspect": _inspect,
     "count": _count,
+    "drop-history": _drop_history,
 }

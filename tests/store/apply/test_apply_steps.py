@@ -35,7 +35,7 @@ from coord.store.apply.batch import STEP_OPERATIONS
 from coord.store.apply.state_machine import StateMachine
 from coord.store.engine.kv import Environment
 from coord.store.engine.memory_kv import MemoryEnvironment
-from coord.store.tables.schema import ACCOUNTS_FORMAT, STATE, open_tables, seal
+from coord.store.tables.schema import NEWEST_FORMAT, STATE, open_tables, seal
 from coord.store.tables.write_behind import STEP_RECORDS, BehindTable, WriteBehind
 from tests.store.tree_fixtures import (
     FailingEnvironment,
@@ -325,7 +325,7 @@ def test_a_tree_of_a_newer_format_is_refused() -> None:
     env = MemoryEnvironment()
     StateMachine(WriteBehind(env))
     with env.write() as txn:
-        body = msgpack.packb((ACCOUNTS_FORMAT + 1,))
+        body = msgpack.packb((NEWEST_FORMAT + 1,))
         txn.put(STATE, seal(STATE, body), db=open_tables(env).meta)
         txn.commit()
     with pytest.raises(NewerFormatError, match="upgrade coord"):

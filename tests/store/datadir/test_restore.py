@@ -20,11 +20,14 @@ from coord.model.requests import Create
 from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind, Index, LogSlice, MemberRole, Term
 from coord.store.datadir import former_cluster
+from coord.store.datadir.examine import last_write_ms
 from coord.store.datadir.lock import DirectoryLock
 from coord.store.datadir.open import LOG, MemberStore
 from coord.store.datadir.restore import Restored, restore
 from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.log.raft_log import LogWrite
+from coord.store.tables.schema import open_tables
 from tests.store.store_fixtures import (
     CLUSTER,
     DirectoryMachine,
@@ -34,6 +37,7 @@ from tests.store.store_fixtures import (
     take,
     write,
 )
+from tests.store.tree_fixtures import Log
 
 WALL_MS = 1_800_000_000_001
 
@@ -211,3 +215,18 @@ def test_each_restore_of_one_backup_is_a_newer_cluster(machine, tmp_path):
     assert (former.cluster, former.peers[1]) == (CLUSTER.hex(), "a:1")
     assert former.session_wait_ms == 10_000
     assert former_cluster.read(tmp_path / "c") is None
+
+
+def test_an_earlier_write_under_a_wrong_clock_does_not_count_as_the_newest():
+    """Its time in the future used to block every restore until then."""
+    log = Log(MemoryEnvironment())
+    log.now_ms = 60 * 86_400_000
+    log.create("/wrong")
+    log.now_ms = 5
+    log.create("/right")
+    for _ in range(2):  # With history, and without.
+        log.machine.fold()
+        with log.env.read() as txn:
+            assert last_write_ms(txn, open_tables(log.env)) == log.stat("/right").mtime_ms
+        log.skip_to(64)
+        log.apply_all(commands.drop_history(64))

@@ -377,3 +377,24 @@ def test_the_acl_of_the_time_is_kept(log: Log) -> None:
     log.write(requests.SetAcl("/a", OPEN, -1), who=(("digest", "x:y"),))
     assert [one["acl"] for one in changes_of(log.reader, "/a")] == [OPEN, mine]
     assert Row._fields[0] == "revision"
+
+
+@pytest.mark.parametrize("flushes", [False, True])
+def test_dropped_history_takes_no_session_results_with_it(log: Log, flushes: bool) -> None:
+    """A restart recovers the newest results from history. The incomplete block is never dropped."""
+    session = log.open_session()
+    log.create("/a", bytes(2_000), session=session)
+    log.set("/a", b"x", session=session)
+    result = log.machine.result_of(session, 2)
+    log.skip_to(130)
+    log.multi(*[requests.Set("/a", bytes(2_000), -1)] * 20)
+    if flushes:
+        log.machine.fold()
+
+    log.apply_all(commands.drop_history(10_000))
+
+    assert log.reader.floor == 128
+    assert {it["revision"] for it in changes_of(log.reader, "/a")} == {131}
+    log.reopen()
+    assert log.machine.result_of(session, 2) == result
+    check_structure(log.env)

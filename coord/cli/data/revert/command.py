@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from dataclasses import dataclass
 from functools import partial
@@ -11,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from coord.cli.common import context, exits, output
+from coord.cli.common import context, output
 from coord.cli.common.arguments import PathType
+from coord.cli.common.confirmation import confirm
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
 from coord.cli.data.revert import show
@@ -106,7 +106,7 @@ def revert_command(
     job.present(past, plan, is_atomic=is_atomic, in_full=dry_run)
     if not (plan.is_empty or dry_run):
         if not yes:
-            _confirm(f"Revert {path} to revision {past.since}?")
+            confirm(f"Revert {path} to revision {past.since}?")
         job.apply(past, plan)
     if target.as_json:
         output.json_line({
@@ -121,16 +121,6 @@ def revert_command(
     elif job.before:
         output.echo(f"reverted {path} to revision {past.since}; to undo this, run:")
         output.echo(f"  {job.undo(plan)}")
-
-
-def _confirm(question: str) -> None:
-    if not (sys.stdin and sys.stdin.isatty()):
-        raise errors.BadArgumentsError(
-            "nothing was changed: there is no terminal to ask for confirmation; add --yes"
-        )
-    if not click.confirm(output.styled(question, None), err=True):
-        output.note("nothing was changed")
-        click.get_current_context().exit(exits.REFUSED)
 
 
 @dataclass(slots=True)

@@ -49,7 +49,8 @@ _ADMIN_READS: Final = frozenset({
 """Every other administrative call is always recorded, including any added later."""
 _ADMIN_ARGUMENTS: Final = frozenset({
     "access", "action", "add_roles", "certificate", "dry_run", "force", "grants", "id", "joining",
-    "kind", "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "to", "ttl_ms",
+    "kind", "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "through", "to",
+    "ttl_ms",
 })  # fmt: skip
 _TOKEN: Final = re.compile(r"(coord_[0-9a-f]{16}_)[0-9a-f]+")
 _FIELDS: Final = ("path", "scheme", "joining", "leaving", "members")

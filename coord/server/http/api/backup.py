@@ -11,7 +11,7 @@ from coord.model.errors import CoordError, LimitError
 from coord.server.http.api.nodes import BYTES
 from coord.server.http.common.waiting import CHUNK_BYTES, send
 from coord.server.http.context.calls import Call, Endpoint
-from coord.server.http.context.rights import require_operator
+from coord.server.http.context.rights import require_backup_access
 
 if TYPE_CHECKING:
     from coord.raft.types import SnapshotMeta
@@ -23,7 +23,7 @@ TAKEN_S: Final = 600.0
 async def backup(call: Call) -> web.StreamResponse:
     """Take a snapshot, have it verified, and send it: its last 32 bytes, and Coord-Checksum, are
     the SHA-256 of all before."""
-    require_operator(call)
+    require_backup_access(call)
     services = call.services
     if services.backing_up.locked():
         raise LimitError("another backup is in progress; retry later")

@@ -17,6 +17,14 @@ def require_operator(call: Call) -> None:
     authorization.require_operator(_who(call), _address(call), call.node.settings.super_digest)
 
 
+def require_backup_access(call: Call) -> None:
+    """Raises NoAuthError unless the caller is an operator or has the backup grant."""
+    has_grant = call.node.accounts.may_back_up(call.asked.identities)
+    authorization.require_backup_access(
+        _who(call), _address(call), call.node.settings.super_digest, has_grant=has_grant
+    )
+
+
 async def listed(call: Call, paths: list[str]) -> list[str]:
     """Those whose names the caller may know; the operator may know all."""
     node = call.node

@@ -1,0 +1,107 @@
+"""Drops old history ahead of its limits: for an operator, or to make room on full disks."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model import commands
+from coord.model.errors import (
+    BadArgumentsError,
+    ConnectionLostError,
+    CoordError,
+    UnimplementedError,
+)
+from coord.model.features import HISTORY_DROP_LEVEL
+from coord.model.limits import MIB
+from coord.store.tables.journal_rows import block_end, block_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.node.core.forwarding import Forwarder
+    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.ports import Clock
+    from coord.store.store import MemberStore
+
+log = logging.getLogger(__name__)
+
+RESEND_MS: Final = 1_000
+WAIT_MS_MAX: Final = 30_000
+WORTH_DROPPING_BYTES: Final = 1 * MIB
+
+
+class _Drop(NamedTuple):
+    through: int
+    deadline_ms: int
+    done: Callable[[list[int] | CoordError], None]
+
+
+class HistoryDropper:
+    """Proposes the command until the applied history shows its effect. Repeating it is harmless."""
+
+    def __init__(
+        self, store: MemberStore, forwarder: Forwarder, spaces: SpaceBook, clock: Clock
+    ) -> None:
+        self._store = store
+        self._forwarder = forwarder
+        self._spaces = spaces
+        self._clock = clock
+        self._drops: list[_Drop] = []
+        self._resend_ms = 0
+
+    def drop(self, through: int, done: Callable[[list[int] | CoordError], None]) -> None:
+        """Drop the history of revisions up to ``through``, and give ``done`` the newest revision
+        that has none. Raises BadArgumentsError or UnimplementedError."""
+        machine = self._store.machine
+        if machine.feature_level < HISTORY_DROP_LEVEL:
+            raise UnimplementedError(
+                f"dropping history needs feature level {HISTORY_DROP_LEVEL}, but the cluster is at"
+                f" level {machine.feature_level}: upgrade and start every member, then try again"
+            )
+        if through > machine.applied_index:
+            raise BadArgumentsError(
+                f"revision {through} does not exist yet; the latest is {machine.applied_index}"
+            )
+        self._drops.append(_Drop(through, self._clock.monotonic_ms() + WAIT_MS_MAX, done))
+        self._resend_ms = 0
+        self.upkeep()
+
+    def upkeep(self) -> None:
+        """Answer the requests that are finished or overdue, and propose the others."""
+        if not self._drops:
+            return
+        floor, now_ms = self._store.machine.history_floor, self._clock.monotonic_ms()
+        drops, self._drops = self._drops, []
+        for each in drops:
+            if each.through <= floor:
+                each.done([floor])
+            elif each.deadline_ms <= now_ms:
+                each.done(ConnectionLostError("no response from the leader; try again"))
+            else:
+                self._drops.append(each)
+        if self._drops and now_ms >= self._resend_ms:
+            self._resend_ms = now_ms + RESEND_MS
+            self._propose(max([each.through for each in self._drops]))
+
+    def _propose(self, through: int) -> None:
+        # Only complete blocks can be dropped, so further copies fill up the last one.
+        missing = block_end(block_of(through)) - self._store.machine.applied_index
+        for _ in range(1 + max(0, missing)):
+            self._forwarder.forward(commands.drop_history(through))
+
+    def make_room(self) -> None:
+        """Drop the older half of the history if the cluster refuses writes for lack of disk space,
+        and this server would have enough without its history. Called periodically."""
+        machine, missing = self._store.machine, -self._store.space.headroom_bytes
+        if self._spaces.cluster_has_space or self._drops:
+            return
+        # The space is needed once for each of two snapshots.
+        helps = 0 < missing <= 2 * machine.history_bytes
+        is_worth_it = machine.history_bytes >= WORTH_DROPPING_BYTES
+        if helps and is_worth_it and machine.feature_level >= HISTORY_DROP_LEVEL:
+            self.drop((machine.history_floor + machine.applied_index + 1) // 2, self._made_room)
+
+    def _made_room(self, outcome: list[int] | CoordError) -> None:
+        if not isinstance(outcome, CoordError):
+            log.warning("dropped old history to free disk space", extra={"through": outcome[0]})

@@ -1,0 +1,114 @@
+"""Dropping history on an operator's request, and to make room on full disks."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.errors import BadArgumentsError, NoAuthError, NoSpaceError, UnimplementedError
+from coord.model.features import FEATURE_LEVEL
+from tests.node.single import Peer, Single, create, get, put
+from tests.node.trio import Trio
+
+LOCAL = "127.0.0.1:1"
+SECRET = b"hunter2" * 1_000
+
+
+def drop(peer, cluster, **arguments):
+    """The reply to a request to drop history."""
+    (xid,) = peer.send(rq.Admin(rq.DROP_HISTORY, arguments))
+    cluster.pass_ms(300)
+    return peer.reply(xid)
+
+
+def stored(server):
+    """Every record of the server's tree."""
+    tree = server.store.tree
+    server.store.machine.fold()
+    with tree.read() as txn:
+        tables = [tree.table(name) for name in ("journal", "blobs", "gone", "nodes")]
+        return b"".join(record for table in tables for _, record in txn.scan(table, b""))
+
+
+def test_a_replaced_value_is_gone_from_every_server():
+    """Also if it was replaced by the last write, whose block of history is not complete."""
+    trio = Trio()
+    peer = trio.follower.client()
+    peer.call(create("/password", SECRET))
+    replaced = peer.call(put("/password", b"new")).revision
+    assert SECRET in stored(trio.leader)
+
+    (floor,) = drop(Peer(trio.follower, LOCAL), trio, through=replaced).body
+
+    assert replaced <= floor < replaced + 64
+    assert [SECRET in stored(it) for it in trio.servers] == [False] * 3
+    assert len({it.store.machine.digest for it in trio.servers}) == 1
+    assert peer.call(get("/password")).body[0] == b"new"
+
+
+def test_later_history_is_kept():
+    """Only the block of the given revision and earlier ones go."""
+    trio = Trio()
+    peer = trio.leader.client()
+    first = peer.call(create("/a")).revision
+    for _ in range(200):
+        peer.call(put("/a", b"x"))
+
+    assert drop(Peer(trio.leader, LOCAL), trio, through=first).body[0] == 64
+    assert trio.follower.node.reader.floor == 64
+
+
+@pytest.mark.parametrize(
+    ("level", "address", "arguments", "error"),
+    [
+        (2, LOCAL, {}, UnimplementedError),
+        (FEATURE_LEVEL, "203.0.113.1:1", {}, NoAuthError),
+        (FEATURE_LEVEL, LOCAL, {"through": 1_000_000}, BadArgumentsError),
+        (FEATURE_LEVEL, LOCAL, {"through": 0}, BadArgumentsError),
+        (FEATURE_LEVEL, LOCAL, {"through": "all"}, BadArgumentsError),
+    ],
+)
+def test_refusals(level, address, arguments, error):
+    """Nothing is dropped."""
+    single = Single(feature_level=level)
+
+    assert drop(Peer(single, address), single, **arguments).code == error.code
+    assert single.store.machine.history_floor == 0
+
+
+def full_trio(full, missing_bytes):
+    """A cluster with 4 MB of history, of whose servers ``full`` lack that much space."""
+    trio = Trio()
+    peer = trio.leader.client(40_000)
+    peer.call(create("/a"))
+    for _ in range(400):
+        peer.send(put("/a", bytes(10_000)), acked=peer.seq)
+        trio.run()
+    trio.pass_ms(2_500)
+    for server in sorted(trio.servers, key=lambda it: it is trio.leader)[:full]:
+        server.store.space.look()
+        server.disk.free_bytes -= server.store.space.headroom_bytes + missing_bytes
+        server.store.space.look()
+    trio.pass_ms(500)
+    return trio
+
+
+def test_history_makes_room_when_the_cluster_refuses_writes():
+    """The error says to delete znodes, but history kept their values."""
+    trio = full_trio(3, 1_000_000)
+    assert trio.leader.client().call(put("/a", b"x")).code == NoSpaceError.code
+
+    trio.pass_ms(10_000)
+
+    assert trio.leader.client().call(put("/a", b"x")).code == 0
+    assert 0 < trio.leader.store.machine.history_floor < 400
+
+
+@pytest.mark.parametrize(("full", "missing_bytes"), [(1, 1_000_000), (3, 30_000_000)])
+def test_history_is_kept_if_dropping_it_is_needless_or_would_not_help(full, missing_bytes):
+    """The cluster can do without one server, and other files may have filled the disks."""
+    trio = full_trio(full, missing_bytes)
+
+    trio.pass_ms(10_000)
+
+    assert trio.leader.store.machine.history_floor == 0
