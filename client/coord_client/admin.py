@@ -91,7 +91,7 @@ class Admin:
 
         Returns the newest revision without history, which can be up to 63 above ``through``.
         """
-        arguments = {} if through is None else {"through": through}
+        arguments: dict[str, object] = {} if through is None else {"through": through}
         (floor,) = await self._call(rq.DROP_HISTORY, arguments, timeout_s=timeout_s)
         return int(floor)
 
