@@ -25,14 +25,17 @@ from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, 
 from coord.app.collector import Collector
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
+from coord.app.loop_watchdog import LoopWatchdog
 from coord.app.parts import Parts
 from coord.app.scrub import Scrubber
+from coord.app.state_log import CHECK_S, StateLog
 from coord.app.supervision import Notifier, parent_has_ended
 from coord.app.takeover import Takeover
 from coord.app.waiting import WaitingResponder
 from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
 from coord.node.peers.bootstrap import Bootstrapper, Found, Join, Wait, hello_after
+from coord.server import output
 from coord.server.listener import ClientListener
 from coord.store.datadir import former_cluster
 from coord.store.engine.file_system import kind_of
@@ -80,6 +83,7 @@ def run(
     config = _within_descriptor_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with contextlib.ExitStack() as sockets:
+        sockets.callback(logs.flush)
         client = sockets.enter_context(binding.bind(config.node.client, "client"))
         peer = sockets.enter_context(binding.bind(config.node.peer, "peer"))
         http = None
@@ -220,6 +224,7 @@ class Application:
         if decision is not None:
             # Only now, with somebody to hear them, may the others send messages.
             transport.introduce(hello_after(hello, decision))
+        state_log = StateLog(node)
         node.start()
         if isinstance(decision, Found):
             self._hold_first_election(loop, node, transport, loop.time() + FIRST_ELECTION_WITHIN_S)
@@ -231,9 +236,13 @@ class Application:
         http_server = await http_listener.start(config, node, listener, http, self._tls)
         self._watch_readiness(loop, node)
         self._feed_watchdog(loop)
+        watchdog = LoopWatchdog(http, self._make_responder, self._notifier)
+        watchdog.start()
+        self._observe(loop, state_log, watchdog)
         scrubber = self._make_scrubber(node, store)
         scrubber.start()
         await self._stop_asked.wait()
+        watchdog.stop()
         scrubber.stop()
         await self._leave(node, listener, http_server, transport)
         node_loop.stop()
@@ -389,8 +398,7 @@ class Application:
             "client": self._config.node.client,
             "leader": int(node.raft.leader),
         }
-        with contextlib.suppress(OSError):  # Nobody may be reading, and nothing depends on it.
-            print(json.dumps(line), flush=True)  # noqa: T201 - for supervisors
+        output.standard(output.STDOUT).write(json.dumps(line))
         self._notifier.tell("READY=1", f"STATUS=in quorum, server {node.raft.leader} is the leader")
         log.info("ready", extra={"leader": int(node.raft.leader), "term": int(node.raft.term)})
 
@@ -400,7 +408,19 @@ class Application:
             self._notifier.tell("WATCHDOG=1")
             loop.call_later(self._notifier.watchdog_s, self._feed_watchdog, loop)
 
+    def _make_responder(self) -> WaitingResponder:
+        return WaitingResponder(self._config, self._tls.make_acceptors() if self._tls else {})
+
     # --- while it runs ----------------------------------------------------------------------------
+
+    def _observe(
+        self, loop: asyncio.AbstractEventLoop, state_log: StateLog, watchdog: LoopWatchdog
+    ) -> None:
+        if self._stop_asked.is_set():
+            return
+        watchdog.beat()
+        state_log.check()
+        loop.call_later(CHECK_S, self._observe, loop, state_log, watchdog)
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._stop_asked.is_set():
@@ -445,7 +465,7 @@ class Application:
         self._end(code)
 
     def _end(self, code: int) -> None:
-        logging.shutdown()
+        logs.flush()
         self._parts.exit_now(code)
 
     # --- stopping ---------------------------------------------------------------------------------

@@ -7,16 +7,22 @@ The product logs through the standard library with facts as ``extra``; here they
 from __future__ import annotations
 
 import logging
-import sys
+import os
+import threading
+import time
 import traceback
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Final, TextIO
+from typing import Any, Final, TextIO, cast
 
 from coord.model.text import printable, printable_json
+from coord.server import output
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _COLOURS: Final = {"DEBUG": "2", "INFO": "32", "WARNING": "33", "ERROR": "31", "CRITICAL": "1;31"}
 _EVENT_WIDTH: Final = 34
+FLOOD_LINES: Final = 10
+FLOOD_WINDOW_S: Final = 10.0
 
 
 def facts_of(record: logging.LogRecord) -> dict[str, Any]:
@@ -81,12 +87,108 @@ def _shown(value: Any) -> str:
     return repr(shown) if " " in shown or not shown else shown
 
 
+@dataclass(slots=True)
+class _Window:
+    """The recent records with one message."""
+
+    until_s: float
+    count: int = 0
+    omitted: logging.LogRecord | None = None
+    """The newest that was not written."""
+
+
+class LogHandler(logging.Handler):
+    """Never waits for the reader of the log, and summarises floods.
+
+    After FLOOD_LINES records with one message, only the last of that time window is written, with
+    the number of the others. Debug records are exempt.
+    """
+
+    def __init__(self, out: output.BackgroundOutput) -> None:
+        super().__init__()
+        self._out = out
+        self._windows: dict[str, _Window] = {}
+        self._dropped = 0
+        self._timer: threading.Timer | None = None
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Queue the record's line, unless it is part of a flood."""
+        self._end_windows(time.monotonic())
+        fresh = _Window(time.monotonic() + FLOOD_WINDOW_S)
+        window = self._windows.setdefault(str(record.msg), fresh)
+        window.count += 1
+        if window.count <= FLOOD_LINES or record.levelno <= logging.DEBUG:
+            self._write(record)
+        else:
+            window.omitted = record
+        self._schedule_summary()
+
+    def flush(self) -> None:
+        """Write the pending summaries, and wait briefly for the output."""
+        self._summarise(float("inf"))
+        self._out.drain()
+
+    def _schedule_summary(self) -> None:
+        is_due = self._dropped or any(it.omitted for it in self._windows.values())
+        if is_due and self._timer is None:
+            self._timer = threading.Timer(1, self._on_timer)
+            self._timer.daemon = True
+            self._timer.start()
+
+    def _on_timer(self) -> None:
+        self._summarise(time.monotonic())
+        with self._locked():
+            self._timer = None
+            self._schedule_summary()
+
+    def _summarise(self, now_s: float) -> None:
+        with self._locked():
+            self._end_windows(now_s)
+            self._report_dropped()
+
+    def _locked(self) -> threading.RLock:
+        return cast("threading.RLock", self.lock)
+
+    def _end_windows(self, now_s: float) -> None:
+        for message in [key for key, it in self._windows.items() if it.until_s <= now_s]:
+            window = self._windows.pop(message)
+            if window.omitted is not None:
+                if others := window.count - FLOOD_LINES - 1:
+                    window.omitted.similar_omitted = others
+                self._write(window.omitted)
+
+    def _report_dropped(self) -> None:
+        if self._dropped:
+            fields = {"name": __name__, "levelname": "WARNING", "count": self._dropped}
+            message = "log lines were dropped because standard error was blocked"
+            if self._out.write(self.format(logging.makeLogRecord({**fields, "msg": message}))):
+                self._dropped = 0
+
+    def _write(self, record: logging.LogRecord) -> None:
+        self._report_dropped()
+        try:
+            line = self.format(record)
+        except (TypeError, ValueError) as error:  # The arguments do not fit the message.
+            line = printable(f"cannot format the log message {record.msg!r}: {error}")
+        self._dropped += not self._out.write(line)
+
+
+def flush() -> None:
+    """Call before the process ends. It does not wait for a blocked output."""
+    for handler in logging.getLogger().handlers:
+        handler.flush()
+
+
 def set_up(node: int, form: str, level: str, stream: TextIO | None = None) -> None:
     """Send everything of ``level`` and above to ``stream`` (stderr)."""
-    stream = stream or sys.stderr
-    handler = logging.StreamHandler(stream)
+    handler: logging.Handler
+    if stream is None:
+        handler, colour = LogHandler(output.standard(output.STDERR)), os.isatty(output.STDERR)
+        logging.captureWarnings(capture=True)  # They would be written to stderr directly.
+    else:
+        handler, colour = logging.StreamHandler(stream), stream.isatty()
     handler.setFormatter(
-        JsonFormatter(node) if form == "json" else ConsoleFormatter(node, colour=stream.isatty())
+        JsonFormatter(node) if form == "json" else ConsoleFormatter(node, colour=colour)
     )
     root = logging.getLogger()
     root.handlers[:] = [handler]

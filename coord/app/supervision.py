@@ -32,6 +32,7 @@ class Notifier:
             contextlib.suppress(OSError),
             socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as out,
         ):
+            out.setblocking(False)  # The queue of a supervisor that hangs fills up.
             out.sendto("\n".join(lines).encode(), self._address)
 
 

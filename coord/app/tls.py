@@ -150,7 +150,11 @@ class ServerTls:
         self.http_names = {*config.node.http_names}
         """Names for the Host header: the configured ones and those of the certificate."""
         self._add_names()
-        self.acceptors = {
+        self.acceptors = self.make_acceptors()
+
+    def make_acceptors(self) -> dict[str, Acceptor]:
+        """New acceptors. Each belongs to one event loop."""
+        return {
             listener: self._acceptor(listener, mode)
             for listener, mode in self._modes.items()
             if mode != "off"

@@ -38,6 +38,8 @@ class WaitingResponder:
 
     def __init__(self, config: Config, acceptors: Mapping[str, Acceptor]) -> None:
         self.reason = "starting"
+        self.check = "quorum"
+        """The readiness check that ``reason`` fails."""
         self._config = config
         self._acceptors = acceptors
         self._servers: list[asyncio.Server] = []
@@ -45,7 +47,7 @@ class WaitingResponder:
 
     @contextlib.asynccontextmanager
     async def answering(
-        self, client: socket.socket, http: socket.socket | None, quiet_s: float = QUIET_S
+        self, client: socket.socket | None, http: socket.socket | None, quiet_s: float = QUIET_S
     ) -> AsyncIterator[None]:
         """Borrow the bound sockets for the block. Raises ConfigError at its end."""
         starting = asyncio.create_task(self._start(client, http, quiet_s))
@@ -60,7 +62,7 @@ class WaitingResponder:
             starting.result()
 
     async def _start(
-        self, client: socket.socket, http: socket.socket | None, quiet_s: float
+        self, client: socket.socket | None, http: socket.socket | None, quiet_s: float
     ) -> None:
         await asyncio.sleep(quiet_s)
         for name, sock, answer in (("client", client, self._client), ("http", http, self._http)):
@@ -142,7 +144,7 @@ class WaitingResponder:
             body = admin_server.not_serving(command).encode()
         else:
             status = "503 Service Unavailable"
-            check = {"check": "quorum", "ok": False, "says": self.reason}
+            check = {"check": self.check, "ok": False, "says": self.reason}
             body = json.dumps({"ready": False, "checks": [check]}).encode()
         head = (
             f"HTTP/1.1 {status}\r\nContent-Type: application/json\r\nCache-Control: no-store\r\n"

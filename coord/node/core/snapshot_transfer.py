@@ -47,6 +47,8 @@ class SnapshotTransfer:
         self._install_due: SnapshotMeta | None = None
         self._installing = False
         self._stopped = False
+        self.installed = 0
+        """Snapshots installed since this process started."""
 
     def stop(self) -> None:
         """Ignore the result of an installation that is still running."""
@@ -98,6 +100,7 @@ class SnapshotTransfer:
             elif error is not None:
                 self._fail(error)
             else:
+                self.installed += 1
                 self._applier.discard()
                 self.raft.snapshot_installed(meta)
                 self._events.on_installed()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from coord.raft.types import NO_NODE
+from coord.server import output
 
 if TYPE_CHECKING:
     from coord.node.access import Condition, NodeAccess
@@ -40,6 +41,9 @@ def readiness(node: NodeAccess) -> tuple[Check, ...]:
 def _serving(node: NodeAccess) -> Check:
     if node.gateway.draining:
         return Check("serving", False, "the server is stopping and disconnecting its clients")
+    if output.standard(output.STDERR).is_blocked:
+        says = "accepting clients, but standard error is blocked: log lines are delayed or dropped"
+        return Check("serving", True, says)
     return Check("serving", True, "accepting clients")
 
 

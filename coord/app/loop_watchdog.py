@@ -1,0 +1,104 @@
+"""Reports a blocked event loop from a thread, and answers health probes while a disk blocks it.
+
+Log syncs do not run on the loop, so a slow disk does not block it. A frozen file system does: it
+also stops the submission of asynchronous writes, buffered writes such as small flushes of the tree,
+and stores into mapped files, which even an LMDB reader makes. To its peers and clients the server
+then looks paused, and they move on. Its supervisor must not restart it, since that cannot help.
+
+If the loop is blocked for another reason, probes get no answer, so that the server is restarted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from coord.model.errors import ConfigError
+
+if TYPE_CHECKING:
+    from coord.app.supervision import Notifier
+    from coord.app.waiting import WaitingResponder
+
+POLL_S: Final = 0.25
+BLOCKED_POLLS: Final = 6
+"""Polls are counted instead of seconds, because a paused process stops this thread too."""
+DISK_CAUSE: Final = "the server is waiting for a disk: a file system is frozen or not responding"
+
+log = logging.getLogger(__name__)
+
+
+def waits_for_disk() -> bool:
+    """Whether a thread is in uninterruptible sleep. The loop may be waiting for that thread."""
+    with suppress(OSError):
+        for task in Path("/proc/self/task").iterdir():
+            with suppress(OSError):
+                if (task / "stat").read_bytes().rpartition(b") ")[2].startswith(b"D"):
+                    return True
+    return False
+
+
+class LoopWatchdog:
+    """Watches the loop that calls ``beat``. ``make_responder`` is called on the thread."""
+
+    def __init__(
+        self,
+        http: socket.socket | None,
+        make_responder: Callable[[], WaitingResponder],
+        notifier: Notifier,
+        is_disk: Callable[[], bool] = waits_for_disk,
+    ) -> None:
+        self._http = http
+        self._make_responder = make_responder
+        self._notifier = notifier
+        self._is_disk = is_disk
+        self._beat_s = time.monotonic()
+        self._stopped = threading.Event()
+
+    def start(self) -> None:
+        """Start the thread."""
+        threading.Thread(target=self._run, name="loop-watchdog", daemon=True).start()
+
+    def stop(self) -> None:
+        """End the thread without waiting for it."""
+        self._stopped.set()
+
+    def beat(self) -> None:
+        """The loop runs. Call this more often than every POLL_S."""
+        self._beat_s = time.monotonic()
+
+    def _is_blocked_since(self, beat_s: float) -> bool:
+        return self._beat_s == beat_s and not self._stopped.is_set()
+
+    def _run(self) -> None:
+        beat_s, polls = self._beat_s, 0
+        while not self._stopped.wait(POLL_S):
+            polls += 1
+            if self._beat_s != beat_s:
+                beat_s, polls = self._beat_s, 0
+            elif polls >= BLOCKED_POLLS and self._is_disk():
+                log.error("event loop is blocked", extra={"cause": DISK_CAUSE})
+                # The loop may have resumed and closed the socket.
+                with suppress(OSError, ConfigError):
+                    asyncio.run(self._answer_probes(beat_s))
+                polls = 0
+            elif polls == BLOCKED_POLLS:
+                log.error("event loop is blocked", extra={"cause": "unknown"})
+
+    async def _answer_probes(self, beat_s: float) -> None:
+        responder = self._make_responder()
+        responder.check, responder.reason = "disk", DISK_CAUSE
+        async with responder.answering(None, self._http, quiet_s=0):
+            # If the disk recovers and the loop does not, the probes must fail after all.
+            misses = 0
+            while self._is_blocked_since(beat_s) and misses < BLOCKED_POLLS:
+                misses = 0 if self._is_disk() else misses + 1
+                if self._notifier.watchdog_s is not None:
+                    self._notifier.tell("WATCHDOG=1")
+                await asyncio.sleep(POLL_S)

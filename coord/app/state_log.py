@@ -1,0 +1,310 @@
+"""Logs a server's changes of state, by comparing it with what the previous check saw.
+
+It only reads the node, so Raft, the store and the simulator know nothing of it. A problem is logged
+when it begins, with its cause, and when it ends, with its duration. The messages are listed in
+docs/operations/troubleshooting.md.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model.commands import EXPIRE_SESSION
+from coord.model.limits import TICK_MS
+from coord.node.core import leaders
+from coord.raft.types import NO_NODE
+from coord.store.log.log_writer import MeasuredLogWriter
+
+if TYPE_CHECKING:
+    from coord.node.node import Node
+    from coord.raft.node import ProgressStatistics
+    from coord.raft.types import Membership, NodeId
+
+CHECK_S: Final = 0.1
+PATIENCE_MS: Final = 1_000
+"""An election, or a follower's silence, is no problem until it has lasted this long."""
+STARTUP_MS: Final = 5_000
+"""The same for a server that has just started, or just learnt of a peer."""
+CLOCK_STEP_MS: Final = 1_000
+SLOW_WRITE_MS: Final = 50
+SLOW_WRITES_MIN: Final = 3
+DISK_WINDOW_MS: Final = 5_000
+SESSIONS_WINDOW_MS: Final = 1_000
+SESSIONS_NAMED_MAX: Final = 5
+
+_LEADER_CHANGES: Final = {
+    leaders.START: "this server has started",
+    leaders.HANDED_OVER: "this server transferred leadership",
+    leaders.LINK_LOST: "the connection to the previous leader closed",
+    leaders.SUPERSEDED: "this server stepped down or was replaced",
+    leaders.SILENCE: "the previous leader was not heard, or transferred leadership",
+}
+_SILENT: Final = "it does not answer, although its connection is open"
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Problem:
+    """A condition that is logged once when it begins and once when it ends."""
+
+    begins: str
+    ends: str
+    level: int = logging.WARNING
+    since_ms: int | None = None
+    logged_cause: str = ""
+
+    def update(self, now_ms: int, cause: str, patience_ms: int = 0, **facts: Any) -> None:
+        """``cause`` is empty while there is no problem."""
+        if not cause:
+            if self.logged_cause and self.since_ms is not None:
+                log.info(self.ends, extra={**facts, "duration_ms": now_ms - self.since_ms})
+            self.forget()
+            return
+        if self.since_ms is None:
+            self.since_ms = now_ms
+        if not self.logged_cause and now_ms - self.since_ms >= patience_ms:
+            self.logged_cause = cause
+            log.log(self.level, self.begins, extra={**facts, "cause": cause})
+
+    def forget(self) -> None:
+        self.since_ms, self.logged_cause = None, ""
+
+
+class _Peer:
+    def __init__(self) -> None:
+        self.was_linked = False
+        self.lost = _Problem("peer lost", "peer is back")
+        self.snapshot = _Problem("sending a snapshot", "snapshot transfer ended", logging.INFO)
+
+
+class StateLog:
+    """Call ``check`` every CHECK_S on the node's loop."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._now_ms = node.clock.monotonic_ms()
+        self._clock_offset_ms = node.clock.wall_ms() - self._now_ms
+        self._stalls = node.ticker.stalls
+        self._cluster = _ClusterLog(node)
+        self._storage = _StorageLog(node)
+        self._sessions = _SessionLog(node)
+
+    def check(self) -> None:
+        """Log what has changed since the previous call."""
+        node, before_ms = self._node, self._now_ms
+        node.ticker.check()  # After a pause, this call may come before the next tick.
+        self._now_ms = now_ms = node.clock.monotonic_ms()
+        if node.ticker.stalls != self._stalls:
+            self._stalls = node.ticker.stalls
+            cause = "the process was paused, short of CPU or memory, or waiting for a disk"
+            log.warning("server stalled", extra={"duration_ms": now_ms - before_ms, "cause": cause})
+        self._check_clock(now_ms)
+        self._storage.check(now_ms)
+        self._cluster.check(now_ms)
+        self._sessions.check(now_ms)
+
+    def _check_clock(self, now_ms: int) -> None:
+        clock = self._node.clock
+        offset_ms = clock.wall_ms() - now_ms
+        if clock.monotonic_ms() - now_ms > CLOCK_STEP_MS // 2:
+            return  # The process was paused between the readings.
+        step_ms, self._clock_offset_ms = offset_ms - self._clock_offset_ms, offset_ms
+        if abs(step_ms) >= CLOCK_STEP_MS:
+            direction = "forward" if step_ms > 0 else "backward"
+            log.warning("system clock jumped", extra={"direction": direction, "ms": abs(step_ms)})
+
+
+class _ClusterLog:
+    """Peers, the leader, the quorum, the membership and the feature level."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._peers: dict[NodeId, _Peer] = {}
+        self._leadership = (0, NO_NODE)
+        """The newest term that had a leader, and that leader."""
+        self._leader_seen_ms = node.clock.monotonic_ms()
+        self._quorum = _Problem("quorum lost", "quorum regained", logging.ERROR)
+        self._digests = _Problem("replicas differ", "replicas agree again", logging.ERROR)
+        self._members = _describe(node.raft.membership)
+        self._level = node.store.machine.feature_level
+
+    def check(self, now_ms: int) -> None:
+        node = self._node
+        self._check_peers(now_ms)
+        self._check_leader(now_ms)
+        election_ms = node.settings.raft.election_ticks_max * TICK_MS
+        patience_ms = max(PATIENCE_MS if self._leadership[1] else STARTUP_MS, 2 * election_ms)
+        self._quorum.update(now_ms, self._why_no_quorum(), patience_ms)
+        self._digests.update(now_ms, "no majority agrees on a digest" if node.digest_alarm else "")
+        if (members := _describe(node.raft.membership)) != self._members:
+            log.info("membership changed", extra={"members": members, "previous": self._members})
+            self._members = members
+        if (level := node.store.machine.feature_level) != self._level:
+            facts = {"feature_level": level, "previous": self._level}
+            log.info("feature level changed", extra=facts)
+            self._level = level
+
+    def _check_peers(self, now_ms: int) -> None:
+        node = self._node
+        ids = [member.id for member in node.raft.membership.members if member.id != node.id]
+        self._peers = {it: self._peers.get(it) or _Peer() for it in ids}
+        followers = node.raft.statistics().progress if node.raft.is_leader else ()
+        progress = {it.id: it for it in followers}
+        for peer_id, peer in self._peers.items():
+            self._check_peer(now_ms, peer_id, peer, progress.get(peer_id))
+
+    def _check_peer(
+        self, now_ms: int, peer_id: NodeId, peer: _Peer, progress: ProgressStatistics | None
+    ) -> None:
+        if not self._node.is_linked(peer_id):
+            cause = "its connection closed" if peer.was_linked else "cannot connect to it"
+            peer.lost.update(now_ms, cause, 0 if peer.was_linked else STARTUP_MS, peer=peer_id)
+        elif progress is None and peer.lost.logged_cause == _SILENT:
+            peer.lost.forget()  # Only a leader expects answers, so the end cannot be seen.
+        else:
+            peer.was_linked = True
+            is_silent = progress is not None and not progress.recently_active
+            peer.lost.update(now_ms, _SILENT if is_silent else "", PATIENCE_MS, peer=peer_id)
+        is_sending = progress is not None and progress.state == "snapshot"
+        # Raft also waits in that state for a follower that is down.
+        is_sending = is_sending and not peer.lost.logged_cause
+        cause = "the log no longer has the entries that it needs" if is_sending else ""
+        peer.snapshot.update(now_ms, cause, peer=peer_id)
+
+    def _check_leader(self, now_ms: int) -> None:
+        node = self._node
+        term, leader = node.raft.term, node.raft.live_leader
+        if leader == NO_NODE:
+            return
+        if (term, leader) != self._leadership:
+            role = "leader" if leader == node.id else "follower"
+            facts: dict[str, Any] = {"leader": leader, "term": term, "role": role}
+            reason = leaders.START
+            if previous := self._leadership[1]:
+                if node.leaders.kept[-1].term != term:
+                    return  # The driver has yet to record the reason.
+                reason = node.leaders.kept[-1].reason
+                facts |= {"previous": previous, "leaderless_ms": now_ms - self._leader_seen_ms}
+            log.info("leader elected", extra={**facts, "cause": _LEADER_CHANGES[reason]})
+            self._leadership = (term, leader)
+        self._leader_seen_ms = now_ms
+
+    def _why_no_quorum(self) -> str:
+        node = self._node
+        if leader := node.raft.live_leader:
+            is_cut_off = node.gateway.is_cut_off
+            return f"leader {leader} does not confirm heartbeats" if is_cut_off else ""
+        voters = [member.id for member in node.raft.membership.voters]
+        if not voters:
+            return ""  # It is waiting to be added, and has had no quorum to lose.
+        lost = [it for it in voters if it != node.id and not node.is_linked(it)]
+        if 2 * len(lost) >= len(voters):
+            return f"no leader, and no connection to server {', '.join(map(str, lost))}"
+        if node.is_stuck:
+            return "no leader, and this server's disk is stuck"
+        return "no leader: too few voters answer, although enough connections are open"
+
+
+def _describe(membership: Membership) -> str:
+    roles = {"learner": "observer"}
+    members = ", ".join(
+        f"{it.id} {roles.get(it.role.name.lower(), it.role.name.lower())} at {it.peer}"
+        for it in membership.members
+    )
+    return f"{members} (change in progress)" if membership.is_joint else members
+
+
+class _StorageLog:
+    """Space, the disk's speed, and snapshots."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._refusal = _Problem("writes refused", "writes resumed", logging.ERROR)
+        self._stuck = _Problem("disk is stuck", "disk works again", logging.ERROR)
+        self._slow = _Problem("disk is slow", "disk is no longer slow")
+        self._failure = _Problem("snapshot failed", "snapshots succeed again", logging.ERROR)
+        self._window_ms = node.clock.monotonic_ms()
+        self._writes, self._writes_s = 0, 0.0
+        self._taken = node.housekeeping.snapshots_taken
+        self._installed = node.driver.snapshots.installed
+
+    def check(self, now_ms: int) -> None:
+        node = self._node
+        refusal = node.store.space.reason
+        if not refusal and not node.spaces.cluster_has_space:
+            refusal = "disk: no majority of the voters has enough free space"
+        self._refusal.update(now_ms, refusal)
+        stuck = "the tree cannot be written" if node.is_stuck else ""
+        if node.raft.disk_is_stuck:
+            stuck_ms = node.settings.raft.stuck_commit_ticks * TICK_MS
+            stuck = f"a log write has not finished after {stuck_ms} ms"
+            if self._stuck.since_ms is None:
+                self._stuck.since_ms = now_ms - stuck_ms
+        self._stuck.update(now_ms, stuck)
+        self._check_speed(now_ms)
+        self._check_snapshots(now_ms)
+
+    def _check_speed(self, now_ms: int) -> None:
+        writer = self._node.log_writer
+        if now_ms - self._window_ms < DISK_WINDOW_MS or not isinstance(writer, MeasuredLogWriter):
+            return
+        writes = writer.commits - self._writes
+        if writes < SLOW_WRITES_MIN:
+            return
+        mean_ms = round(1_000 * (writer.durations.total - self._writes_s) / writes)
+        self._window_ms = now_ms
+        self._writes, self._writes_s = writer.commits, writer.durations.total
+        # The lower limit for the end keeps a disk near the limit from being logged repeatedly.
+        is_slow = mean_ms >= (SLOW_WRITE_MS // 2 if self._slow.logged_cause else SLOW_WRITE_MS)
+        cause = f"the last {writes} log writes took {mean_ms} ms on average"
+        self._slow.update(now_ms, cause if is_slow else "")
+
+    def _check_snapshots(self, now_ms: int) -> None:
+        node = self._node
+        taken, installed = node.housekeeping.snapshots_taken, node.driver.snapshots.installed
+        if newest := node.store.snapshots.newest():
+            facts = {"revision": newest.index, "bytes": newest.length}
+            if taken != self._taken:
+                log.info("snapshot taken", extra=facts)
+            if installed != self._installed:
+                log.info("snapshot from the leader installed", extra=facts)
+        self._taken, self._installed = taken, installed
+        self._failure.update(now_ms, node.housekeeping.last_error or "")
+
+
+class _SessionLog:
+    """Expired sessions. Only the leader logs them: other servers may be replaying old entries."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._expired = 0
+        self._revision = 0
+        self._quiet_until_ms = 0
+
+    def check(self, now_ms: int) -> None:
+        node = self._node
+        expired = node.liveness.controls[EXPIRE_SESSION]
+        if expired != self._expired and node.driver.accepts_proposals:
+            if now_ms < self._quiet_until_ms:
+                return
+            self._quiet_until_ms = now_ms + SESSIONS_WINDOW_MS
+            self._log(expired - self._expired)
+        self._expired, self._revision = expired, node.store.machine.applied_index
+
+    def _log(self, count: int) -> None:
+        machine = self._node.store.machine
+        # Closed sessions are in the same list, and may hide expired ones.
+        newest = machine.ended_since(0, 2 * SESSIONS_NAMED_MAX)
+        for session in reversed(newest if count <= SESSIONS_NAMED_MAX else []):
+            ended = machine.ended_session(session)
+            if ended is None or ended["ended_revision"] <= self._revision:
+                continue
+            if ended["reason"]["kind"] == "expired":
+                count -= 1
+                facts = {key: ended[key] for key in ("client", "address", "timeout_ms")}
+                log.info("session expired", extra={"session": f"{session:#x}", **facts})
+        if count > 0:
+            log.warning("sessions expired", extra={"count": count})
