@@ -8,6 +8,7 @@ docs/operations/troubleshooting.md.
 from __future__ import annotations
 
 import logging
+from bisect import bisect
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -28,9 +29,9 @@ PATIENCE_MS: Final = 1_000
 STARTUP_MS: Final = 5_000
 """The same for a server that has just started, or just learnt of a peer."""
 CLOCK_STEP_MS: Final = 1_000
-SLOW_WRITE_MS: Final = 50
-SLOW_WRITES_MIN: Final = 3
-DISK_WINDOW_MS: Final = 5_000
+SLOW_WRITE_S: Final = 0.02
+SLOW_WRITES_MIN: Final = 5
+DISK_WINDOW_MS: Final = 2_000
 SESSIONS_WINDOW_MS: Final = 1_000
 SESSIONS_NAMED_MAX: Final = 5
 
@@ -227,7 +228,7 @@ class _StorageLog:
         self._slow = _Problem("disk is slow", "disk is no longer slow")
         self._failure = _Problem("snapshot failed", "snapshots succeed again", logging.ERROR)
         self._window_ms = node.clock.monotonic_ms()
-        self._writes, self._writes_s = 0, 0.0
+        self._writes = self._slow_writes = 0
         self._taken = node.housekeeping.snapshots_taken
         self._installed = node.driver.snapshots.installed
 
@@ -251,15 +252,15 @@ class _StorageLog:
         writer = self._node.log_writer
         if now_ms - self._window_ms < DISK_WINDOW_MS or not isinstance(writer, MeasuredLogWriter):
             return
-        writes = writer.commits - self._writes
+        counts = writer.durations.counts
+        total, slow = sum(counts), sum(counts[bisect(writer.durations.bounds, SLOW_WRITE_S) :])
+        writes, slow_writes = total - self._writes, slow - self._slow_writes
         if writes < SLOW_WRITES_MIN:
             return
-        mean_ms = round(1_000 * (writer.durations.total - self._writes_s) / writes)
-        self._window_ms = now_ms
-        self._writes, self._writes_s = writer.commits, writer.durations.total
-        # The lower limit for the end keeps a disk near the limit from being logged repeatedly.
-        is_slow = mean_ms >= (SLOW_WRITE_MS // 2 if self._slow.logged_cause else SLOW_WRITE_MS)
-        cause = f"the last {writes} log writes took {mean_ms} ms on average"
+        self._window_ms, self._writes, self._slow_writes = now_ms, total, slow
+        # The lower share for the end keeps a disk near the limit from being logged repeatedly.
+        is_slow = slow_writes > writes * (0.1 if self._slow.logged_cause else 0.5)
+        cause = f"{slow_writes} of the last {writes} log writes took over {SLOW_WRITE_S:g} s"
         self._slow.update(now_ms, cause if is_slow else "")
 
     def _check_snapshots(self, now_ms: int) -> None:

@@ -1,0 +1,185 @@
+"""A server logs each change of its state once, with its cause and its duration."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+
+from coord.app.state_log import StateLog
+from coord.store.log.log_writer import MeasuredLogWriter
+from tests.node.single import Single, create, put
+from tests.node.trio import Trio
+
+
+class Observed:
+    """Runs a cluster in virtual time and checks one of its nodes."""
+
+    def __init__(self, cluster, node, caplog):
+        caplog.set_level(logging.INFO, "coord.app.state_log")
+        self._cluster, self._caplog = cluster, caplog
+        self._log = StateLog(node)
+        assert events(self.after(100)) == ["leader elected"]
+
+    def after(self, duration_ms):
+        """What is logged in that time."""
+        self._caplog.clear()
+        for _ in range(duration_ms // 100):
+            self._cluster.pass_ms(100)
+            self._log.check()
+        return [it for it in self._caplog.records if it.name == "coord.app.state_log"]
+
+
+def events(records):
+    """The messages of the records."""
+    return [it.getMessage() for it in records]
+
+
+def kill(trio, server):
+    """Stop a server and close its links."""
+    server.node.ticker.stop()
+    server.drops = (object,)
+    for other in trio.servers:
+        if other is not server:
+            other.handler.on_link_lost(server.id)
+
+
+@pytest.fixture
+def single():
+    """A cluster of one."""
+    return Single()
+
+
+@pytest.fixture
+def observed(single, caplog):
+    """Its log."""
+    return Observed(single, single.node, caplog)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_healthy_cluster_is_quiet(caplog, role):
+    """Clients and writes are not changes of state."""
+    trio = Trio()
+    observed = Observed(trio, getattr(trio, role).node, caplog)
+    trio.leader.client(timeout_ms=30_000).call(create("/a"))
+    assert observed.after(12_000) == []
+
+
+def test_a_killed_leader_and_then_the_quorum(caplog):
+    """Each is logged once, and the cause names the missing servers."""
+    trio = Trio()
+    leader, survivor = trio.leader, trio.follower
+    (third,) = (it for it in trio.servers if it not in (leader, survivor))
+    observed = Observed(trio, survivor.node, caplog)
+
+    kill(trio, leader)
+    lost, elected = observed.after(3_000)
+    assert (lost.msg, lost.peer) == ("peer lost", leader.id)
+    assert (elected.msg, elected.previous) == ("leader elected", leader.id)
+    assert elected.cause == "the connection to the previous leader closed"
+
+    kill(trio, third)
+    records = observed.after(10_000)
+    assert events(records) == ["peer lost", "quorum lost"]
+    assert records[1].cause.endswith(", ".join(map(str, sorted([leader.id, third.id]))))
+
+
+def test_a_partition_is_logged_with_its_duration(caplog):
+    """No connection closes, so only the silence shows it."""
+    trio = Trio()
+    observed = Observed(trio, trio.leader.node, caplog)
+    for server in trio.servers:
+        server.drops = (object,)
+    assert events(observed.after(8_000)) == ["quorum lost"]
+
+    for server in trio.servers:
+        server.drops = ()
+    records = observed.after(3_000)
+    assert events(records) == ["leader elected", "quorum regained"]
+    assert 7_000 <= records[1].duration_ms <= 10_000
+
+
+def test_the_leader_reports_a_silent_follower(caplog):
+    """It is back when it answers again."""
+    trio = Trio()
+    observed, follower = Observed(trio, trio.leader.node, caplog), trio.follower
+    follower.drops = (object,)
+    (lost,) = observed.after(5_000)
+    follower.drops = ()
+    (back,) = observed.after(1_000)
+    assert (lost.msg, lost.peer) == ("peer lost", follower.id)
+    assert (back.msg, back.peer) == ("peer is back", follower.id)
+
+
+def test_a_stuck_disk(single, observed):
+    """The duration counts from the start of the write."""
+    client = single.client()
+    single.hands.disk_works = False
+    client.send(put("/a", b"1"))
+    assert events(observed.after(6_000)).count("disk is stuck") == 1
+    single.hands.disk_works = True
+    (end,) = (it for it in observed.after(1_000) if it.msg == "disk works again")
+    assert 5_800 <= end.duration_ms <= 6_300
+
+
+def test_a_slow_disk(single, observed):
+    """One slow write among fast ones is not reported."""
+    writer = single.node.log_writer = MeasuredLogWriter()
+
+    def after_writes(*durations_s):
+        for duration_s in durations_s:
+            writer.durations.observe(duration_s)
+        return events(observed.after(10_000))
+
+    assert after_writes(0.9, *[0.001] * 20) == []
+    assert after_writes(*[0.1] * 20) == ["disk is slow"]
+    assert after_writes(*[0.1] * 20) == []
+    assert after_writes(*[0.001] * 20) == ["disk is no longer slow"]
+
+
+def test_refused_writes(single, observed, monkeypatch):
+    """The cause is the store's."""
+    space = single.store.space
+    monkeypatch.setattr(single.store, "writes_allowed", lambda: not space.reason)
+    space.reason = "quota: 9 replicated bytes of 9"
+    (refused,) = observed.after(2_000)
+    assert (refused.msg, refused.cause) == ("writes refused", space.reason)
+    space.reason = ""
+    (resumed,) = observed.after(2_000)
+    assert (resumed.msg, resumed.duration_ms) == ("writes resumed", 2_000)
+
+
+def test_a_snapshot(single, observed):
+    """It is logged with its revision."""
+    single.node.housekeeping.take_snapshot(lambda _outcome: None)
+    (taken,) = observed.after(1_000)
+    assert (taken.msg, taken.revision) == ("snapshot taken", single.store.machine.applied_index)
+
+
+@pytest.mark.parametrize(("step_ms", "direction"), [(60_000, "forward"), (-60_000, "backward")])
+def test_a_step_of_the_clock(single, observed, monkeypatch, step_ms, direction):
+    """The time of day is compared with the monotonic clock."""
+    wall_ms = single.hands.wall_ms
+    monkeypatch.setattr(single.hands, "wall_ms", lambda: wall_ms() + step_ms)
+    (jump,) = observed.after(1_000)
+    assert (jump.msg, jump.direction, jump.ms) == ("system clock jumped", direction, 60_000)
+
+
+def test_a_pause_is_no_step_of_the_clock(single, observed):
+    """Both clocks advance during it."""
+    single.hands.take_ms(5_000)
+    records = observed.after(3_000)
+    assert events(records) == ["server stalled", "leader elected"]
+    assert records[0].duration_ms == 5_100
+
+
+def test_expired_sessions_are_named_or_counted(single, observed):
+    """One gets a line with its client, and many share a line."""
+    session = single.client().conn.session
+    (one,) = observed.after(15_000)
+    assert (one.msg, one.session, one.client) == ("session expired", hex(session), "test")
+
+    for _ in range(50):
+        single.client()
+    (many,) = observed.after(15_000)
+    assert (many.msg, many.count) == ("sessions expired", 50)
