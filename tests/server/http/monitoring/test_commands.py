@@ -11,7 +11,8 @@ import aiohttp
 from coord.server.http.app import HttpDoor
 from coord.server.http.monitoring.plaintext import require_tls
 from tests.node.single import create
-from tests.server.test_word_desk import VERSION, Office
+from tests.server.http.conftest import running
+from tests.server.office import VERSION, Office
 
 NAMES = {
     "ruok": "ruok", "isro": "is_read_only", "lead": "leader",
@@ -33,7 +34,8 @@ async def serving(office, first=()):
                 async with client.get(url + name) as reply:
                     return reply.status, await reply.text()
 
-            yield ask
+            with running(office.single):
+                yield ask
         await door.stop()
 
 
