@@ -28,6 +28,7 @@ from coord.model.errors import (
     StorageError,
 )
 from coord.raft import MemberRole, Membership
+from coord.server import output
 from coord.store.datadir.corruption_marker import Suspicion
 from tests.node.single import Single
 
@@ -162,7 +163,7 @@ def test_a_node_is_announced_once_the_others_count_on_it(
     application: tuple[Application, list[int]],
     role: MemberRole,
     monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    capfd: pytest.CaptureFixture[str],
 ) -> None:
     """A supervisor that waits for that before it stops the next node leaves a majority."""
     monkeypatch.setattr("coord.app.collector.Collector.start", lambda _self: None)
@@ -172,8 +173,9 @@ def test_a_node_is_announced_once_the_others_count_on_it(
 
     application[0]._watch_readiness(loop, single.node)
     loop.close()
+    output.standard(output.STDOUT).drain()
 
-    assert ('"event": "ready"' in capsys.readouterr().out) is (role is MemberRole.VOTER)
+    assert ('"event": "ready"' in capfd.readouterr().out) is (role is MemberRole.VOTER)
 
 
 def test_the_clock_counts_milliseconds_and_never_steps_back() -> None:

@@ -25,6 +25,7 @@ import lmdb
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import MAP_BYTES
 from coord.store.engine.durability import sync_all
+from coord.store.engine.freeze_guard import FreezeGuard
 from coord.store.engine.kv import ReadTxn, Table, WriteTxn
 from coord.store.engine.worker import outcome_of
 from coord.store.engine.writeback import Writeback
@@ -56,11 +57,12 @@ answers to mistakes of ours."""
 class LmdbReadTxn:
     """A reader. ``get`` is py-lmdb's bound C method."""
 
-    __slots__ = ("_name", "_txn", "get")
+    __slots__ = ("_guard", "_name", "_txn", "get")
 
     get: Callable[[bytes, None, Any], bytes | None]
 
-    def __init__(self, txn: lmdb.Transaction[bytes], name: str) -> None:
+    def __init__(self, txn: lmdb.Transaction[bytes], name: str, guard: FreezeGuard) -> None:
+        self._guard = guard
         self._txn = txn
         self._name = name
         self.get = txn.get
@@ -126,12 +128,13 @@ class LmdbReadTxn:
 
     def close(self) -> None:
         """End the transaction."""
+        self._guard.wait()
         self._txn.abort()
 
     def renew(self, env: lmdb.Environment) -> None:
         """Let go of the pinned state and pin the newest one (py-lmdb keeps aborted readers for
         reuse, so this is cheap)."""
-        self._txn.abort()
+        self.close()
         self._txn = env.begin()
         self.get = self._txn.get
 
@@ -166,7 +169,7 @@ class LmdbWriteTxn(LmdbReadTxn):
     delete: Callable[..., Any]
 
     def __init__(self, txn: lmdb.Transaction[bytes], env: LmdbEnvironment) -> None:
-        super().__init__(txn, env.name)
+        super().__init__(txn, env.name, env.guard)
         self._env = env
         self.put = txn.put
         self.delete = txn.delete
@@ -209,6 +212,7 @@ class LmdbEnvironment:
         self._readonly = env.flags()["readonly"]
         self._tables: dict[str, Any] = {}
         self.writeback = None if env.flags()["sync"] else Writeback(file)
+        self.guard = FreezeGuard(None if self._readonly else file.parent)
 
     def expect_commit(self, size: int) -> None:
         """Announce that the next commit writes about ``size`` bytes of whole pages."""
@@ -258,8 +262,9 @@ class LmdbEnvironment:
 
     def read(self) -> ReadTxn:
         """Begin reading. Raises StorageError, CorruptionError."""
+        self.guard.wait()
         try:
-            return LmdbReadTxn(self._env.begin(), self.name)
+            return LmdbReadTxn(self._env.begin(), self.name, self.guard)
         except lmdb.Error as error:
             raise self._not_begun("read", error) from error
 
@@ -295,6 +300,7 @@ class LmdbEnvironment:
         """Bytes of all pages in use by tables opened so far."""
         page = 0
         pages = 0
+        self.guard.wait()
         with self._env.begin() as txn:
             for handle in self._tables.values():
                 stat = txn.stat(handle)
@@ -336,6 +342,7 @@ class LmdbEnvironment:
     def close(self) -> None:
         """Close; all transactions must have ended."""
         self._tables.clear()
+        self.guard.close()
         self._env.close()
 
 

@@ -1,0 +1,34 @@
+"""Makes a thread wait for a frozen file system without holding the interpreter lock.
+
+Beginning or ending an LMDB read stores into the mapped lock file. On a frozen file system that
+store blocks, and py-lmdb holds the interpreter lock meanwhile, so that no thread could answer a
+health probe. An empty write blocks under the same condition, releases the lock and changes nothing.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+
+class FreezeGuard:
+    """Has an unnamed file, so that it waits for no other writer. Does nothing without one."""
+
+    def __init__(self, directory: Path | None) -> None:
+        self._fd = -1
+        if directory is not None and hasattr(os, "O_TMPFILE"):
+            with suppress(OSError):
+                self._fd = os.open(directory, os.O_TMPFILE | os.O_WRONLY, 0o600)
+
+    def wait(self) -> None:
+        """Return once the file system is not frozen."""
+        if self._fd >= 0:
+            with suppress(OSError):
+                os.write(self._fd, b"")
+
+    def close(self) -> None:
+        """Release the file. Idempotent."""
+        fd, self._fd = self._fd, -1
+        if fd >= 0:
+            os.close(fd)
