@@ -2,7 +2,7 @@
 
 What it does: merges the layers (flags over environment over file over defaults), remembers where
 each value came from, checks ranges and relations, and says everything that is wrong at once.
-What it does not: look at the machine (directories, ports); ``coord.app`` does that.
+What it does not: check directories or ports; ``coord.app`` does that.
 Who calls it: ``coord serve``, ``coord config``, ``coord.app``. May import: ``coord.model``,
 ``coord.tls``.
 Read next: ``options.py``, the table of all keys.
@@ -11,8 +11,9 @@ Read next: ``options.py``, the table of all keys.
 from __future__ import annotations
 
 from coord.config.loader import describe, load
+from coord.config.memory import memory_limit
 from coord.config.options import OPTIONS, Option
 from coord.config.parsers import InitialMember
 from coord.config.values import Config
 
-__all__ = ["OPTIONS", "Config", "InitialMember", "Option", "describe", "load"]
+__all__ = ["OPTIONS", "Config", "InitialMember", "Option", "describe", "load", "memory_limit"]

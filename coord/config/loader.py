@@ -8,7 +8,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from coord.config.memory import lowered_defaults
 from coord.config.options import OPTIONS
+from coord.config.parsers import show_bytes
 from coord.config.values import SECTIONS, Config
 from coord.model.errors import ConfigError
 from coord.model.networks import is_everywhere
@@ -30,8 +32,10 @@ def load(
     flags: Mapping[str, tuple[Any, str]],
     environment: Mapping[str, str],
     file: Path | None,
+    memory_limit: int | None = None,
 ) -> Config:
-    """The configuration. ``flags`` maps key → (value, the flag's name).
+    """The configuration. ``flags`` maps key → (value, the flag's name). ``memory_limit``, in
+    bytes, lowers the defaults that would not fit in it.
 
     Raises ConfigError that lists everything that is wrong, with where each value came from.
     """
@@ -51,7 +55,13 @@ def load(
         problems += _broken_relations(values)
     if problems:
         raise ConfigError(_listed(problems))
-    return _built(values, {key: origin for key, (_, origin) in merged.items()})
+    origins = {key: origin for key, (_, origin) in merged.items()}
+    if memory_limit is not None:
+        for key, value in lowered_defaults(memory_limit, values["limits.multi_bytes_max"]).items():
+            if origins[key] == DEFAULT:
+                values[key] = value
+                origins[key] = f"{DEFAULT} for a memory limit of {show_bytes(memory_limit)}"
+    return _built(values, origins)
 
 
 def describe(config: Config) -> list[tuple[str, str, str]]:
