@@ -36,8 +36,9 @@ USER 10001:10001
 WORKDIR /var/lib/coord
 VOLUME /var/lib/coord
 EXPOSE 2181 2281 2381
+# Unlike urllib, http.client ignores http_proxy, which Docker can set in every container.
 HEALTHCHECK --interval=5s --timeout=4s --start-period=30s --retries=3 \
-  CMD ["python3", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:2381/readyz', timeout=3)"]
+  CMD ["python3", "-c", "import http.client, os, sys; c = http.client.HTTPConnection(os.environ['COORD_NODE_HTTP'], timeout=3); c.request('GET', '/readyz'); r = c.getresponse(); print(r.read().decode()); sys.exit(r.status != 200)"]
 ENTRYPOINT ["coord"]
 CMD ["serve"]
 

@@ -19,6 +19,8 @@ x-restricted: &restricted
   cap_drop: ["ALL"]
   security_opt: ["no-new-privileges:true"]
   logging:
+    # Other drivers, such as journald, reject these options.
+    driver: json-file
     options: {max-size: 10m, max-file: "3"}
 
 x-build: &build
@@ -34,6 +36,7 @@ x-node: &node
   pull_policy: never
   depends_on:
     certs: {condition: service_completed_successfully}
+  # The server sizes its buffers and watches to fit this limit.
   mem_limit: 768m
   cpus: 1.0
   pids_limit: 256

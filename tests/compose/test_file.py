@@ -44,6 +44,11 @@ def test_servers_hold_only_their_own_keys_and_the_demo_cannot_reach_them():
     assert peers == {"node1", "node2", "node3", "gateway"}
 
 
+def test_log_options_come_with_their_driver():
+    """Docker's default driver may be journald, which rejects them."""
+    assert {each["logging"]["driver"] for each in SERVICES.values()} == {"json-file"}
+
+
 @pytest.mark.parametrize("name", ["certs", "node1", "worker1"])
 def test_the_commands_exist(name):
     """With their options."""
