@@ -1,4 +1,7 @@
-# A three-server coord cluster: kubectl apply --namespace NAMESPACE -f deploy/kubernetes/coord.yaml
+# A three-server coord cluster. See docs/operations/deploy.md.
+#
+#   kubectl apply -k deploy/kubernetes               with TLS
+#   kubectl apply -f deploy/kubernetes/coord.yaml    without
 #
 # Inside Kubernetes, clients connect to coord:2181, and HTTP is at coord:2381. If the Secret
 # coord-tls exists, all ports require mutual TLS: see docs/operations/security.md. Without it, servers
@@ -92,6 +95,7 @@ spec:
       # The alerts select job="coord". The usual pod scrape configuration copies pod labels; in a
       # PodMonitor, set `jobLabel: job`.
       labels: {app.kubernetes.io/name: coord, job: coord}
+      # These work only without TLS, so kustomization.yaml removes them.
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "2381"
@@ -127,11 +131,14 @@ spec:
         - name: coord
           image: coord:local
           imagePullPolicy: IfNotPresent
-          # The server id is the pod ordinal plus one.
+          # The server id is the pod ordinal plus one. The image listens on IPv4 only, because a
+          # kernel may lack IPv6. A pod with an IPv6 address listens on [::], which accepts both.
           command: ["/bin/sh", "-c"]
           args:
             - >-
               if [ -e /etc/coord/tls/tls.crt ]; then export COORD_TLS_DIR=/etc/coord/tls; fi;
+              case "$POD_IPS" in *:*) export COORD_NODE_CLIENT="[::]:${COORD_NODE_CLIENT##*:}"
+              COORD_NODE_PEER="[::]:${COORD_NODE_PEER##*:}" COORD_NODE_HTTP="[::]:${COORD_NODE_HTTP##*:}";; esac;
               for name in coord coord-peers "$HOSTNAME.coord-peers"; do
               for suffix in "" ".$NAMESPACE" ".$NAMESPACE.svc" ".$NAMESPACE.svc.$CLUSTER_DOMAIN"; do
               export COORD_NODE_HTTP_NAMES="$COORD_NODE_HTTP_NAMES,$name$suffix"; done; done;
@@ -146,6 +153,8 @@ spec:
                 3=coord-2.coord-peers:2281/coord-2.coord-peers:2181/coord-2.coord-peers:2381
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: POD_IPS
+              valueFrom: {fieldRef: {fieldPath: status.podIPs}}
             - name: CLUSTER_DOMAIN
               value: cluster.local
             # Add an Ingress's name here. The command adds the Service's and the pod's DNS names.
@@ -180,6 +189,7 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: 500m, memory: 512Mi}
+            # The server sizes its buffers and watches to fit this limit.
             limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false

@@ -1,4 +1,7 @@
 # Metrics: docs/reference/metrics.md. Check: promtool check rules deploy/prometheus/alerts.yml
+#
+# The rules tell clusters apart by the target labels cluster, namespace and kubernetes_namespace.
+# If Prometheus scrapes several clusters, at least one of these labels must differ between them.
 groups:
   - name: coord
     rules:
@@ -10,8 +13,48 @@ groups:
           summary: "{{ $labels.instance }} is unreachable"
           description: "Another failure may lose the quorum. Run `coord status` to see the fault tolerance."
 
+      # A pod that is deleted or Pending is not a target, so it has no `up` series.
+      - alert: CoordNodeMissing
+        expr: >-
+          count by (cluster, namespace, kubernetes_namespace) (up{job="coord"})
+          < max by (cluster, namespace, kubernetes_namespace) (coord_voters{job="coord"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus finds fewer servers than the cluster has voters"
+          description: "A pod is gone or Pending, or a server is not a scrape target. Run `coord status`."
+
+      # A cluster whose targets have vanished is remembered for a day.
+      - alert: CoordClusterDown
+        expr: >-
+          (
+            max by (cluster, namespace, kubernetes_namespace) (max_over_time(up{job="coord"}[1d]))
+            unless max by (cluster, namespace, kubernetes_namespace) (up{job="coord"}) == 1
+          )
+          or absent_over_time(up{job="coord"}[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "no server of the cluster can be scraped"
+          description: "All servers are down or gone, or the scrape job is wrong. If you removed or relabelled the cluster, silence this alert for a day."
+
+      # coord_info has its own cluster label, which becomes exported_cluster if the target has one.
+      - alert: CoordClustersMixed
+        expr: >-
+          count without (cluster) (
+            count by (cluster, namespace, kubernetes_namespace) (coord_info{job="coord", exported_cluster=""})
+          ) > 1
+          or count without (exported_cluster) (
+            count by (cluster, namespace, kubernetes_namespace, exported_cluster) (coord_info{job="coord"})
+          ) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "servers of different clusters have the same labels, so one cluster can hide another's outage"
+          description: "Give each cluster's targets their own `cluster` label. If there should be only one cluster, run `coord status` on all servers."
+
       - alert: CoordNoLeader
-        expr: max(coord_has_leader{job="coord"}) == 0
+        expr: max by (cluster, namespace, kubernetes_namespace) (coord_has_leader{job="coord"}) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -38,7 +81,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes: no disk space or quota left"
-          description: "Delete znodes or free disk space. Writes resume automatically."
+          description: "Run `coord status` to see what to free. Writes resume automatically."
 
       - alert: CoordFollowerBehind
         expr: coord_peer_lag_entries{job="coord"} > 10000
@@ -49,7 +92,7 @@ groups:
           description: "The server is overloaded or disconnected from the leader."
 
       - alert: CoordElections
-        expr: max(changes(coord_term{job="coord"}[10m])) > 3
+        expr: max by (cluster, namespace, kubernetes_namespace) (changes(coord_term{job="coord"}[10m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "frequent leader elections"

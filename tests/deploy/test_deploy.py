@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -23,7 +24,10 @@ STANDS_FOR = {"$__rate_interval": "1m", "$job": "coord", "$instance": ".*"}
 
 
 BAD = {
-    "CoordNodeDown": 'up{job="coord"} 0+0',
+    "CoordNodeDown": 'up{job="coord", instance="b"} 0+0',
+    "CoordNodeMissing": 'coord_voters{job="coord"} 3+0',
+    "CoordClusterDown": 'up{job="coord", namespace="gone"} 1 stale _',
+    "CoordClustersMixed": 'coord_info{job="coord", cluster="other"} 1+0',
     "CoordNoLeader": 'coord_has_leader{job="coord"} 0+0',
     "CoordNotReady": 'coord_ready{job="coord", check="disk"} 0+0',
     "CoordReplicasDiffer": 'coord_digest_alarm{job="coord"} 1+0',
@@ -37,8 +41,11 @@ BAD = {
     "CoordAuditRecordsDropped": 'coord_audit_dropped_records_total{job="coord"} 0+1',
 }
 """For each alert what it is about: a series, its first value and how it grows."""
+PRESENT = ('up{job="coord"} 1+0', 'coord_info{job="coord", cluster="c1"} 1+0')
+"""A server that is being scraped."""
 GOOD = (
-    'up{job="coord"} 1+0',
+    *PRESENT,
+    'coord_voters{job="coord"} 1+0',
     'coord_has_leader{job="coord"} 1+0',
     'coord_ready{job="coord", check="disk"} 1+0',
     'coord_digest_alarm{job="coord"} 0+0',
@@ -85,7 +92,7 @@ def test_prometheus_takes_the_alerts() -> None:
 def test_each_alert_sounds_for_its_cause_and_for_no_other(tmp_path: Path) -> None:
     """After twenty minutes of it; none sounds for a cluster that is well."""
     assert re.findall(r"- alert: (\w+)", ALERTS.read_text(encoding="utf-8")) == list(BAD)
-    causes = [([series], name) for name, series in BAD.items()]
+    causes = [([*PRESENT, series], name) for name, series in BAD.items()]
     tests = [_alert_test(series, name) for series, name in [*causes, (list(GOOD), None)]]
     file = tmp_path / "alerts_test.yml"
     file.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}))
@@ -93,11 +100,13 @@ def test_each_alert_sounds_for_its_cause_and_for_no_other(tmp_path: Path) -> Non
 
 
 def _alert_test(series: list[str], alert: str | None) -> dict[str, Any]:
-    split = [each.rsplit(" ", 1) for each in series]
+    split = [each.split("} ") for each in series]
     sounds = [] if alert is None else [{"labels": f'{{alertname="{alert}"}}', "value": 1}]
     return {
         "interval": "15s",
-        "input_series": [{"series": name, "values": f"{values}x100"} for name, values in split],
+        "input_series": [
+            {"series": name + "}", "values": f"{values}x100"} for name, values in split
+        ],
         "promql_expr_test": [
             {
                 "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
@@ -106,6 +115,78 @@ def _alert_test(series: list[str], alert: str | None) -> dict[str, Any]:
             }
         ],
     }
+
+
+@pytest.mark.needs("promtool")
+@pytest.mark.parametrize("label", ["namespace", "kubernetes_namespace", "cluster"])
+def test_a_healthy_cluster_hides_no_outage_of_another(label: str, tmp_path: Path) -> None:
+    """The alert names the cluster that failed."""
+
+    def servers(cluster: str, values: dict[str, str]) -> list[dict[str, str]]:
+        own = "exported_cluster" if label == "cluster" else "cluster"
+        steady = {"up": "1x100", "coord_has_leader": "1x100", "coord_voters": "3x100"}
+        return [
+            {
+                "series": f'{name}{{job="coord", {label}="{cluster}", instance="{number}"'
+                + (f', {own}="id-of-{cluster}"}}' if name == "coord_info" else "}"),
+                "values": each,
+            }
+            for name, each in (steady | {"coord_info": "1x100"} | values).items()
+            for number in range(3)
+        ]
+
+    gone = dict.fromkeys(["up", "coord_has_leader", "coord_voters", "coord_info"], "1x20 stale")
+    outages = [
+        ({}, []),
+        ({"up": "1x20 0x1 1x80"}, []),
+        ({"coord_has_leader": "1x20 0x80"}, ["CoordNoLeader"]),
+        (gone | {"up": "1x20 0x80"}, ["CoordClusterDown", "CoordNodeDown"]),
+        (gone, ["CoordClusterDown"]),
+        ({"coord_voters": "5x100"}, ["CoordNodeMissing"]),
+        ({"coord_term": "1+1x100"}, ["CoordElections"]),
+    ]
+    tests = [
+        {
+            "interval": "15s",
+            "input_series": servers("well", {}) + servers("ill", values),
+            "promql_expr_test": [
+                {
+                    "expr": f'group by (alertname, {label}) (ALERTS{{alertstate="firing"}})',
+                    "eval_time": "20m",
+                    "exp_samples": [
+                        {"labels": f'{{alertname="{name}", {label}="ill"}}', "value": 1}
+                        for name in alerts
+                    ],
+                }
+            ],
+        }
+        for values, alerts in outages
+    ]
+    file = tmp_path / "alerts_test.yml"
+    file.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}))
+    accepted("promtool", "test", "rules", str(file))
+
+
+@pytest.mark.needs("promtool")
+def test_a_job_without_targets_is_an_outage(tmp_path: Path) -> None:
+    """Prometheus may have lost its own data together with the servers."""
+    file = tmp_path / "alerts_test.yml"
+    tests = [_alert_test([], "CoordClusterDown")]
+    file.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}))
+    accepted("promtool", "test", "rules", str(file))
+
+
+def test_the_scrape_jobs_verify_a_name_of_the_documented_certificate() -> None:
+    """They connect to pod addresses, which no certificate names."""
+    scrape = DEPLOY / "prometheus" / "kubernetes.yml"
+    (job,) = yaml.safe_load(scrape.read_text(encoding="utf-8"))["scrape_configs"]
+    monitor = yaml.safe_load(scrape.with_name("podmonitor.yaml").read_text(encoding="utf-8"))
+    (endpoint,) = monitor["spec"]["podMetricsEndpoints"]
+    page = (ROOT / "docs" / "operations" / "deploy.md").read_text(encoding="utf-8")
+    names = re.search(r"--server 1,2,3=(\S+)", page)[1].split(",")
+
+    assert job["tls_config"]["server_name"] in names
+    assert endpoint["tlsConfig"]["serverName"] in names
 
 
 @pytest.mark.needs("promtool")
@@ -145,7 +226,8 @@ def test_panels_do_not_cover_each_other() -> None:
 @pytest.mark.needs("kubernetes_validate")
 def test_kubernetes_takes_the_manifests() -> None:
     """By the schemas of its API, without members that it does not know."""
-    accepted(sys.executable, "-m", "kubernetes_validate", "--strict", str(MANIFESTS))
+    files = [str(MANIFESTS), str(MANIFESTS.with_name("restore.yaml"))]
+    accepted(sys.executable, "-m", "kubernetes_validate", "--strict", *files)
 
 
 def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
@@ -168,14 +250,50 @@ def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     assert re.search(r"node.advertise_client +coord-3.coord-peers:2181", shown)
 
 
+@pytest.mark.parametrize(
+    ("addresses", "host"),
+    [("10.0.0.7", "0.0.0.0"), ("fd00::7", "[::]"), ("10.0.0.7,fd00::7", "[::]")],
+)
+def test_a_pod_listens_on_its_address_families(addresses: str, host: str) -> None:
+    """The kubelet probes the pod's own address."""
+    *_, servers = yaml.safe_load_all(MANIFESTS.read_text(encoding="utf-8"))
+    (container,) = servers["spec"]["template"]["spec"]["containers"]
+    fields = {"metadata.namespace": "prod", "status.podIPs": addresses}
+    environment = dict(re.findall(r"(COORD_\w+)=(\S+)", (ROOT / "Dockerfile").read_text("utf-8")))
+    for each in container["env"]:
+        environment[each["name"]] = (
+            each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+        )
+    script = container["args"][0].replace("coord serve", f"{sys.executable} -m coord config show")
+    shown = accepted(
+        *("env", *(f"{name}={value}" for name, value in environment.items()), "HOSTNAME=coord-0"),
+        *(*container["command"], script),
+    )
+
+    listens = re.findall(r"(?m)^node\.(?:client|peer|http) +(\S+)", shown)
+    assert listens == [f"{host}:{port}" for port in (2181, 2281, 2381)]
+
+
 @pytest.mark.needs("systemd-analyze")
-def test_systemd_takes_the_unit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["coord.service", "coord-agent.service"])
+def test_systemd_takes_the_unit(name: str, tmp_path: Path) -> None:
     """Every directive is one it knows; the program is another one, which is there."""
-    text = UNIT.read_text(encoding="utf-8")
-    assert "ExecStart=/opt/coord/bin/coord serve " in text
-    unit = tmp_path / UNIT.name
+    text = UNIT.with_name(name).read_text(encoding="utf-8")
+    command = "serve" if name == UNIT.name else "agent"
+    assert f"ExecStart=/opt/coord/bin/coord {command} " in text
+    unit = tmp_path / name
     unit.write_text(text.replace("/opt/coord/bin/coord", "/bin/true"))
     assert not accepted("systemd-analyze", "verify", "--man=no", str(unit))
+
+
+def test_the_documented_audit_file_is_writable_under_systemd() -> None:
+    """ProtectSystem=strict leaves only the unit's own directories writable."""
+    unit = configparser.RawConfigParser(strict=False)
+    unit.read(UNIT, encoding="utf-8")
+    page = (ROOT / "docs" / "operations" / "audit.md").read_text(encoding="utf-8")
+    file = Path(re.search(r"COORD_AUDIT_FILE=(\S+)", page)[1])
+
+    assert file.parent == Path("/var/log", unit["Service"]["LogsDirectory"])
 
 
 def test_systemd_never_gives_up() -> None:
