@@ -57,6 +57,7 @@ POLL_S: Final = 0.01
 FIRST_ELECTION_WITHIN_S: Final = 0.3
 SWITCH_INTERVAL_S: Final = 0.0005
 """The log's writer thread needs the interpreter for microseconds at a time; let it have it soon."""
+REPORT_STARTED_WITHIN_S: Final = 10.0
 SPARE_DESCRIPTORS: Final = 512
 _NOT_ACCEPTED: Final = "socket.accept()"
 """How asyncio begins to tell that it lacks descriptors or memory for a connection, and that it will
@@ -194,6 +195,10 @@ class Application:
         if store.rebuilt_because and not store.is_empty():
             log.warning("the tree was rebuilt", extra={"because": store.rebuilt_because})
         self._listen_for_the_end(loop)
+        self._feed_watchdog(loop)
+        # Without a quorum, systemd would hold up the boot and the units ordered after this one.
+        loop.call_later(REPORT_STARTED_WITHIN_S, self._notifier.tell, "READY=1")
+        self._notifier.tell("STATUS=waiting for a quorum")
         hello = wiring.hello_of(config, store)
         moved = wiring.moved_members(config, hello)
         if moved:
@@ -230,7 +235,6 @@ class Application:
         log.info("serving", extra={"client": config.node.client, **facts})
         http_server = await http_listener.start(config, node, listener, http, self._tls)
         self._watch_readiness(loop, node)
-        self._feed_watchdog(loop)
         scrubber = self._make_scrubber(node, store)
         scrubber.start()
         await self._stop_asked.wait()

@@ -188,6 +188,21 @@ def test_a_supervisor_hears_of_readiness_and_of_the_end(single: Cluster, tmp_pat
     assert single[1].wait_exit() == 0
 
 
+def test_a_server_without_a_quorum_does_not_hold_up_its_supervisor(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    """READY=1 starts systemd's watchdog, so the waiting server must keep pinging it."""
+    cluster, name = make_cluster(3), str(tmp_path / "notify")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
+        supervisor.bind(name)
+        supervisor.settimeout(READY_WITHIN_S)
+        cluster[1].start(
+            cluster.initial, environment={"NOTIFY_SOCKET": name, "WATCHDOG_USEC": "1000000"}
+        )
+        assert b"READY=1" in (supervisor.recv(1_024) for _ in range(120))
+        assert supervisor.recv(1_024) == b"WATCHDOG=1"
+
+
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 48 MiB; needs root."""

@@ -103,7 +103,7 @@ def config_of(values: Mapping[str, Any]) -> configuration.Config:
         listed = [member.replace(",", "/") for member in values["members"]]
         flags["cluster.initial"] = (listed, "--member")
     flags.update(flags_of_settings(values["settings"]))
-    return configuration.load(flags, os.environ, values["file"])
+    return configuration.load(flags, os.environ, values["file"], configuration.memory_limit())
 
 
 def flags_of_settings(settings: Iterable[str]) -> dict[str, tuple[str, str]]:
