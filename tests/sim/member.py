@@ -317,10 +317,12 @@ class Member:
         self.digest = LiveDigest(machine)
         apply_steps = machine.apply_steps
 
-        def watched(slices: list[LogSlice], *limits: int) -> Generator[None, None, AppliedBatch]:
+        def watched(
+            slices: list[LogSlice], changes_max: int = 0
+        ) -> Generator[None, None, AppliedBatch]:
             self._point("before-apply")
             self._cluster.invariants.applying(self, slices, self._cluster.kernel.now_us)
-            batch = yield from apply_steps(self.given(slices), *limits)
+            batch = yield from apply_steps(self.given(slices), changes_max)
             self._point("after-apply")
             return batch
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from coord.raft import RaftNode, Ready, Role
+from coord.raft import MembershipChange, RaftNode, Ready, Role
 from coord.raft.messages import Message
 from coord.raft.types import Incarnation, Index, Membership, NodeId, SnapshotMeta
 from coord.raft.violation import require
@@ -59,10 +59,10 @@ class WatchedNode(RaftNode):
         self._after()
         return first
 
-    def propose_membership(self, membership_wanted: Membership) -> Index:
-        first = super().propose_membership(membership_wanted)
+    def propose_membership(self, membership_wanted: Membership) -> MembershipChange:
+        change = super().propose_membership(membership_wanted)
         self._after()
-        return first
+        return change
 
     def read_index(self, read_id: int) -> bool:
         started = super().read_index(read_id)

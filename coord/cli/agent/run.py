@@ -21,10 +21,10 @@ from coord.agent import monitoring
 from coord.agent.shell import RETRY_S
 from coord.agent.state import state_directory
 from coord.agent.supervisor import Supervisor
-from coord.agent.tasks import Metric, Report
+from coord.agent.tasks import Metric
 from coord.app.supervision import Notifier
 from coord.cli.agent import config
-from coord.cli.agent.runner import client_warnings, export_connection, printer
+from coord.cli.agent.runner import client_warnings, connection_log, export_connection, printer
 from coord.cli.agent.status import status_command
 from coord.cli.common import context, credentials, output
 from coord.cli.common.signals import Signals, signals
@@ -107,24 +107,6 @@ def _metrics_endpoint(found: config.Config) -> tuple[str, int] | None:
         f"metrics_listen {found.metrics_listen!r} is invalid: give an IP address and a port, such"
         " as 127.0.0.1:9181"
     )
-
-
-def _connection_log(
-    client: Client, hosts: str, report: Report
-) -> Callable[[ConnectionState], None]:
-    """A state listener that reports the start and the end of each outage once."""
-    was_connected = client.state is ConnectionState.CONNECTED
-
-    def on_state(state: ConnectionState) -> None:
-        nonlocal was_connected
-        is_connected = state is ConnectionState.CONNECTED
-        if is_connected and not was_connected:
-            report("connected", f"connected to {hosts}")
-        elif was_connected and not is_connected and state is not ConnectionState.CLOSED:
-            report.warning("disconnected", f"lost the connection to {hosts}; reconnecting")
-        was_connected = is_connected
-
-    return on_state
 
 
 class _Agent:
@@ -257,7 +239,7 @@ class _Agent:
         export_connection(target)
         self._client, self._connections[client] = client, connection
         connection.callback(client.on_state(stop_if_rejected))
-        connection.callback(client.on_state(_connection_log(client, target.hosts, self._report)))
+        connection.callback(client.on_state(connection_log(client, target.hosts, self._report)))
 
     async def _disconnect(self, client: Client) -> None:
         """Close a client once its tasks have stopped."""

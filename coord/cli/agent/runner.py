@@ -10,7 +10,8 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
@@ -19,7 +20,9 @@ from coord.agent.tasks import CONNECTION_VARIABLES, Event, Report, Task
 from coord.cli.common import context, output, tls
 from coord.cli.common.signals import Signals, signals
 from coord.model.errors import CoordError
-from coord.model.text import printable_json
+from coord.model.text import printable, printable_json
+from coord.server.output import standard
+from coord_client import ConnectionState
 
 if TYPE_CHECKING:
     from coord_client import Client
@@ -68,6 +71,7 @@ def run_task(target: context.Target, task: Task, rebuild: Callable[[], Task] | N
         export_connection(target)
         with signals() as arrived, client_warnings(report):
             async with open_client(replace(target, background=True)) as client:
+                client.on_state(connection_log(client, target.hosts, report, reports_first=False))
                 return await _supervise(client, task, report, arrived, rebuild or (lambda: task))
 
     if code := context.run(main()):
@@ -150,22 +154,48 @@ def client_warnings(report: Report) -> Iterator[None]:
         log.removeHandler(handler)
 
 
+def connection_log(
+    client: Client, hosts: str, report: Report, *, reports_first: bool = True
+) -> Callable[[ConnectionState], None]:
+    """A state listener that reports the start and the end of each outage once."""
+    was_connected, is_news = client.state is ConnectionState.CONNECTED, reports_first
+
+    def on_state(state: ConnectionState) -> None:
+        nonlocal was_connected, is_news
+        is_connected = state is ConnectionState.CONNECTED
+        if is_connected and not was_connected and is_news:
+            report("connected", f"connected to {hosts}")
+        elif was_connected and not is_connected and state is not ConnectionState.CLOSED:
+            report.warning("disconnected", f"lost the connection to {hosts}; reconnecting")
+            is_news = True
+        was_connected = is_connected
+
+    return on_state
+
+
 def printer(as_json: bool, task: str | None = None) -> Report:
     """Print events as JSON lines on standard output, or as text on standard error."""
+    write = _line_writer(sys.stdout if as_json else sys.stderr)
 
     def show(event: Event) -> None:
         now = output.moment(time.time_ns() // 1_000_000)
-        # A closed pipe or a full disk must not stop the task that is being logged.
-        with contextlib.suppress(OSError):
-            if as_json:
-                head = {"time": now.replace(" ", "T"), "level": event.level, "event": event.name}
-                head |= {"task": task} if task else {}
-                line = {**head, "message": event.message, **event.fields, **head}
-                click.echo(printable_json(line, separators=(",", ":")))
-                sys.stdout.flush()
-            else:
-                source = f"[{task}] " if task else ""
-                level = "warning: " if event.level == "warning" else ""
-                output.note(f"{now} {source}{level}{event.message}")
+        if as_json:
+            head = {"time": now.replace(" ", "T"), "level": event.level, "event": event.name}
+            head |= {"task": task} if task else {}
+            line = {**head, "message": event.message, **event.fields, **head}
+            write(printable_json(line, separators=(",", ":")))
+        else:
+            source = f"[{task}] " if task else ""
+            level = "warning: " if event.level == "warning" else ""
+            write(printable(f"{now} {source}{level}{event.message}"))
 
     return Report(show)
+
+
+def _line_writer(stream: TextIO) -> Callable[[str], object]:
+    """A blocked or closed pipe, or a full disk, must not stop the tasks that are being logged."""
+    if stream is None or stream not in (sys.__stdout__, sys.__stderr__):
+        return partial(click.echo, file=stream)  # It is closed, or the caller has replaced it.
+    background = standard(stream.fileno())
+    click.get_current_context().call_on_close(background.drain)
+    return background.write

@@ -134,7 +134,7 @@ class Admin:
         self._status = status
         self._super_digest = context.settings.super_digest
         self._inspector = inspector
-        self.calls = calls
+        self.calls: PeerCalls = calls
         self._table: dict[int, Callable[[Connection | None, dict[str, Any]], list[Any]]] = {
             rq.STATUS: self._do_status,
             rq.DIGEST: self._do_digest,

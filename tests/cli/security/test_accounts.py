@@ -242,7 +242,9 @@ def test_a_backup_job_needs_no_other_rights(coord_cluster, tmp_path):
 
     assert (tmp_path / "copy").stat().st_size
     assert "no role" in run("get", "/", *job, code=exits.REFUSED).stderr
-    assert "permission denied" in run("drop-history", "--all", "-y", *job, code=exits.REFUSED).stderr
+    assert (
+        "permission denied" in run("drop-history", "--all", "-y", *job, code=exits.REFUSED).stderr
+    )
 
 
 def test_an_operator_purges_a_leaked_value(coord_cluster):
