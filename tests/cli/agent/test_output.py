@@ -19,7 +19,17 @@ pytestmark = pytest.mark.integration
 @contextmanager
 def registering(cluster, stdout):
     """``coord register --json``, which must exit cleanly on SIGTERM."""
-    command = ["register", "web", "--port", "80", "--json", "--hosts", cluster.hosts]
+    command = [
+        "register",
+        "web",
+        "--address",
+        "127.0.0.1",
+        "--port",
+        "80",
+        "--json",
+        "--hosts",
+        cluster.hosts,
+    ]
     with subprocess.Popen([sys.executable, "-m", "coord", *command], stdout=stdout) as process:
         try:
             yield process
