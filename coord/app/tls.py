@@ -5,25 +5,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import ssl
 import time
+from collections import Counter
 from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from cryptography import x509
 
 from coord.config.loader import tls_files
 from coord.model.errors import ConfigError
-from coord.tls import certificates
+from coord.tls import certificates, revocation
 from coord.tls.acceptor import Acceptor
 from coord.tls.failures import HandshakeError, explain
-from coord.tls.files import TlsFiles, configure
+from coord.tls.files import CRL_FILE, TlsFiles, configure, read_file
 from coord.tls.peers import PeerTls
 
 if TYPE_CHECKING:
     from coord.config import Config
 
 RELOAD_INTERVAL_S: Final = 2.0
+CHECKED_AT_ONCE: Final = 100
+"""Open connections that are compared with a new revocation list, and closed, in one step."""
 _VERIFY: Final = {
     "required": ssl.CERT_REQUIRED,
     "optional": ssl.CERT_OPTIONAL,
@@ -42,6 +48,15 @@ class Credentials(NamedTuple):
     host_names: list[str]
     expires: datetime
     ca_expires: datetime | None
+    chain: list[x509.Certificate]
+    trusted: list[x509.Certificate]
+
+
+class Revoked(NamedTuple):
+    """One version of the revocation lists. ``contents`` is None if there is no file."""
+
+    contents: bytes | None = None
+    serials: frozenset[revocation.Serial] = frozenset()
 
 
 def load_credentials(config: Config) -> Credentials:
@@ -79,7 +94,30 @@ def load_credentials(config: Config) -> Credentials:
         certificates.host_names(own),
         min(each.not_valid_after_utc for each in chain),
         _ca_expiry(chain, trusted),
+        chain,
+        trusted,
     )
+
+
+def load_revoked(config: Config, credentials: Credentials, known: Revoked) -> Revoked:
+    """Read the revocation lists; ``known`` if they have not changed. Raises ConfigError."""
+    path = Path(config.tls.crl or Path(config.tls.dir, CRL_FILE))
+    if not (config.tls.crl or (config.tls.dir and os.path.lexists(path))):
+        return known if known.contents is None else Revoked()
+    contents = read_file(path)
+    if contents == known.contents:
+        return known
+    cas = [*credentials.trusted, *credentials.chain[1:]]
+    lists = revocation.parse_lists(contents, path, cas)
+    for each in lists:
+        facts = {"file": str(path), "issuer": each.issuer.rfc4514_string()}
+        if all(ca.subject != each.issuer for ca in cas):
+            log.warning(
+                "a revocation list is from a CA that this server does not know", extra=facts
+            )
+        if each.next_update_utc and each.next_update_utc.timestamp() < time.time():
+            log.warning("a revocation list is out of date, but still applies", extra=facts)
+    return Revoked(contents, revocation.serials_in(lists))
 
 
 def _ca_expiry(chain: list[x509.Certificate], trusted: list[x509.Certificate]) -> datetime | None:
@@ -114,26 +152,19 @@ def _check_handshake(dial: ssl.SSLContext, accept: ssl.SSLContext, files: TlsFil
         ) from error
 
 
-def _identify(der: bytes | None) -> dict[str, object]:
-    if der is None:
+def _identify(chain: list[bytes], revoked: Revoked) -> dict[str, object]:
+    if not chain:
         return {"subject": ""}
     try:
-        certificate = x509.load_der_x509_certificate(der)
-        return {
-            "subject": certificates.subject_of(certificate),
-            "server_ids": certificates.server_ids(certificate),
-        }
+        parsed = list(map(x509.load_pem_x509_certificate, chain))
+        subject, server_ids = certificates.subject_of(parsed[0]), certificates.server_ids(parsed[0])
+        serials = tuple(map(revocation.serial_of, parsed))
     except certificates.MALFORMED as error:
         raise HandshakeError("rejected", f"the certificate is malformed: {error}") from error
-
-
-def _identify_peer(der: bytes | None) -> dict[str, object]:
-    found = _identify(der)
-    if not found.get("server_ids"):
-        raise HandshakeError(
-            "wrong_name", f"{found['subject']} is not a server's certificate and cannot be a peer"
-        )
-    return found
+    if not revoked.serials.isdisjoint(serials):
+        whose = subject if serials[0] in revoked.serials else f"the CA of {subject}"
+        raise HandshakeError("revoked", f"the certificate of {whose} has been revoked")
+    return {"subject": subject, "server_ids": server_ids, "serials": serials}
 
 
 class ServerTls:
@@ -143,6 +174,8 @@ class ServerTls:
         """Raises ConfigError."""
         self._config = config
         self._credentials = load_credentials(config)
+        self._revoked = load_revoked(config, self._credentials, Revoked())
+        self._check_own_certificate()
         self._error = ""
         self._modes = {"peer": config.tls.peers, "client": config.tls.clients}
         if config.node.http:
@@ -160,10 +193,24 @@ class ServerTls:
         return Acceptor(
             listener,
             lambda: self._credentials.contexts[listener],
-            _identify_peer if listener == "peer" else _identify,
+            partial(self._identify, listener),
             # Health probes may use plaintext; a middleware refuses the other HTTP requests.
             allow_plaintext=mode == "optional" or listener == "http",
         )
+
+    def _identify(self, listener: str, chain: list[bytes]) -> dict[str, object]:
+        found = _identify(chain, self._revoked)
+        if listener == "peer" and not found.get("server_ids"):
+            text = f"{found['subject']} is not a server's certificate and cannot be a peer"
+            raise HandshakeError("wrong_name", text)
+        return found
+
+    def _check_own_certificate(self) -> None:
+        own = self._credentials
+        if not self._revoked.serials.isdisjoint(map(revocation.serial_of, own.chain)):
+            raise ConfigError(
+                f"this server's certificate ({own.subject}) has been revoked: install a new one"
+            )
 
     def _add_names(self) -> None:
         self.http_names.update(name.lower() for name in self._credentials.host_names)
@@ -186,19 +233,58 @@ class ServerTls:
             await self.reload()
 
     async def reload(self) -> None:
-        """Use changed files for new connections, or report why they cannot be used."""
+        """Use changed files, or report why they cannot be used.
+
+        The two halves are independent: a faulty certificate must not delay a revocation.
+        """
+        problems = []
+        for reload, outcome in (
+            (self._reload_credentials, "keeping the previous TLS certificates"),
+            (self._reload_revoked, "keeping the previous revocation lists"),
+        ):
+            try:
+                await reload()
+            except ConfigError as error:
+                problems.append((outcome, str(error)))
         try:
-            changed = await asyncio.to_thread(self._load_if_changed)
+            self._check_own_certificate()
         except ConfigError as error:
-            if str(error) != self._error:
-                log.error("keeping the previous TLS certificates: %s", error)
-            self._error = str(error)
-            return
-        self._error = ""
+            problems.append(("other servers will refuse this one", str(error)))
+        for outcome, problem in problems:
+            if problem not in self._error:
+                log.error("%s: %s", outcome, problem)
+        self._error = "; ".join(problem for _, problem in problems)
+
+    async def _reload_credentials(self) -> None:
+        changed = await asyncio.to_thread(self._load_if_changed)
         if changed is not None:
             self._credentials = changed
             self._add_names()
             log.info("reloaded the TLS certificates", extra={"expires": f"{changed.expires:%F}"})
+
+    async def _reload_revoked(self) -> None:
+        known = self._revoked
+        self._revoked = await asyncio.to_thread(
+            load_revoked, self._config, self._credentials, known
+        )
+        if self._revoked is not known:
+            log.info("reloaded the revocation lists", extra={"revoked": len(self._revoked.serials)})
+            for listener, acceptor in self.acceptors.items():
+                await self._close_revoked(listener, acceptor)
+
+    async def _close_revoked(self, listener: str, acceptor: Acceptor) -> None:
+        closed: Counter[str] = Counter()
+        for number, stream in enumerate(list(acceptor.certified), 1):
+            if not (
+                stream.is_closing() or self._revoked.serials.isdisjoint(stream.info["serials"])
+            ):
+                closed[stream.info["subject"]] += 1
+                stream.abort()  # A close would wait for a client that does not read.
+            if not number % CHECKED_AT_ONCE:
+                await asyncio.sleep(0)
+        for subject, count in closed.items():
+            facts = {"listener": listener, "subject": subject, "connections": count}
+            log.warning("closed the connections of a revoked certificate", extra=facts)
 
     def _load_if_changed(self) -> Credentials | None:
         if tls_files(self._config).contents() == self._credentials.contents:
@@ -214,6 +300,7 @@ class ServerTls:
             "subject": credentials.subject,
             "expires_ms": int(credentials.expires.timestamp() * 1_000),
             "ca_expires_ms": int(ca_expires.timestamp() * 1_000) if ca_expires else None,
+            "revoked": len(self._revoked.serials),
             "reload_error": self._error,
             "failures": {name: dict(each.failures.counts) for name, each in acceptors.items()},
             "plaintext": {

@@ -70,8 +70,8 @@ class FailureLog:
 class Acceptor:
     """Puts TLS in front of a listener's protocol factory.
 
-    ``context`` returns the context for a new connection. ``identify`` turns a verified certificate
-    (DER, or None) into entries for ``get_extra_info``, or raises HandshakeError. With
+    ``context`` returns the context for a new connection. ``identify`` turns a ``verified_chain``
+    into entries for ``get_extra_info``, or raises HandshakeError. With
     ``allow_plaintext``, other connections reach the protocol directly and cost nothing further.
     """
 
@@ -79,18 +79,20 @@ class Acceptor:
         self,
         listener: str,
         context: Callable[[], ssl.SSLContext],
-        identify: Callable[[bytes | None], dict[str, object]],
+        identify: Callable[[list[bytes]], dict[str, object]],
         *,
         allow_plaintext: bool,
     ) -> None:
         self.other = "peer" if listener == "peer" else "client"
         self.context = context
-        self.identify = identify
+        self._identify = identify
         self.allow_plaintext = allow_plaintext
         self.failures = FailureLog(listener)
         self.pending_max: Callable[[], int] = lambda: PENDING_MAX
         """Limits connections without a complete handshake. The oldest makes room for a new one."""
         self.plaintext: weakref.WeakSet[asyncio.BaseTransport] = weakref.WeakSet()
+        self.certified: weakref.WeakSet[TlsStream] = weakref.WeakSet()
+        """The connections whose other end has a certificate. Some may have closed."""
         self._pending: dict[_Accepted, asyncio.TimerHandle] = {}
         self._starting: dict[_Accepted, None] = {}
         self._finishing: dict[_Accepted, None] = {}
@@ -100,6 +102,13 @@ class Acceptor:
     def wrap(self, factory: Factory, run: RunSteps = _one_step_per_iteration) -> Factory:
         """The factory to give to ``create_server`` instead of ``factory``."""
         return lambda: _Accepted(self, factory, run)
+
+    def identify(self, stream: TlsStream) -> None:
+        """Accept the other end of a completed handshake, or raise HandshakeError."""
+        chain = stream.verified_chain()
+        stream.info.update(self._identify(chain))
+        if chain:
+            self.certified.add(stream)
 
     def plaintext_connections(self) -> int:
         """Open connections that do not use TLS."""
@@ -210,7 +219,7 @@ class _Accepted(TlsStream):
         try:
             if not self.shake_hands():
                 return
-            self.info.update(self._acceptor.identify(self._tls.getpeercert(binary_form=True)))
+            self._acceptor.identify(self)
         except HandshakeError as error:
             self._fail(error)
             return

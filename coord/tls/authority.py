@@ -22,7 +22,7 @@ LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 _HOST: Final = re.compile(r"(\*\.)?([a-z0-9_][a-z0-9_-]{0,62}\.)*[a-z_][a-z0-9_-]{0,62}")
 _CLIENT: Final = re.compile(r"\w[\w.@-]*")
-_RESERVED: Final = re.compile(r"servers|server-\d+|ca\.(crt|key)", re.IGNORECASE)
+_RESERVED: Final = re.compile(r"servers|server-\d+|ca\.(crl|crt|key)", re.IGNORECASE)
 _NAME_BYTES_MAX: Final = 64
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -116,17 +116,44 @@ def issue(ca: Identity, holder: Holder, now: datetime, lifetime: timedelta) -> I
         usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         names = x509.SubjectAlternativeName(holder.alternative_names)
         builder = builder.add_extension(names, critical=False)
-    try:
-        known = ca.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
-        issuer = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(known.value)
-    except x509.ExtensionNotFound:
-        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key())
     builder = (
         builder.issuer_name(ca.certificate.subject)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .add_extension(issuer, critical=False)
+        .add_extension(_key_identifier(ca), critical=False)
     )
     return Identity(builder.sign(ca.key, hashes.SHA256()), key)
+
+
+def revoke(
+    ca: Identity, previous: list[x509.CertificateRevocationList], serials: set[int], now: datetime
+) -> x509.CertificateRevocationList:
+    """The CA's next list: its ``previous`` entries and ``serials``. It lasts as long as the CA."""
+    entries = {entry.serial_number: entry for each in previous for entry in each}
+    for serial in sorted(serials - entries.keys()):
+        entries[serial] = x509.RevokedCertificateBuilder(serial, now).build()
+    numbers = [
+        extension.value.crl_number
+        for each in previous
+        for extension in each.extensions
+        if isinstance(extension.value, x509.CRLNumber)
+    ]
+    return (
+        x509.CertificateRevocationListBuilder(revoked_certificates=list(entries.values()))
+        .issuer_name(ca.certificate.subject)
+        .last_update(now - BACKDATED)
+        .next_update(ca.certificate.not_valid_after_utc)
+        .add_extension(_key_identifier(ca), critical=False)
+        .add_extension(x509.CRLNumber(max(numbers, default=0) + 1), critical=False)
+        .sign(ca.key, hashes.SHA256())
+    )
+
+
+def _key_identifier(ca: Identity) -> x509.AuthorityKeyIdentifier:
+    try:
+        known = ca.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+    except x509.ExtensionNotFound:
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key())
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(known.value)
 
 
 def _name(common_name: str) -> x509.Name:

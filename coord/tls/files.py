@@ -15,6 +15,7 @@ CA_FILE: Final = "ca.crt"
 CERT_FILE: Final = "tls.crt"
 KEY_FILE: Final = "tls.key"
 """The names in a certificate directory are those of a Kubernetes TLS Secret."""
+CRL_FILE: Final = "ca.crl"
 FILE_BYTES_MAX: Final = 16 * 1_024 * 1_024
 
 _CERTIFICATE: Final = re.compile(

@@ -35,8 +35,7 @@ class PeerTls:
             self.acceptor.plaintext.add(transport)
             return
         try:
-            certificate = stream.get_extra_info("ssl_object").getpeercert(binary_form=True)
-            stream.info.update(self.acceptor.identify(certificate))
+            self.acceptor.identify(stream)
             check_server_id(cast("frozenset[int]", stream.info["server_ids"]), peer)
         except HandshakeError:
             stream.close()

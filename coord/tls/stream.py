@@ -61,6 +61,12 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._flush()
         return True
 
+    def verified_chain(self) -> list[bytes]:
+        """The other end's certificate and its CAs, in PEM; empty if it has sent none."""
+        # SSLObject has this method only from Python 3.13.
+        chain = cast("Any", self._tls)._sslobj.get_verified_chain()
+        return [each.public_bytes().encode() for each in chain or ()]
+
     def attach(self, app: asyncio.BaseProtocol) -> None:
         """Connect the application, and give it what arrived together with the handshake."""
         self._app = cast("asyncio.Protocol", app)

@@ -11,22 +11,24 @@ from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from coord.model.errors import ConfigError
-from coord.tls import authority, certificates
+from coord.tls import authority, certificates, revocation
 from coord.tls.authority import Holder, Identity
-from coord.tls.files import CA_FILE, CERT_FILE, KEY_FILE, read_certificates, read_file
+from coord.tls.files import CA_FILE, CERT_FILE, CRL_FILE, KEY_FILE, read_certificates, read_file
 from coord_client.files import replace_file
 
 CA_KEY_FILE: Final = "ca.key"
+REPLACED_DIRECTORY: Final = ".replaced"
+"""A renewed certificate stays valid, so it is kept here for ``revoke`` to find."""
 CA_LIFETIME: Final = timedelta(days=3_650)
 CERTIFICATE_DAYS: Final = 730
 """Apple's systems refuse server certificates that last longer than 825 days."""
 
 
 class Outcome(NamedTuple):
-    """A certificate after a command. ``result``: "created", "renewed" or "kept"."""
+    """A certificate after a command. ``result``: "created", "renewed", "kept" or "revoked"."""
 
     path: Path
     subject: str
@@ -53,6 +55,7 @@ class CertificateDirectory:
         self._ca: Identity
         self._trusted = b""
         """All of ca.crt, which holds two CAs while one replaces the other."""
+        self._lists: list[revocation.RevocationList] = []
 
     def open_ca(self, *, create: bool) -> Outcome:
         """Load the CA. An existing CA file is never overwritten."""
@@ -67,6 +70,9 @@ class CertificateDirectory:
         self._trusted = read_certificates(cert).encode()
         if self._ca.certificate.not_valid_after_utc <= self._now:
             raise ConfigError(f"the CA {cert} has expired: create another in a new directory")
+        crl = self._path / CRL_FILE
+        if os.path.lexists(crl):
+            self._lists = revocation.parse_lists(read_file(crl), crl, [self._ca.certificate])
         return Outcome.of(cert, self._ca.certificate, "created" if is_new else "kept")
 
     def ensure(self, holder: Holder) -> Outcome:
@@ -74,8 +80,10 @@ class CertificateDirectory:
         home, holder = self._path / holder.name, self._with_known_hosts(holder)
         try:
             found = _load(home / CERT_FILE, home / KEY_FILE).certificate
-            found.verify_directly_issued_by(self._ca.certificate)
-        except (ConfigError, ValueError, TypeError, InvalidSignature):
+        except ConfigError:
+            return self.issue(holder)
+        is_revoked = revocation.serial_of(found) in revocation.serials_in(self._lists)
+        if is_revoked or not self._has_issued(found):
             return self.issue(holder)
         start, end = found.not_valid_before_utc, found.not_valid_after_utc
         is_fresh = start <= self._now < end - (end - start) / 3
@@ -83,6 +91,8 @@ class CertificateDirectory:
             return self.issue(holder)
         if not (home / CA_FILE).exists() or read_file(home / CA_FILE) != self._trusted:
             _write(home, {CA_FILE: self._trusted})
+        if holder.alternative_names:
+            _write(home, self._list_file())
         return Outcome.of(home, found, "kept")
 
     def issue(self, holder: Holder) -> Outcome:
@@ -90,7 +100,9 @@ class CertificateDirectory:
         home, holder = self._path / holder.name, self._with_known_hosts(holder)
         made = authority.issue(self._ca, holder, self._now, self._lifetime)
         files = {CA_FILE: self._trusted}
-        if not holder.alternative_names:
+        if holder.alternative_names:
+            files |= self._list_file()
+        else:
             password = secrets.token_urlsafe(16).encode()
             files["tls.pem"] = made.certificate_pem() + made.key_pem()
             files["tls.p12"] = made.pkcs12(holder.name, password)
@@ -98,18 +110,74 @@ class CertificateDirectory:
         # The certificate comes last: after an interruption, `ensure` sees that the key differs.
         files = {KEY_FILE: made.key_pem(), **files, CERT_FILE: made.certificate_pem()}
         result = "renewed" if os.path.lexists(home / CERT_FILE) else "created"
+        if previous := _certificate_in(home / CERT_FILE):
+            name = f"{holder.name}.{previous.serial_number:x}.crt"
+            _write(self._path / REPLACED_DIRECTORY, {name: previous.public_bytes(Encoding.PEM)})
         _write(home, files)
         return Outcome.of(home, made.certificate, result)
 
-    def _with_known_hosts(self, holder: Holder) -> Holder:
-        if not holder.keeps_hosts:
-            return holder
+    def files_of(self, holder: Holder, *, only_replaced: bool) -> list[Path]:
+        """The certificates that this CA has issued to a holder, at least one."""
+        files = sorted((self._path / REPLACED_DIRECTORY).glob(f"{holder.name}.*.crt"))
+        if not only_replaced:
+            files.append(self._path / holder.name / CERT_FILE)
+        found = [
+            file
+            for file in filter(os.path.lexists, files)
+            if self._has_issued(each := certificates.load_certificates(file)[0])
+            and certificates.subject_of(each) == f"CN={holder.name}"
+        ]
+        if not found:
+            kind = "replaced certificate" if only_replaced else "certificate"
+            raise ConfigError(
+                f"{self._path} has no {kind} of {holder.name}: check the name, or pass the"
+                " certificate's file with --cert"
+            )
+        return found
+
+    def revoke(self, files: list[Path]) -> list[Outcome]:
+        """Add certificates to the revocation list, and copy it to each server's directory."""
+        found = {file: certificates.load_certificates(file)[0] for file in files}
+        for file, certificate in found.items():
+            if certificate == self._ca.certificate:
+                raise ConfigError(f"{file} is the CA itself: replace the CA instead")
+            if not self._has_issued(certificate):
+                raise ConfigError(f"{file} was not issued by the CA in {self._path}")
+        name = self._ca.certificate.subject
+        own = [each for each in self._lists if each.issuer == name]
+        others = [each for each in self._lists if each.issuer != name]
+        serials = {each.serial_number for each in found.values()}
+        self._lists = [authority.revoke(self._ca, own, serials, self._now), *others]
+        _write(self._path, self._list_file())
+        for file in self._path.glob(f"server*/{CERT_FILE}"):
+            if (each := _certificate_in(file)) and certificates.server_ids(each):
+                _write(file.parent, self._list_file())
+        return [Outcome.of(file, each, "revoked") for file, each in found.items()]
+
+    def _list_file(self) -> dict[str, bytes]:
+        pem = b"".join(each.public_bytes(Encoding.PEM) for each in self._lists)
+        return {CRL_FILE: pem} if pem else {}
+
+    def _has_issued(self, certificate: x509.Certificate) -> bool:
         try:
-            found = certificates.load_certificates(self._path / holder.name / CERT_FILE)[0]
-        except ConfigError:
+            certificate.verify_directly_issued_by(self._ca.certificate)
+        except (ValueError, TypeError, InvalidSignature):
+            return False
+        return True
+
+    def _with_known_hosts(self, holder: Holder) -> Holder:
+        found = _certificate_in(self._path / holder.name / CERT_FILE)
+        if found is None or not holder.keeps_hosts:
             return holder
         names = dict.fromkeys([*certificates.alternative_names(found), *holder.alternative_names])
         return holder._replace(alternative_names=tuple(names))
+
+
+def _certificate_in(file: Path) -> x509.Certificate | None:
+    try:
+        return certificates.load_certificates(file)[0]
+    except ConfigError:
+        return None
 
 
 def _load(cert: Path, key_file: Path) -> Identity:
@@ -131,6 +199,7 @@ def _write(directory: Path, files: dict[str, bytes]) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
         for name, data in files.items():
-            replace_file(directory / name, data, mode=0o644 if name.endswith(".crt") else 0o600)
+            is_public = name.endswith((".crt", ".crl"))
+            replace_file(directory / name, data, mode=0o644 if is_public else 0o600)
     except OSError as error:
         raise ConfigError(f"cannot write to {directory}: {error.strerror}") from error

@@ -1,4 +1,4 @@
-"""``coord certs``: create a private CA and issue certificates."""
+"""``coord certs``: create a private CA, and issue and revoke certificates."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from coord.cli.common import output
 from coord.cli.security.authority import CERTIFICATE_DAYS, CertificateDirectory, Outcome
 from coord.config.parsers import NODE_ID_MAX
 from coord.tls.authority import Holder
+from coord.tls.files import CRL_FILE
 
 
 def _server(text: str) -> Holder:
@@ -39,15 +40,21 @@ def _holders(parse: Callable[[str], Holder]) -> Callable[..., list[Holder]]:
     return convert
 
 
+_directory_option = click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=Path("certs"),
+    show_default=True,
+    help="Directory of the CA. Each certificate gets a subdirectory.",
+)
+_json_option = click.option(
+    "--json", "as_json", is_flag=True, help="Print JSON, one certificate per line."
+)
+
+
 def _options(function: Callable[..., list[Outcome]]) -> Callable[..., None]:
-    @click.option(
-        "--dir",
-        "directory",
-        type=click.Path(file_okay=False, path_type=Path),
-        default=Path("certs"),
-        show_default=True,
-        help="Directory of the CA. Each certificate gets a subdirectory.",
-    )
+    @_directory_option
     @click.option(
         "--server",
         "servers",
@@ -72,7 +79,7 @@ def _options(function: Callable[..., list[Outcome]]) -> Callable[..., None]:
         show_default=True,
         help="Lifetime of the certificates, at most that of the CA.",
     )
-    @click.option("--json", "as_json", is_flag=True, help="Print JSON, one certificate per line.")
+    @_json_option
     @functools.wraps(function)
     def wrapper(*, directory: Path, days: int, as_json: bool, **holders: Any) -> None:
         click.get_current_context().find_root().meta["coord.json"] = as_json
@@ -95,7 +102,7 @@ def _show(outcomes: list[Outcome], *, as_json: bool) -> None:
 
 @click.group("certs")
 def certs_group() -> None:
-    """Create a private CA and issue TLS certificates.
+    """Create a private CA, and issue and revoke TLS certificates.
 
     Each server and client gets a directory with ca.crt, tls.crt and tls.key. Copy it to its host
     and pass it as --tls-dir. Keep ca.key private: it can issue a certificate for any identity.
@@ -135,3 +142,61 @@ def issue_command(home: CertificateDirectory, holders: list[Holder]) -> list[Out
         raise click.UsageError("give at least one --server or --client")
     home.open_ca(create=False)
     return list(map(home.issue, holders))
+
+
+@certs_group.command("revoke")
+@_directory_option
+@click.option(
+    "--server",
+    "servers",
+    multiple=True,
+    metavar="ID",
+    callback=_holders(_server),
+    help="A server's id, or all the ids of a shared certificate, as in 1,2,3. Repeatable.",
+)
+@click.option(
+    "--client",
+    "clients",
+    multiple=True,
+    metavar="NAME",
+    callback=_holders(Holder.client),
+    help="A client's name. Repeatable.",
+)
+@click.option(
+    "--cert",
+    "files",
+    multiple=True,
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="A PEM file with one certificate to revoke. Repeatable.",
+)
+@click.option(
+    "--replaced",
+    is_flag=True,
+    help="Revoke only the earlier certificates of the servers and clients, not the present ones.",
+)
+@_json_option
+def revoke_command(
+    *, directory: Path, files: tuple[Path, ...], replaced: bool, as_json: bool, **holders: Any
+) -> None:
+    r"""Revoke certificates. This cannot be undone.
+
+    Adds them to the revocation list ca.crl. Copy that file into the TLS directory of every server.
+    The servers then close the connections that use these certificates, and refuse new ones.
+
+    \b
+    Examples:
+      coord certs revoke --client alice
+      coord certs revoke --server 2 --replaced
+      coord certs revoke --cert stolen.crt
+    """
+    click.get_current_context().find_root().meta["coord.json"] = as_json
+    named = holders["servers"] + holders["clients"]
+    if not (named or files):
+        raise click.UsageError("give at least one --server, --client or --cert")
+    home = CertificateDirectory(directory)
+    home.open_ca(create=False)
+    found = [file for each in named for file in home.files_of(each, only_replaced=replaced)]
+    _show(home.revoke([*found, *files]), as_json=as_json)
+    if not as_json:
+        hint = f"To take effect, {directory / CRL_FILE} must be in every server's TLS directory."
+        click.echo(hint, err=True)

@@ -7,11 +7,12 @@ import time
 
 import pytest
 from click.testing import CliRunner
+from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from coord.app.tls import ServerTls
 from coord.cli.root import root
-from tests.tls.pki import configured
+from tests.tls.pki import Pki, configured
 
 
 @pytest.fixture
@@ -96,3 +97,45 @@ def test_a_ca_without_its_key_is_never_replaced(certs, tmp_path):
     (tmp_path / "ca.key").unlink()
     assert "ca.key" in certs("init", code=78)
     assert (tmp_path / "ca.crt").read_bytes() == before
+
+
+def revoked(home):
+    """The serial numbers in a directory's list."""
+    return {entry.serial_number for entry in x509.load_pem_x509_crl((home / "ca.crl").read_bytes())}
+
+
+def serial(home):
+    """The serial number of a directory's certificate."""
+    return x509.load_pem_x509_certificate((home / "tls.crt").read_bytes()).serial_number
+
+
+def test_revoking_a_name_covers_its_replaced_certificates(certs, tmp_path):
+    """They are still valid. A name that begins alike is not affected."""
+    certs("init", "--server", "1", "--client", "al", "--client", "al.ice")
+    first = serial(tmp_path / "al")
+    certs("issue", "--client", "al", "--client", "al.ice")
+    second = serial(tmp_path / "al")
+
+    certs("revoke", "--client", "al", "--replaced")
+    assert revoked(tmp_path) == {first}
+    assert results(certs("revoke", "--client", "al")) == ["revoked"]
+    assert revoked(tmp_path) == {first, second}
+    assert ServerTls(configured(tmp_path / "server-1")).status()["revoked"] == 2
+
+    rows = certs("init", "--server", "2", "--client", "al", "--client", "al.ice")
+    assert results(rows) == ["kept", "created", "renewed", "kept"]
+    assert revoked(tmp_path / "server-2") == {first, second}
+
+
+def test_a_faulty_revocation_changes_nothing(certs, tmp_path):
+    """Also if the other arguments are right."""
+    certs("init", "--client", "al")
+    foreign = Pki(tmp_path / "other").client() / "tls.crt"
+    for arguments, error in (
+        (("--client", "bob"), "no certificate of bob"),
+        (("--replaced",), "no replaced certificate of al"),
+        (("--cert", str(foreign)), "was not issued by"),
+        (("--cert", str(tmp_path / "ca.crt")), "is the CA itself"),
+    ):
+        assert error in certs("revoke", "--client", "al", *arguments, code=78)
+    assert not (tmp_path / "ca.crl").exists()

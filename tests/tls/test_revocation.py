@@ -1,0 +1,156 @@
+"""Revocation lists on a server's listeners and peer links."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from coord.app.tls import ServerTls
+from coord.model.errors import ConfigError
+from coord.tls import authority
+from coord.tls.failures import HandshakeError
+from coord_client.tls import tls_context
+from tests.tls.pki import DAY, Pki, configured
+
+HOST = "127.0.0.1"
+
+
+def crl(pki, *directories, encoding=Encoding.PEM):
+    """A list that revokes the certificates in the directories."""
+    found = [x509.load_pem_x509_certificate((it / "tls.crt").read_bytes()) for it in directories]
+    serials = {each.serial_number for each in found}
+    return authority.revoke(pki.ca, [], serials, pki.now).public_bytes(encoding)
+
+
+class Echo(asyncio.Protocol):
+    """Returns what it receives."""
+
+    def connection_made(self, transport):
+        self.data_received = transport.write
+
+
+@contextlib.asynccontextmanager
+async def listening(tls, listener):
+    """The port of an echo server behind one of the acceptors."""
+    factory = tls.acceptors[listener].wrap(Echo)
+    async with await asyncio.get_running_loop().create_server(factory, HOST, 0) as server:
+        yield server.sockets[0].getsockname()[1]
+        tls.drop_pending()
+        for stream in list(tls.acceptors[listener].certified):
+            stream.abort()
+        for _ in range(10):  # Both ends close their sockets in later iterations.
+            await asyncio.sleep(0)
+
+
+async def connect(port, directory):
+    """A reader and a writer."""
+    return await asyncio.open_connection(HOST, port, ssl=tls_context(directory))
+
+
+async def is_served(connection):
+    """Whether the server echoes. The connection is closed afterwards."""
+    reader, writer = connection
+    try:
+        writer.write(b"x")
+        return await reader.read(1) == b"x"
+    except (ConnectionError, ssl.SSLError):
+        return False
+    finally:
+        writer.transport.abort()
+
+
+@pytest.mark.parametrize(("listener", "encoding"), [("client", "PEM"), ("peer", "DER")])
+async def test_a_new_list_closes_and_refuses_only_what_it_names(pki, listener, encoding):
+    """Even while the server's own files cannot be loaded."""
+    home, stolen, good = pki.server(1), pki.server(2), pki.server(3)
+    tls = ServerTls(configured(home))
+    async with listening(tls, listener) as port:
+        connections = [await connect(port, stolen), await connect(port, good)]
+        for reader, writer in connections:
+            writer.write(b"x")
+            assert await reader.read(1) == b"x"
+        (home / "ca.crl").write_bytes(crl(pki, stolen, encoding=getattr(Encoding, encoding)))
+        (home / "tls.key").write_text("")
+        await tls.reload()
+        connections += [await connect(port, stolen), await connect(port, good)]
+        assert [await is_served(each) for each in connections] == [False, True, False, True]
+    assert tls.status()["failures"][listener] == {"revoked": 1}
+
+
+async def test_a_revoked_peer_is_dropped_and_not_dialled_again(pki):
+    """Not in plaintext either. The revoked server reports it, and does not start again."""
+    homes = pki.server(1), pki.server(2)
+    one, two = (ServerTls(configured(homes[n - 1], n, mode="optional")) for n in (1, 2))
+    async with listening(two, "peer") as port:
+        reader = asyncio.StreamReader()
+        await one.peers().connect(asyncio.StreamReaderProtocol(reader), HOST, port, 2)
+        for home, tls in zip(homes, (one, two), strict=True):
+            (home / "ca.crl").write_bytes(crl(pki, homes[1]))
+            await tls.reload()
+        assert await reader.read() == b""
+        with pytest.raises(HandshakeError, match="CN=server-2 has been revoked"):
+            await one.peers().connect(Echo(), HOST, port, 2)
+    assert "has been revoked" in two.status()["reload_error"]
+    with pytest.raises(ConfigError, match="has been revoked"):
+        ServerTls(configured(homes[1], 2))
+
+
+def _ca(subject, key, issuer, issuer_key, now):
+    return (
+        x509.CertificateBuilder(issuer, subject, key.public_key(), 7, now - DAY, now + 99 * DAY)
+        .add_extension(x509.BasicConstraints(True, None), critical=True)
+        .sign(issuer_key, hashes.SHA256())
+    )
+
+
+async def test_an_outdated_list_revokes_an_intermediate_ca(pki):
+    """The server knows this CA only from the client's chain."""
+    keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(2)]
+    names = [x509.Name.from_rfc4514_string(f"CN={name}") for name in ("root", "middle")]
+    root = _ca(names[0], keys[0], names[0], keys[0], pki.now)
+    middle = Pki(pki.home)
+    middle.ca = authority.Identity(_ca(names[1], keys[1], names[0], keys[0], pki.now), keys[1])
+    home, alice = pki.server(), pki.client(signer=middle)
+    with (alice / "tls.crt").open("ab") as chain, (home / "ca.crt").open("ab") as trusted:
+        chain.write(middle.ca.certificate_pem())
+        trusted.write(root.public_bytes(Encoding.PEM))
+    entry = x509.RevokedCertificateBuilder(7, pki.now - 3 * DAY).build()
+    made = x509.CertificateRevocationListBuilder(names[0], pki.now - 2 * DAY, pki.now - DAY)
+    made = made.add_revoked_certificate(entry).sign(keys[0], hashes.SHA256())
+    tls = ServerTls(configured(home))
+    async with listening(tls, "client") as port:
+        assert await is_served(await connect(port, alice))
+        (home / "ca.crl").write_bytes(made.public_bytes(Encoding.PEM))
+        await tls.reload()
+        assert not await is_served(await connect(port, alice))
+        assert await is_served(await connect(port, pki.client("bob")))
+
+
+async def test_a_faulty_file_leaves_the_previous_lists_in_force(pki, tmp_path):
+    """At startup it is an error."""
+    file, good = tmp_path / "lists.pem", crl(pki, pki.client())
+    other = Pki(pki.home)
+    file.write_bytes(b"\xef\xbb\xbf# lists\r\n" + (crl(other) + good).replace(b"\n", b"\r\n"))
+    config = configured(pki.server(), crl=str(file))
+    tls = ServerTls(config)
+    other.ca = pki.ca._replace(key=other.ca.key)
+    for data, problem in (
+        (b"", "no revocation list"),
+        (good + good[:-40], "incomplete"),
+        (good[:40] + good[48:], "damaged"),
+        (crl(other), "did not sign"),
+        (None, "cannot read"),
+    ):
+        file.unlink() if data is None else file.write_bytes(data)
+        await tls.reload()
+        assert problem in tls.status()["reload_error"]
+        assert tls.status()["revoked"] == 1
+        with pytest.raises(ConfigError, match=problem):
+            ServerTls(config)
