@@ -7,13 +7,13 @@ from collections.abc import Callable, Generator, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.model.steps import Steps
 from coord.server.words import render
+from coord.server.words.collect import Collector
 from coord.server.words.desk import NOT_SERVING
 
 if TYPE_CHECKING:
     from coord.model.steps import Steps
-from coord.server.words.collect import Collector
+    from coord.server.words.facts import ConnectionFacts
 
 TOKENS_AT_ONCE: Final = 500
 _ENCODER: Final = json.JSONEncoder(indent=2, separators=(",", " : "))
@@ -86,30 +86,63 @@ def _server_stats(collector: Collector) -> dict[str, Any]:
     }
 
 
-def _connections(collector: Collector) -> Steps[list[dict[str, Any]]]:
-    """It pauses first, because the totals have just passed over all connections."""
+def _connection(facts: ConnectionFacts, *, brief: bool) -> dict[str, Any]:
+    row = {
+        "remote_socket_address": facts.address,
+        "interest_ops": render.interest_ops(facts),
+        "outstanding_requests": facts.queued,
+        "packets_received": facts.received,
+        "packets_sent": facts.sent,
+    }
+    if brief:
+        return row
+    return row | {
+        "session_id": facts.session,
+        "last_operation": facts.last_operation,
+        "established": facts.established_ms,
+        "session_timeout": facts.timeout_ms,
+        "last_cxid": facts.last_xid,
+        "last_zxid": facts.last_zxid,
+        "last_response_time": facts.last_response_ms,
+        "last_latency": facts.last_latency_ms,
+        "min_latency": facts.latency.min,
+        "avg_latency": int(facts.latency.avg),
+        "max_latency": facts.latency.max,
+    }
+
+
+def _rows(collector: Collector, *, brief: bool) -> Steps[list[dict[str, Any]]]:
+    """It pauses first, because the totals may just have passed over all connections."""
     yield
-    clients = collector.clients(brief=True)
+    clients = collector.clients(brief=brief)
     yield
-    rows = [
-        {
-            "remote_socket_address": facts.address,
-            "interest_ops": render.interest_ops(facts),
-            "outstanding_requests": facts.queued,
-            "packets_received": facts.received,
-            "packets_sent": facts.sent,
-        }
-        for facts in clients.connections
-    ]
+    rows = [_connection(facts, brief=brief) for facts in clients.connections]
     yield
     return rows
 
 
-def _stats(collector: Collector) -> dict[str, Any]:
-    fields = _server_stats(collector)
-    connections = _connections(collector)
+def _connections(collector: Collector, *, brief: bool = False) -> dict[str, Any]:
     # ZooKeeper lists the clients of its second port separately. coord has one port.
-    return {**fields, "connections": connections, "secure_connections": []}
+    return {"connections": _rows(collector, brief=brief), "secure_connections": []}
+
+
+def _stats(collector: Collector) -> dict[str, Any]:
+    return _server_stats(collector) | _connections(collector, brief=True)
+
+
+def _configuration(collector: Collector) -> dict[str, Any]:
+    facts = collector.settings()
+    return {
+        "client_port": facts.client_port,
+        "data_dir": facts.data_dir,
+        "data_log_dir": facts.data_dir,
+        "tick_time": facts.tick_ms,
+        "max_client_cnxns": facts.connections_per_address_max,
+        "min_session_timeout": facts.session_timeout_ms_min,
+        "max_session_timeout": facts.session_timeout_ms_max,
+        "server_id": facts.node,
+        "client_port_listen_backlog": -1,
+    }
 
 
 def _leader(collector: Collector) -> dict[str, Any]:
@@ -118,6 +151,9 @@ def _leader(collector: Collector) -> dict[str, Any]:
 
 
 _SHORT: Final = {
+    "conf": Command("configuration", _configuration),
+    "config": Command("configuration", _configuration),
+    "cons": Command("connections", _connections),
     "isro": Command("is_read_only", lambda it: {"read_only": it.mode() == render.READ_ONLY}),
     "lead": Command("leader", _leader),
     "mntr": Command("monitor", lambda it: dict(render.monitor_rows(it.monitor()))),

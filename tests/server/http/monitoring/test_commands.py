@@ -17,6 +17,7 @@ from tests.server.office import VERSION, Office
 NAMES = {
     "ruok": "ruok", "isro": "is_read_only", "lead": "leader",
     "mntr": "monitor", "srvr": "server_stats", "stat": "stats",
+    "conf": "configuration", "config": "configuration", "cons": "connections",
 }  # fmt: skip
 PROBES = {"ruok", "isro", "is_read_only"}
 
@@ -41,7 +42,7 @@ async def serving(office, first=()):
 
 async def test_commands_report_the_facts_of_the_words(tmp_path):
     """Short and long names are equivalent, whichever words are enabled."""
-    office = Office(tmp_path, "mntr stat")
+    office = Office(tmp_path, "mntr stat cons conf")
     office.single.client().call(create("/a"))
     replies = {}
     async with serving(office) as ask:
@@ -62,6 +63,12 @@ async def test_commands_report_the_facts_of_the_words(tmp_path):
     assert stats["last_processed_zxid"] == office.single.store.reader().revision
     (connection,) = replies["stat"]["connections"]
     assert f" /{connection['remote_socket_address']}[1]" in office.ask("stat")
+    (full,) = replies["cons"]["connections"]
+    assert full.items() >= connection.items()
+    assert f"sid={full['session_id']:#x},lop={full['last_operation']}," in office.ask("cons")
+    conf = replies["conf"]
+    for word, key in (("clientPort", "client_port"), ("maxSessionTimeout", "max_session_timeout")):
+        assert f"{word}={conf[key]}" in office.ask("conf").splitlines()
     assert replies["isro"] == {"read_only": False}
     host = office.single.membership.members[0].peer.rpartition(":")[0]
     assert replies["lead"] == {"is_leader": True, "leader_id": 1, "leader_ip": host}
