@@ -36,6 +36,8 @@ SUPER: Final[Identity] = ("super", "")
 USER: Final = "sasl"
 """The scheme that names a replicated user, however it logged in."""
 X509: Final = "x509"
+DIGEST_ALGORITHMS: Final = ("sha1", "sha256", "sha3-256")
+"""The hashes that a ``digest`` id can use. The first is the default."""
 PERSONAL: Final = frozenset(("digest", USER, X509))
 """Schemes that say who a client is, rather than where it connects from."""
 # No ACL can contain the following schemes; see ``coord.model.accounts``.

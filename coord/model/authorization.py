@@ -60,6 +60,9 @@ ANCESTORS_AT_ONCE: Final = 250
 QUOTA_SLICE: Final = 500
 """Znodes examined between two pauses of a quota check."""
 QUOTA_PREFIX: Final = QUOTA + "/"
+KEEPER_PROBES: Final = frozenset(("/keeper/api_version", "/keeper/feature_flags"))
+"""ClickHouse reads these when it connects, and fails on any error but NoNode. If its roles do not
+cover them, it gets NoNode whether or not they exist."""
 _QUOTA_RECORD: Final = re.compile(r"/zookeeper_(?:limits|stats)(?:/|\Z)")
 _DIGITS: Final = [f"{perms:02}" for perms in range(100)]
 _SCOPES_MAX: Final = 4_096

@@ -12,7 +12,17 @@ import hmac
 from collections.abc import Generator, Sequence
 from typing import Final
 
-from coord.model.acl import LOADED_AT_ONCE, OPEN, PERSONAL, PROOF, SCOPE, SUPER, Acl, Identity
+from coord.model.acl import (
+    DIGEST_ALGORITHMS,
+    LOADED_AT_ONCE,
+    OPEN,
+    PERSONAL,
+    PROOF,
+    SCOPE,
+    SUPER,
+    Acl,
+    Identity,
+)
 from coord.model.errors import AuthFailedError
 from coord.model.limits import ACL_ENTRIES_MAX
 from coord.model.networks import is_network
@@ -21,17 +31,28 @@ USER_BYTES_MAX: Final = 512
 """A proven identity travels with every write of its connection."""
 
 
-def digest_of(credential: str) -> str:
-    """The digest id of "user:password": ``user:base64(sha1("user:password"))``."""
+def digest_of(credential: str, algorithm: str = "sha1") -> str:
+    """The digest id of "user:password": ``user:base64(hash("user:password"))``."""
     user = credential.partition(":")[0]
-    hashed = hashlib.sha1(credential.encode(), usedforsecurity=False).digest()
-    return f"{user}:{base64.b64encode(hashed).decode()}"
+    hashed = hashlib.new(algorithm.replace("-", "_"), credential.encode(), usedforsecurity=False)
+    return f"{user}:{base64.b64encode(hashed.digest()).decode()}"
 
 
-def prove(scheme: str, credential: bytes, super_digest: str) -> tuple[Identity, ...]:
+def is_digest_of(credential: str, digest: str) -> bool:
+    """Whether ``digest`` is the credential's id under any algorithm."""
+    return digest.startswith(credential.partition(":")[0] + ":") and any(
+        hmac.compare_digest(digest_of(credential, algorithm).encode(), digest.encode())
+        for algorithm in DIGEST_ALGORITHMS
+    )
+
+
+def prove(
+    scheme: str, credential: bytes, super_digest: str, algorithm: str = "sha1"
+) -> tuple[Identity, ...]:
     """The identities that a credential proves; () for ip, which the connection has proven.
 
-    ``super_digest``: digest id of the super user, empty: there is none. Raises AuthFailedError.
+    ``super_digest``: digest id of the super user, empty: there is none. It may use any algorithm,
+    so that a change of ``algorithm`` cannot lock the operator out. Raises AuthFailedError.
     """
     if scheme == "ip":
         return ()
@@ -41,9 +62,8 @@ def prove(scheme: str, credential: bytes, super_digest: str) -> tuple[Identity, 
     if len(text.partition(":")[0].encode()) > USER_BYTES_MAX:
         why = f"user name is longer than {USER_BYTES_MAX} bytes"
         raise AuthFailedError(why).at_limit("identities")
-    digest = digest_of(text)
-    is_super = bool(super_digest) and hmac.compare_digest(digest.encode(), super_digest.encode())
-    return (*((SUPER,) if is_super else ()), ("digest", digest))
+    digest = ("digest", digest_of(text, algorithm))
+    return (SUPER, digest) if is_digest_of(text, super_digest) else (digest,)
 
 
 def resolve_acl_in_steps(

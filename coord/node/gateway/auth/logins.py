@@ -6,6 +6,7 @@ same session and is authorized again, so no watch or long request outlives a rev
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final
 
@@ -14,6 +15,7 @@ from coord.model import requests as rq
 from coord.model.accounts import Accounts, dependencies_of, is_anonymous, value_of
 from coord.model.acl import PROOF, USER
 from coord.model.errors import AuthFailedError, CoordError, OverloadedError
+from coord.node.gateway.auth.audit import clip
 from coord.node.gateway.auth.identity import user_names
 from coord.node.gateway.base.connection import Connection, Pause, Phase
 
@@ -28,9 +30,13 @@ IDENTITIES_MAX: Final = 256
 LOGIN_MS_MAX: Final = 30_000
 """How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
 credentials only after their session is open, and a person may have to type them."""
+LOG_INTERVAL_MS: Final = 1_000
+"""A client of another ensemble keeps reconnecting."""
 
 Affected = tuple[Connection, authorization.Who]
 """A connection, and its identities and grants before a change of the accounts."""
+
+log = logging.getLogger(__name__)
 
 
 class Logins:
@@ -42,6 +48,8 @@ class Logins:
         self.verifier = verifier
         self.outcomes = verifier.outcomes
         self.is_required = context.settings.auth_required
+        self._settings = context.settings
+        self._next_warning_ms = 0
         self._clock = context.clock
         self._replies = context.replies
         self._propose = context.forwarder.forward
@@ -53,6 +61,7 @@ class Logins:
         """Login deadlines, earliest first. Empty unless a login is required."""
         self._expiries: dict[Connection, int] = {}
         """Unix time at which a connection's token expires."""
+        self._failed_sasl: set[Connection] = set()
 
     # --- logging in -----------------------------------------------------------------------------
 
@@ -66,10 +75,29 @@ class Logins:
         if isinstance(request, rq.WhoAmI):
             self._replies.reply(conn, xid, (user_names(conn.identities_here),))
             return
+        if request.scheme == "ensemble":
+            self._check_ensemble(conn, xid, request.credential.decode(errors="replace"))
+            return
         conn.pause(Pause.LOGIN)
         logged_in = not is_anonymous(conn.identities or ())
         done = partial(self._verified, conn, xid)
         self.verifier.verify(request, conn.address, done, logged_in=logged_in)
+
+    def _check_ensemble(self, conn: Connection, xid: int, name: str) -> None:
+        """The client names the cluster that it means to reach. This proves no identity."""
+        names = self._settings.ensemble_names
+        if not name or not names or name in names:
+            self._replies.reply(conn, xid)
+            return
+        if (now_ms := self._clock.monotonic_ms()) >= self._next_warning_ms:
+            self._next_warning_ms = now_ms + LOG_INTERVAL_MS
+            facts = {"address": conn.address, "ensemble": clip(name)}
+            log.warning("refused a client that expects another ensemble", extra=facts)
+        error = AuthFailedError("this server belongs to another ensemble")
+        refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
+        if not conn.is_zookeeper:  # After AuthFailed, its client would not try another server.
+            self._replies.send(conn, refusal)
+        self._replies.close(conn)
 
     def _verified(self, conn: Connection, xid: int, outcome: Proven | CoordError) -> None:
         if conn.phase is Phase.CLOSED:
@@ -107,6 +135,17 @@ class Logins:
             raise
         self.adopt(conn, proven)
         return secret
+
+    def continues_without_sasl(self, conn: Connection, xid: int, error: CoordError) -> bool:
+        """Whether the connection stays open after a failed SASL exchange. If so, this sends
+        ZooKeeper's reply: a success without a token. Only one failure is tolerated, because kazoo
+        answers that reply by trying again, and would use up the user's rate limit."""
+        is_allowed = self._settings.allow_sasl_failed_clients and not self.is_required
+        if not is_allowed or conn in self._failed_sasl or not isinstance(error, AuthFailedError):
+            return False
+        self._failed_sasl.add(conn)
+        self._replies.send(conn, conn.codec.reply(xid, 0, (None,)))
+        return True
 
     def adopt(self, conn: Connection, proven: Proven) -> None:
         """Add identities; a login replaces the previous one. Raises AuthFailedError."""
@@ -182,6 +221,7 @@ class Logins:
         """End the session of a ZooKeeper client that opened it anonymously or missed the login
         deadline. Otherwise a revoked client could keep its locks by reconnecting."""
         self._identified.pop(conn, None)
+        self._failed_sasl.discard(conn)
         self._expiries.pop(conn, None)
         deadline_ms = self._anonymous.pop(conn, None)
         if deadline_ms is None or conn.is_logging_in or conn.phase is not Phase.ATTACHED:
