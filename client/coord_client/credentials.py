@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from coord.model.acl import DIGEST_ALGORITHMS
 from coord.model.errors import (
     OK,
     BadArgumentsError,
@@ -49,14 +50,20 @@ def checked_credentials(auth: Iterable[tuple[str, str | bytes]]) -> list[Auth]:
     return [checked_credential(*pair) for pair in pairs]
 
 
-def digest_id(user: str, password: str) -> str:
-    """Return the id for this user and password in a ``digest`` ACL entry."""
+def digest_id(user: str, password: str, algorithm: str = "sha1") -> str:
+    """Return the id for this user and password in a ``digest`` ACL entry.
+
+    ``algorithm`` is the servers' ``zookeeper.digest_algorithm``: sha1, sha256 or sha3-256.
+    """
+    if algorithm not in DIGEST_ALGORITHMS:
+        raise BadArgumentsError(f"the algorithm must be one of {', '.join(DIGEST_ALGORITHMS)}")
     if ":" in user:
         raise BadArgumentsError("a user name must not contain a colon")
     import hashlib  # noqa: PLC0415  # Slow to import, and few programs need it.
 
     # SHA-1 is ZooKeeper's choice, part of the format; a good password is what protects it.
-    proof = hashlib.sha1(f"{user}:{password}".encode(), usedforsecurity=False).digest()
+    credential = f"{user}:{password}".encode()
+    proof = hashlib.new(algorithm.replace("-", "_"), credential, usedforsecurity=False).digest()
     return f"{user}:{base64.b64encode(proof).decode()}"
 
 

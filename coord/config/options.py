@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from coord.config import parsers
 from coord.model import limits
+from coord.model.acl import DIGEST_ALGORITHMS
 from coord.model.limits import KIB, MIB
 from coord.protocol.sniff import FOUR_LETTER_WORDS
 
@@ -165,6 +166,7 @@ _ALL: Final = (
         "PEM file with the server's certificate and any intermediate CAs, instead of tls.crt.",
     ),
     Option("tls.key", parsers.optional_path, "", "PEM file with its key, instead of tls.key."),
+    Option("tls.crl", parsers.optional_path, "", "File with revocation lists, instead of ca.crl."),
     Option(
         "tls.mode",
         _tls_override,
@@ -335,6 +337,26 @@ _ALL: Final = (
         parsers.optional_path,
         "",
         "File that contains the superuser's digest, such as a mounted secret.",
+    ),
+    Option(
+        "zookeeper.digest_algorithm",
+        parsers.choice(*DIGEST_ALGORITHMS),
+        "sha1",
+        "Hash in digest ACLs (digestAlg): sha1, sha256 or sha3-256. Use the same on every server.",
+    ),
+    Option(
+        "zookeeper.ensemble_names",
+        parsers.labels,
+        "",
+        "Names that clients may give with the `ensemble` scheme. If empty, any name is accepted.",
+        ",".join,
+    ),
+    Option(
+        "zookeeper.allow_sasl_failed_clients",
+        parsers.switch,
+        False,
+        "Keep a connection open after a failed SASL login, unless auth.required is set.",
+        _show_switch,
     ),
     Option(
         "zookeeper.reconfig",

@@ -15,7 +15,7 @@ from coord.model.user_input import parse_duration_s, parse_size_bytes
 _TRUE: Final = frozenset({"true", "yes", "on", "1"})
 _FALSE: Final = frozenset({"false", "no", "off", "0"})
 _SYNONYMS: Final = {"warn": "warning"}
-_SHA1_BYTES: Final = 20
+_DIGEST_BYTES: Final = (20, 32)
 
 Parser = Callable[[Any], Any]
 
@@ -136,6 +136,14 @@ def names(raw: Any) -> tuple[str, ...]:
     return tuple(dict.fromkeys(text(name).strip().lower() for name in found if name))
 
 
+def labels(raw: Any) -> tuple[str, ...]:
+    """Case-sensitive names: "a,b", a list, or "" for none."""
+    found = raw.split(",") if isinstance(raw, str) else raw
+    if not isinstance(found, list | tuple) or not all(isinstance(each, str) for each in found):
+        raise ValueError("must be text such as 'a,b', or a list")
+    return tuple(filter(None, map(str.strip, found)))
+
+
 def networks(raw: Any) -> tuple[str, ...]:
     """Addresses and networks: "10.0.0.0/8,fd00::/8", a list, or "" for none."""
     found = names(raw)
@@ -164,7 +172,7 @@ def words(known: Collection[str]) -> Parser:
 
 
 def optional_digest(raw: Any) -> str:
-    """A digest identity, "user:base64 of SHA-1", or empty for none. Never repeats what it read.
+    """A digest identity, "user:base64 of a hash", or empty for none. Never repeats what it read.
 
     An ACL's form of it, "digest:user:…", is as good: ``coord acl digest`` prints that.
     """
@@ -178,9 +186,10 @@ def optional_digest(raw: Any) -> str:
         size = len(b64decode(digest, validate=True))
     except ValueError:
         size = 0
-    if not user or not colon or size != _SHA1_BYTES:
+    if not user or not colon or size not in _DIGEST_BYTES:
         raise ValueError(
-            "must be USER:DIGEST, where DIGEST is BASE64(SHA1(USER:PASSWORD)), 28 characters"
+            "must be USER:DIGEST, where DIGEST is BASE64(SHA1(USER:PASSWORD)), 28 characters,"
+            " or 44 with SHA-256 or SHA3-256"
         )
     return f"{user}:{digest}"
 

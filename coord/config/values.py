@@ -56,6 +56,7 @@ class TlsSection:
     http: str
     client_auth: str
     http_auth: str
+    crl: str = ""
 
     @property
     def is_enabled(self) -> bool:
@@ -128,6 +129,9 @@ class ZookeeperSection:
     request_bytes_max: int
     publish_addresses: str = "auto"
     """Never "auto" here: "true" or "false"."""
+    digest_algorithm: str = "sha1"
+    ensemble_names: tuple[str, ...] = ()
+    allow_sasl_failed_clients: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,6 +41,9 @@ class NodeSettings:
     """Version and build as ``status`` shows them."""
     super_digest: str = field(default="", repr=False)
     """``user:base64`` digest of the identity that no ACL binds; "" without one."""
+    digest_algorithm: str = "sha1"
+    ensemble_names: tuple[str, ...] = ()
+    allow_sasl_failed_clients: bool = False
     auth_required: bool = False
     """Clients that have not logged in are denied everything but health probes."""
     reconfig: bool = False

@@ -11,7 +11,7 @@ from coord.cli.common import context, credentials, output
 from coord.cli.common.arguments import level_option, path_argument
 from coord.cli.common.context import Target
 from coord.cli.data import acl_syntax, reading
-from coord.model.acl import ADMIN, Acl
+from coord.model.acl import ADMIN, DIGEST_ALGORITHMS, Acl
 from coord.model.errors import BadArgumentsError
 from coord.model.types import ReadLevel
 
@@ -93,8 +93,15 @@ def set_command(target: Target, path: str, entries: tuple[Acl, ...], version: in
 @acl_group.command("digest")
 @click.argument("user")
 @credentials.password_option
+@click.option(
+    "--algorithm",
+    type=click.Choice(DIGEST_ALGORITHMS, case_sensitive=False),
+    default="sha1",
+    show_default=True,
+    help="The servers' zookeeper.digest_algorithm.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def digest_command(user: str, password_file: Path | None, as_json: bool) -> None:
+def digest_command(user: str, password_file: Path | None, algorithm: str, as_json: bool) -> None:
     r"""Print the ACL identity digest:USER:HASH for a user and password.
 
     Prompts for the password unless --password-file or COORD_PASSWORD is set. Does not contact a
@@ -107,7 +114,7 @@ def digest_command(user: str, password_file: Path | None, as_json: bool) -> None
     from coord_client import digest_id
 
     click.get_current_context().find_root().meta["coord.json"] = as_json
-    found = digest_id(user, credentials.new_password(user, password_file))
+    found = digest_id(user, credentials.new_password(user, password_file), algorithm)
     if as_json:
         output.json_line({"scheme": "digest", "id": found})
     else:

@@ -29,6 +29,7 @@ _REASONS: Final = {
     "admin.commandURL": "the commands are always under /commands",
     "admin.server*": "the AdminServer is disabled",
     "ssl.*Store.*": "coord reads one set of PEM files; see tls.dir",
+    "ssl.*crl ssl.*ocsp": "coord fetches no revocation data: download the list and set tls.crl",
     "ssl.*": "coord uses TLS 1.2 or later, verifies peers and reloads changed certificates",
     "quorum.auth.*": "servers authenticate each other with TLS certificates",
     "authProvider.* kerberos.* jaasLoginRenew requireClientAuthScheme enforce.auth.*": (

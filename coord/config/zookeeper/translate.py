@@ -69,6 +69,7 @@ class _Translator:
         self._timeouts()
         self._limits()
         self._features()
+        self._schemes()
         for key, entry in self._zoo.entries.items():
             if key not in self._zoo.used:
                 reason = why_omitted(key)
@@ -261,6 +262,19 @@ class _Translator:
             if given == -1:
                 source, given = f"{source} ({ticks} times tickTime)", ticks * tick_ms
             self._carry(source, f"sessions.timeout_ms_{end}", given)
+
+    def _schemes(self) -> None:
+        zoo, settings = self._zoo, self._settings
+        source = "DigestAuthenticationProvider.digestAlg"
+        if zoo.text(source):
+            # With another algorithm than ZooKeeper's, no password would match its ACLs.
+            name = zoo.choice(source, "sha1", "sha-1", "sha", "sha256", "sha-256", "sha3-256")
+            aliases = {"sha": "sha1", "sha-1": "sha1", "sha-256": "sha256"}
+            settings["zookeeper.digest_algorithm"] = aliases.get(name, name)
+        if names := zoo.text("ensembleAuthName"):
+            settings["zookeeper.ensemble_names"] = names
+        if zoo.switch("allowSaslFailedClients"):
+            settings["zookeeper.allow_sasl_failed_clients"] = True
 
     def _limits(self) -> None:
         zoo, settings = self._zoo, self._settings

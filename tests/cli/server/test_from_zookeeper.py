@@ -6,6 +6,7 @@ import asyncio
 import json
 import sys
 import tomllib
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -236,3 +237,19 @@ def test_a_wildcard_keeps_ipv6_or_says_why_not(monkeypatch, line, is_dual_stack,
     listeners = [settings[f"node.{name}"] for name in ("client", "peer", "http")]
     assert listeners == [f"{host}:{port}" for port in (2181, 2888, 8080)]
     assert sum("IPv4 only" in note for note in notes) == (not is_dual_stack)
+
+
+@pytest.mark.parametrize(
+    ("java", "ours"), [("SHA1", "sha1"), ("SHA-256", "sha256"), ("SHA3-256", "sha3-256")]
+)
+def test_authentication_schemes_are_carried_over(java, ours):
+    """An algorithm that coord lacks is an error, because no password would match."""
+    text = ENSEMBLE + "ensembleAuthName=Prod, b\nallowSaslFailedClients=true\n"
+    text += "DigestAuthenticationProvider.digestAlg="
+    run(text + java, "-o", "coord.toml")
+
+    made = load({}, {}, Path("coord.toml")).zookeeper
+    assert (made.digest_algorithm, made.ensemble_names) == (ours, ("Prod", "b"))
+    assert made.allow_sasl_failed_clients
+    with pytest.raises(ConfigError, match="digestAlg must be one of"):
+        run(text + "MD5")

@@ -24,7 +24,7 @@ from coord.model.errors import (
     NoAuthError,
     TransactionError,
 )
-from coord.node.gateway.auth.identity import digest_of, user_names
+from coord.node.gateway.auth.identity import is_digest_of, user_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -132,7 +132,7 @@ def who(identities: Iterable[Identity]) -> list[str]:
     """``scheme:name`` of each identity, without password hashes."""
     # The "name" of a digest credential without a colon is the whole credential.
     safe = [
-        (scheme, "" if scheme == "digest" and digest_of(name.partition(":")[0]) == name else name)
+        (scheme, "" if scheme == "digest" and is_digest_of(name.partition(":")[0], name) else name)
         for scheme, name in identities
     ]
     return [clip(f"{scheme}:{name}") for scheme, name in user_names(safe)]

@@ -42,6 +42,8 @@ class SaslLogins:
             facts = {"address": conn.address, "user": clip(conn.sasl_user), "reason": str(error)}
             log.warning("SASL login failed", extra=facts)
             refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
+            if self._logins.continues_without_sasl(conn, xid, error):
+                return
             # The Java client never retries after a refusal. If the rate limit kept the password
             # from being checked, it may be right, so the client must only reconnect.
             if isinstance(error, AuthFailedError):

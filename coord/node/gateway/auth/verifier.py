@@ -139,7 +139,8 @@ class Verifier:
     def _password(self, attempt: _Attempt) -> Proven | None:
         """None: the check continues in the background."""
         (scheme, credential), source = attempt.request, attempt.source
-        digest = prove(scheme, credential, self._settings.super_digest)
+        algorithm = self._settings.digest_algorithm
+        digest = prove(scheme, credential, self._settings.super_digest, algorithm)
         if not digest:
             return digest
         accounts, now_ms = self.accounts(), self._clock.monotonic_ms()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.errors import NoAuthError
+from coord.model.errors import CoordError, NoAuthError, NoNodeError
 from coord.model.paths import join
 from coord.node.gateway.auth.confined import ancestor_page, ancestor_stat
 
@@ -22,6 +22,11 @@ if TYPE_CHECKING:
 
 NAMES_AT_ONCE: Final = 256
 """Looked up in one step. A user can have 16,384 grants."""
+
+
+def _is_keeper_probe(conn: Connection, request: Any) -> bool:
+    is_get = conn.is_zookeeper and not conn.needs_login and type(request) is rq.Get
+    return is_get and request.path in authorization.KEEPER_PROBES
 
 
 class ConfinedReads:
@@ -38,10 +43,12 @@ class ConfinedReads:
         is_lookup = type(request) is rq.Exists or type(request) is rq.Children
         if is_lookup and authorization.leads_to_grant(request.path, conn.identities_here):
             self._jobs.start(conn, xid, request, self._steps(conn, xid, request, refusal))
+        elif _is_keeper_probe(conn, request):
+            self._refuse(conn, xid, NoNodeError(f"znode {request.path} does not exist"))
         else:
             self._refuse(conn, xid, refusal)
 
-    def _refuse(self, conn: Connection, xid: int, refusal: NoAuthError) -> None:
+    def _refuse(self, conn: Connection, xid: int, refusal: CoordError) -> None:
         self._replies.send(conn, conn.codec.error(xid, self._tree.reader.revision, refusal))
 
     def _steps(self, conn: Connection, xid: int, request: Any, refusal: NoAuthError) -> Steps[None]:
