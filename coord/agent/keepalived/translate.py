@@ -77,9 +77,11 @@ class Translation(NamedTuple):
     tables: list[Table]
     omitted: list[Omission]
 
-    def toml(self, hosts: str) -> str:
+    def toml(self, hosts: str, auth_file: str | None = None) -> str:
         """The agent's file."""
         lines = ["# Translated from keepalived.conf.", f"hosts = {_value(hosts)}"]
+        if auth_file is not None:
+            lines.append(f"auth_file = {_value(auth_file)}")
         for kind, source, keys in self.tables:
             lines += ["", f"# {printable(source)}", f"[[{kind}]]"]
             lines += [f"{key} = {_value(value)}" for key, value in keys.items()]

@@ -26,6 +26,12 @@ from coord.model.errors import ConfigError
     help="The coord servers to name in the file. [COORD_HOSTS]",
 )
 @click.option(
+    "--auth-file",
+    type=click.Path(resolve_path=True),
+    metavar="FILE",
+    help="The credentials file to name in the file. It is not read.",
+)
+@click.option(
     "--config-id",
     default=lambda: socket.gethostname().partition(".")[0],
     show_default="host name",
@@ -42,7 +48,13 @@ from coord.model.errors import ConfigError
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the tables and the report as JSON.")
 def from_keepalived_command(
-    file: Path, *, hosts: str, config_id: str, target: Path | None, as_json: bool
+    file: Path,
+    *,
+    hosts: str,
+    auth_file: str | None,
+    config_id: str,
+    target: Path | None,
+    as_json: bool,
 ) -> None:
     """Translate keepalived.conf into a file for `coord agent --config`.
 
@@ -59,12 +71,12 @@ def from_keepalived_command(
 
     made = translate.translate(syntax.read(file, config_id), config_id)
     if made.tables and target is not None:
-        _write(target, made.toml(hosts))
+        _write(target, made.toml(hosts, auth_file))
     if as_json:
         output.json_line({name: [e._asdict() for e in v] for name, v in made._asdict().items()})
     else:
         if made.tables and target is None:
-            click.echo(made.toml(hosts), nl=False)
+            click.echo(made.toml(hosts, auth_file), nl=False)
         for each in sorted(made.omitted, key=lambda each: each.is_partial):
             output.note(f"{each.verdict}: {each}")
     if not made.tables:
