@@ -95,6 +95,14 @@ class Admin:
         (floor,) = await self._call(rq.DROP_HISTORY, arguments, timeout_s=timeout_s)
         return int(floor)
 
+    async def finalize_upgrade(self, timeout_s: float | None = None) -> int:
+        """Raise a feature level that ``upgrade.hold`` has held, and return the cluster's level.
+
+        This cannot be undone. Raises MembershipError while a member is down or not upgraded.
+        """
+        (level,) = await self._call(rq.FINALIZE_UPGRADE, timeout_s=timeout_s)
+        return int(level)
+
     async def sessions(self) -> list[dict[str, Any]]:
         """Open sessions, in the order they were opened. ``ephemerals`` has up to 10,000 paths of
         each, and ``ephemeral_count`` the number of all."""

@@ -18,6 +18,19 @@ HISTORY_DROP_LEVEL: Final = 3
 """The command that drops history."""
 BACKUP_GRANT_LEVEL: Final = 3
 """A role that may only take backups."""
+HOW_TO_RAISE: Final = (
+    "upgrade and start every member, and run `coord upgrade finalize` if upgrade.hold is set"
+)
+"""The advice in the error for a request that needs a higher level."""
+_ADDED: Final = {
+    2: ("users, roles and tokens", "null data", "higher limits", "unpublished client addresses"),
+    3: ("`coord drop-history`", "dropping history on full disks", "the backup grant"),
+}
+
+
+def added_between(current: int, level: int) -> list[str]:
+    """What raising the level from ``current`` to ``level`` enables, in words for an operator."""
+    return [it for added, texts in _ADDED.items() if current < added <= level for it in texts]
 
 
 class Bounds(NamedTuple):

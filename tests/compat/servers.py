@@ -10,6 +10,8 @@ from tests.integration.processes import HOST, ServedNode, free_port, initial_mem
 SUPERUSER = ("super", "compat")
 LARGE_REQUESTS = {"COORD_ZOOKEEPER_REQUEST_BYTES_MAX": "32MiB"}
 """The setting that permits values of more than 1 MiB. Release 0.1.0 does not have it."""
+HOLD = {"COORD_UPGRADE_HOLD": "true"}
+"""Releases without the setting ignore this variable, so it can stay during a downgrade."""
 
 
 class Server(ServedNode):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from coord.model.features import FEATURE_LEVEL
 from tests.compat import contents, contents_level_2
 from tests.compat.compare import assert_compatible
 from tests.compat.releases import CURRENT, for_releases
-from tests.compat.servers import Server
+from tests.compat.servers import HOLD, Server
 from tests.integration.processes import initial_members
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
@@ -54,7 +55,7 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
     last_revision = max(znode["stat"]["mzxid"] for znode in before.values())
     _delete_ephemerals(before)
 
-    with Server(tmp_path / "data") as server:
+    with Server(tmp_path / "data", settings=HOLD) as server:
         # Isolated, because the peer addresses in the recorded data are not this test's to dial.
         # The floor lets this host's clock be behind the clock that recorded the data.
         options = ("--dir", server.directory, "--isolated", "--revision-floor", 2**32)
@@ -69,6 +70,7 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
             await contents_level_2.check(server, root, recorded)
         async with server.superuser() as client:
             assert (await client.create("/new")).stat.czxid > last_revision
+            assert (await client.admin.status())["feature_level"] == max(2, release.feature_level)
 
 
 @for_releases(lambda release: (release.directory / "export.gz").exists())
@@ -76,7 +78,7 @@ async def test_exported_file_is_imported(release, tmp_path):
     """Persistent znodes keep their values, ACLs, versions and times."""
     release.decompress("export.gz", tmp_path / "export")
     expected = release.read("backup.json.gz")
-    with Server(tmp_path / "data") as server:
+    with Server(tmp_path / "data", settings=HOLD) as server:
         options = (
             "--id",
             server.id,
@@ -90,6 +92,8 @@ async def test_exported_file_is_imported(release, tmp_path):
         imported = await contents.read_znodes(server)
         for root in expected["roots"]:
             contents_level_2.check_zookeeper_values(server, root)
+        async with server.superuser() as client:
+            assert (await client.admin.status())["feature_level"] == FEATURE_LEVEL
 
     def kept(znodes):
         fields = ("czxid", "mzxid", "ctime_ms", "mtime_ms", "version", "aversion")

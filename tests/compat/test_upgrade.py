@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import sys
 
 import pytest
@@ -13,7 +14,7 @@ from coord_client import Lock, connect, errors
 from tests.compat import contents, contents_level_2
 from tests.compat.compare import assert_compatible
 from tests.compat.releases import CURRENT, HERE
-from tests.compat.servers import LARGE_REQUESTS, Server
+from tests.compat.servers import HOLD, LARGE_REQUESTS, Server
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
 LONG_NAME = "/" + "n" * 1_000
@@ -67,8 +68,8 @@ async def test_released_program_runs(release, released_source, released, tmp_pat
 async def test_rolling_upgrade(release, released_source, tmp_path):
     """Under load, replicas stay equal and sessions stay open under leaders of either version.
 
-    The cluster keeps the release's feature level until the last old server has gone. That server
-    can come back only if the level has not risen.
+    One server holds the feature level, so all can return to the release after all were upgraded.
+    Once the second upgrade is finalized, none can.
     """
     has_level_2 = release.feature_level >= 2
     with contextlib.ExitStack() as stack:
@@ -77,6 +78,7 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
             stack.enter_context(Server(tmp_path / f"data-{n}", n, settings)) for n in (1, 2, 3)
         ]
         first, second, third = servers
+        first.settings = settings | HOLD
         for server in servers:
             server.launch(released_source, servers)
         for server in servers:
@@ -84,14 +86,18 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
         writers = {"/before": await contents.fill(first, "/before")}
         level_2 = {"/before": await contents_level_2.fill(first, "/before")} if has_level_2 else {}
         sessions = contents.open_sessions(first, "/before")
-        steps = [
+        upgrade = [
             # (restarted server, how it ends, its next version, leader, server used by the writer)
             (first, Server.stop, CURRENT, third, first),
             (second, Server.kill, CURRENT, second, third),
-            (second, Server.stop, released_source, first, second),
-            (second, Server.stop, CURRENT, None, None),
             (third, Server.stop, CURRENT, third, first),
         ]
+        downgrade = [
+            (second, Server.stop, released_source, first, second),
+            (third, Server.kill, released_source, None, None),
+            (first, Server.stop, released_source, None, None),
+        ]
+        steps = upgrade + downgrade
         hosts = ",".join(each.client for each in servers)
         async with running_programs(release, released_source, hosts), _load(hosts) as pause:
             for number, (server, end, version, leader, entry) in enumerate(steps):
@@ -109,19 +115,22 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
                     await contents.fill(entry, root, batches=1)
                     if has_level_2:
                         level_2[root] = await contents_level_2.fill(entry, root)
-                if number < len(steps) - 1:
-                    await _assert_level_is_kept(first, release.feature_level)
-                else:
-                    await _assert_current_level_works(servers)
+                await _assert_level_is_kept(first, release.feature_level)
                 async with pause:
                     await _assert_equal_digests(servers)
+            for root in level_2:
+                await asyncio.to_thread(contents_level_2.check_zookeeper_values, first, root)
+            for server in servers:
+                if server is not first:
+                    await _assert_not_finalized(first)
+                await asyncio.to_thread(server.stop)
+                await asyncio.to_thread(server.serve, CURRENT, servers)
+            await _finalize(second, release.feature_level)
+            await _assert_current_level_works(servers)
+            async with pause:
+                await _assert_equal_digests(servers)
         await contents.check_behaviour(third, "/before")
-        if release.feature_level < FEATURE_LEVEL:
-            await _assert_no_downgrade(third, released_source, servers)
-        else:
-            third.stop()
-            third.serve(released_source, servers)
-            await _assert_equal_digests(servers)
+        await _assert_no_downgrade(third, released_source, servers)
         for root, recorded in level_2.items():
             await contents_level_2.check(third, root, recorded)
 
@@ -152,7 +161,12 @@ async def _load(hosts):
 
 async def _assert_level_is_kept(server, level):
     async with server.superuser() as client:
-        assert (await client.admin.status())["feature_level"] == level
+        status = await client.admin.status()
+        assert status["feature_level"] == level
+        if "pending_upgrade" not in status:
+            return  # A release does not know the requests of later levels.
+        with pytest.raises(errors.UnimplementedError, match=r"level 3.*coord upgrade finalize"):
+            await client.admin.drop_history()
         if level >= 2:
             return
         with pytest.raises(errors.UnimplementedError, match=r"need feature level 2.*upgrade"):
@@ -161,11 +175,38 @@ async def _assert_level_is_kept(server, level):
             await client.set(LONG_NAME, b"")
 
 
+async def _assert_not_finalized(server):
+    """The leader is of either version."""
+    async with server.superuser() as client:
+        with pytest.raises(errors.MembershipError, match="cannot finalize the upgrade"):
+            await client.admin.finalize_upgrade()
+
+
+async def _finalize(server, level):
+    """Use the commands as an operator does."""
+
+    async def coord(*arguments):
+        command = ("-m", "coord", *arguments, "--json")
+        environment = server.command_environment
+        return json.loads(
+            await asyncio.to_thread(CURRENT.output, *command, environment=environment)
+        )
+
+    async with asyncio.timeout(60):
+        step = {}
+        while not step or step["unreachable"]:
+            step = (await coord("status"))["pending_upgrade"]
+    assert (step["current"], step["level"], step["held_by"]) == (level, FEATURE_LEVEL, [1])
+    finalized = await coord("upgrade", "finalize", "--yes")
+    assert finalized == {"feature_level": FEATURE_LEVEL, "raised": True}
+
+
 async def _assert_current_level_works(servers):
     async with asyncio.timeout(60), servers[0].superuser() as client:
         while (await client.admin.status())["feature_level"] < FEATURE_LEVEL:
             await client.sync()
         assert await client.create(LONG_NAME)
+        await client.admin.add_role("backups", {"/": "backup"})
         await client.admin.add_role("readers")
         await client.admin.grant("readers", "read", "/before")
         await client.admin.add_user("ann", password="compat", roles=["readers"])

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from coord.cli.cluster import diagnosis, tls_report
+from coord.cli.cluster import diagnosis, tls_report, upgrade_report
 from coord.cli.cluster.diagnosis import Diagnosis, NodeView
 from coord.cli.common import ask, context, exits, output
 from coord.cli.common.context import Target
@@ -71,11 +71,18 @@ def status_command(target: Target) -> None:
     views = sorted(map(NodeView.of, answers), key=lambda view: view.id or sys.maxsize)
     found = diagnosis.diagnose(views, believe_links=True)
     warnings = tls_report.warnings(views, time.time())
+    step = upgrade_report.pending_step([fields_of(answer) for answer in answers])
     if target.as_json:
-        output.json_line({**_as_json(answers, found), "warnings": warnings})
+        output.json_line(
+            {**_as_json(answers, found), "warnings": warnings, "pending_upgrade": step}
+        )
     else:
         _table(views, found).show()
         _verdict(found)
+        if step:
+            state, advice = upgrade_report.describe(step)
+            output.echo(state)
+            output.echo(f"  → {advice}")
         for warning in warnings:
             click.echo(output.styled(printable(f"warning: {warning}"), output.DOUBTFUL))
     if not found.serving:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from coord.cli.cluster import diagnosis, tls_report
+from coord.cli.cluster import diagnosis, tls_report, upgrade_report
 from coord.cli.common.output import elapsed, listed, moment
 from coord.cli.monitor.reports import NOT_JOINED, Report
 from coord.model.histogram import quantile
@@ -212,6 +212,8 @@ def _differences(values: Mapping[int, str]) -> str:
 def _versions(reports: Sequence[Report]) -> Results:
     yield from (_missing(report) for report in reports if report.id and not report.status)
     versions = {report.id: report.view.version for report in reports if report.status}
+    if step := upgrade_report.pending_step([report.status for report in reports]):
+        yield Result(WARNING, *upgrade_report.describe(step))
     if text := _differences(versions):
         yield Result(WARNING, text, "finish the rolling upgrade: see docs/operations/upgrade.md")
     elif versions:

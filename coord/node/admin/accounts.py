@@ -31,7 +31,7 @@ from coord.model.errors import (
     OverloadedError,
     UnimplementedError,
 )
-from coord.model.features import ACCOUNTS_LEVEL, BACKUP_GRANT_LEVEL
+from coord.model.features import ACCOUNTS_LEVEL, BACKUP_GRANT_LEVEL, HOW_TO_RAISE
 from coord.node.gateway.auth.throttle import source_of
 from coord.node.gateway.base.connection import Phase
 from coord.node.scheduler import named
@@ -151,7 +151,7 @@ class AccountAdmin:
         if machine.feature_level < level:
             raise UnimplementedError(
                 f"{what} need feature level {level}, but the cluster is"
-                f" at level {machine.feature_level}: upgrade and start every member, then try again"
+                f" at level {machine.feature_level}: {HOW_TO_RAISE}"
             )
 
     def _enqueue(self, request: _Request) -> None:

@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from coord.node.admin.accounts import AccountAdmin
+    from coord.node.core.features import FeatureKeeper
     from coord.node.core.history_drop import HistoryDropper
     from coord.node.core.housekeeping import Housekeeping
     from coord.node.core.replacement import MembershipKeeper
@@ -95,11 +96,9 @@ RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
 (whether members that are not named stay), and optionally ``addresses``
 ([[id, peer, client, election port]])."""
-LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER})
+LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER, rq.FINALIZE_UPGRADE})
 FOR_BACKUPS: Final = frozenset({rq.BACKUP, rq.BACKUP_READ})
-FOR_OPERATORS: Final = FOR_BACKUPS | {
-    rq.MEMBER_CHANGE, rq.TRANSFER, rq.SNAPSHOT, rq.LOG_TAIL, rq.DROP_HISTORY,
-}  # fmt: skip
+FOR_OPERATORS: Final = FOR_BACKUPS | LEADER_ONLY | {rq.SNAPSHOT, rq.LOG_TAIL, rq.DROP_HISTORY}
 """They change the cluster, or show data whatever its ACLs say."""
 
 
@@ -109,6 +108,7 @@ class Maintenance(NamedTuple):
     keeper: MembershipKeeper
     housekeeping: Housekeeping
     history: HistoryDropper
+    features: FeatureKeeper
 
 
 class Admin:
@@ -130,7 +130,7 @@ class Admin:
         self._driver = context.driver
         self._store = context.store
         self._replies = context.replies
-        self._keeper, self._housekeeping, self._history = maintenance
+        self._keeper, self._housekeeping, self._history, self._features = maintenance
         self._status = status
         self._super_digest = context.settings.super_digest
         self._inspector = inspector
@@ -281,7 +281,10 @@ class Admin:
     def _serve(
         self, conn: Connection | None, op: int, arguments: dict[str, Any], done: Done
     ) -> None:
-        """Raises CoordError or calls ``done``, which for a membership change may be later."""
+        """Raises CoordError or calls ``done``, which for a replicated change may be later."""
+        if op == rq.FINALIZE_UPGRADE:
+            self._features.finalize(done)
+            return
         if op != rq.MEMBER_CHANGE:
             done(self._run(conn, op, arguments))
             return
@@ -312,6 +315,8 @@ class Admin:
         leader = self._driver.raft.leader
         if leader == NO_NODE:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
+        if request.op == rq.FINALIZE_UPGRADE:
+            self._features.require_upgraded(leader)  # An older one does not know the operation.
         self.calls.ask(conn, leader, request, done)
 
     def lost(self, conn: Connection) -> None:

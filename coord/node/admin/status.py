@@ -10,6 +10,7 @@ from coord.raft.types import NO_NODE, MemberRole
 if TYPE_CHECKING:
     from coord.node.core.digest_exchange import DigestExchange
     from coord.node.core.driver import Driver
+    from coord.node.core.features import FeatureKeeper
     from coord.node.core.housekeeping import Housekeeping
     from coord.node.core.leaders import LeaderBook, Leadership
     from coord.node.gateway.gateway import Gateway
@@ -102,6 +103,8 @@ class NodeStatus:
     """Oldest first."""
     tls: dict[str, Any] | None = None
     """Modes, expiry dates and handshake failures; None without TLS."""
+    pending_upgrade: dict[str, Any] | None = None
+    """None unless this server supports a higher feature level than the cluster's."""
 
     def as_dict(self) -> dict[str, Any]:
         """Plain values, for the wire and for JSON."""
@@ -127,6 +130,7 @@ class StatusSource(Protocol):
     ticker: Ticker
     digests: DigestExchange
     leaders: LeaderBook
+    features: FeatureKeeper
 
     def is_linked(self, peer: NodeId) -> bool:
         """Whether a link to the peer is up."""
@@ -176,6 +180,7 @@ def describe(node: StatusSource) -> NodeStatus:
         digest=_digest(node),
         leaders=tuple(node.leaders.kept),
         tls=network.get("tls"),
+        pending_upgrade=node.features.pending(),
     )
 
 

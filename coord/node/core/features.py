@@ -3,13 +3,20 @@
 The level is replicated; it gates entry types, results and layouts that an older version would not
 understand, so that a mixed cluster never writes one (guarantee 11 in docs/guide/guarantees.md). It
 is never lowered: before the level is raised, every member can be replaced by the older version.
+
+A member with ``upgrade.hold`` says so in its hello, and the level then rises only on an operator's
+request. A leader needs the hello of every member anyway, so one such member is enough. The hold is
+not replicated, because the older version would have to understand that entry.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import logging
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coord.model import commands
+from coord.model.errors import ConnectionLostError, CoordError, MembershipError, NotLeaderError
+from coord.model.features import added_between
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,44 +25,129 @@ if TYPE_CHECKING:
     from coord.raft.types import NodeId
     from coord.store.store import MemberStore
 
+log = logging.getLogger(__name__)
+
+
+class _Support(NamedTuple):
+    level: int
+    """The newest that a member supports; 0 if it has not introduced itself."""
+    holds: bool
+
 
 class FeatureKeeper:
     """What each member announced in its hello, and the step that follows from it."""
 
-    def __init__(self, driver: Driver, store: MemberStore, own_id: NodeId, own_level: int) -> None:
+    def __init__(
+        self,
+        driver: Driver,
+        store: MemberStore,
+        own_id: NodeId,
+        own_level: int,
+        is_linked: Callable[[NodeId], bool],
+        *,
+        holds: bool = False,
+    ) -> None:
         self._driver = driver
         self._store = store
-        self._announced: dict[NodeId, tuple[int, int]] = {}
-        """(incarnation, newest level it knows) of each peer."""
-        self._own = (own_id, own_level)
+        self._is_linked = is_linked
+        self._announced: dict[tuple[NodeId, int], _Support] = {}
+        """By server id and incarnation."""
+        self._own_id = own_id
+        self._own = _Support(own_level, holds)
         self._proposed = 0
+        self._logged_hold = 0
+        self._finalizing: list[Callable[[list[Any] | CoordError], None]] = []
         self.on_level: Callable[[int], None] = lambda _level: None
         """Told the cluster's level at every upkeep."""
 
     def introduced(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """A peer's hello."""
-        self._announced[peer] = (hello["incarnation"], hello.get("feature_level", 0))
+        self._announced = {key: it for key, it in self._announced.items() if key[0] != peer}
+        support = _Support(hello.get("feature_level", 0), hello.get("upgrade_hold", False))
+        self._announced[peer, hello["incarnation"]] = support
 
     def upkeep(self) -> None:
         """Called periodically; raises the level on the leader."""
-        self.on_level(self._store.machine.feature_level)
-        if not self._driver.accepts_proposals:
+        current = self._store.machine.feature_level
+        self.on_level(current)
+        if current >= self._own.level:
+            self._answer([current])
+        elif not self._driver.accepts_proposals:
             self._proposed = 0
-            return
-        level = self._common_level()
-        is_new = level > max(self._store.machine.feature_level, self._proposed)
-        if is_new and self._driver.propose([commands.raise_feature_level(level)]):
-            self._proposed = level
+            self._answer(ConnectionLostError("the leader changed; the outcome is unknown"))
+        else:
+            members = self._members()
+            level = min(it.level for it in members.values())
+            held_by = [int(node) for node, it in members.items() if it.holds]
+            if level <= max(current, self._proposed):
+                return
+            # A new cluster is at level 0, and has no earlier release to return to.
+            if not held_by or not current:
+                self._propose(level, "every member supports it")
+            elif level != self._logged_hold:
+                self._logged_hold = level
+                log.info(
+                    "holding the feature level until `coord upgrade finalize`",
+                    extra={"current": current, "pending": level, "held_by": held_by},
+                )
 
-    def _common_level(self) -> int:
-        """The newest level that every member of the configuration knows; 0 if one is unknown."""
-        own_id, common = self._own
-        membership = self._driver.raft.membership
+    def pending(self) -> dict[str, Any] | None:
+        """The step to this version's level as ``status`` shows it, or None if there is none."""
+        current, level = self._store.machine.feature_level, self._own.level
+        if not 0 < current < level:
+            return None
+        members = self._members()
+        down = [node for node in members if node != self._own_id and not self._is_linked(node)]
+        return {
+            "level": level,
+            "enables": added_between(current, level),
+            "held_by": [int(node) for node, it in members.items() if it.holds],
+            "outdated": [int(n) for n, it in members.items() if it.level < level and n not in down],
+            "unreachable": [int(node) for node in down],
+        }
+
+    def require_upgraded(self, node: NodeId) -> None:
+        """Raise MembershipError if the member is known to run an older version."""
+        if 0 < self._members().get(node, self._own).level < self._own.level:
+            raise MembershipError(f"cannot finalize the upgrade: upgrade server {node} first")
+
+    def finalize(self, done: Callable[[list[Any] | CoordError], None]) -> None:
+        """On the leader, raise the level despite a hold, and give it to ``done`` once it applies.
+
+        Raises MembershipError or NotLeaderError.
+        """
+        step = self.pending()
+        if step is None:
+            done([self._store.machine.feature_level])
+            return
+        # A member that is down may have been downgraded since its last hello.
+        actions = [f"upgrade server {node}" for node in step["outdated"]]
+        actions += [f"start or remove server {node}" for node in step["unreachable"]]
+        if actions:
+            raise MembershipError(f"cannot finalize the upgrade: {' and '.join(actions)} first")
+        cause = "an operator finalized the upgrade"
+        if not (self._driver.accepts_proposals and self._propose(step["level"], cause)):
+            raise NotLeaderError("the leader is not ready; try again")
+        self._finalizing.append(done)
+
+    def _propose(self, level: int, cause: str) -> bool:
+        if not self._driver.propose([commands.raise_feature_level(level)]):
+            return False
+        self._proposed = level
+        log.info("raising the feature level", extra={"to": level, "cause": cause})
+        return True
+
+    def _answer(self, outcome: list[Any] | CoordError) -> None:
+        waiting, self._finalizing = self._finalizing, []
+        for done in waiting:
+            done(outcome)
+
+    def _members(self) -> dict[NodeId, _Support]:
+        membership, unknown = self._driver.raft.membership, _Support(0, holds=False)
+        found = {self._own_id: self._own}
         for member in (*membership.members, *membership.outgoing):
-            if member.id == own_id:
-                continue
-            incarnation, level = self._announced.get(member.id, (0, 0))
-            if incarnation != member.incarnation:
-                return 0
-            common = min(common, level)
-        return common
+            if member.id != self._own_id:
+                support = self._announced.get((member.id, member.incarnation), unknown)
+                # During a replacement, a server id is listed with two incarnations.
+                found[member.id] = min(support, found.get(member.id, support))
+        return dict(sorted(found.items()))

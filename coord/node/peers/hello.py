@@ -63,6 +63,8 @@ class Hello:
     """While ``empty``: asks the leader to add this server as an observer."""
     publish_client: bool = True
     """Whether /zookeeper/config may list client addresses."""
+    upgrade_hold: bool = False
+    """Asks the leader to raise the feature level only on an operator's request."""
 
     def as_dict(self) -> dict[str, Any]:
         """Plain form, as ``PeerHandler.on_link_up`` gets it (membership stays a value)."""
@@ -99,8 +101,13 @@ _FIELDS: Final[tuple[tuple[str, type], ...]] = (
     ("protocol_min", int),
     ("observer", bool),
     ("publish_client", bool),
+    ("upgrade_hold", bool),
 )
-_ABSENT_IN_OLDER_RELEASES: Final = {"observer": False, "publish_client": True}
+_ABSENT_IN_OLDER_RELEASES: Final = {
+    "observer": False,
+    "publish_client": True,
+    "upgrade_hold": False,
+}
 
 
 def from_wire(plain: dict[str, Any]) -> Hello:

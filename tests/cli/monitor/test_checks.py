@@ -118,6 +118,27 @@ def test_old_servers_pass_only_what_their_status_shows():
     assert {it.level for name in CHECKS.keys() - passed for it in results[name]} == {NOT_CHECKED}
 
 
+@pytest.mark.parametrize(
+    ("changes", "remedy"),
+    [
+        ({}, "run `coord upgrade finalize`"),
+        ({"outdated": [2], "unreachable": [3]}, "upgrade server 2 and start server 3, then run"),
+        ({"held_by": [], "outdated": [2]}, "upgrade server 2; the level then rises by itself"),
+    ],
+)
+def test_a_pending_feature_level_is_reported(changes, remedy):
+    """Unless the server that reports it has merely not applied the step yet."""
+    step = {"level": 3, "enables": ["magic"], "held_by": [1], "outdated": [], "unreachable": []}
+    held = report(1, status=status_of(1, feature_level=2, pending_upgrade=step | changes))
+
+    ((name, result),) = _problems(held, report(2), report(3))
+
+    assert (name, result.level) == ("versions", WARNING)
+    assert "level 3 enables magic" in result.message
+    assert result.remedy.startswith(remedy)
+    assert _problems(held, report(2), report(3, status=status_of(3, feature_level=3))) == []
+
+
 def test_an_old_server_reports_its_stalls():
     """Its status counts them."""
     results = examine([old(1, stalls=2), old(2), old(3)])["event-loop"]

@@ -41,7 +41,7 @@ class FakeStore:
 def keeper_of(level: int) -> tuple[FakeDriver, FakeStore, FeatureKeeper]:
     """A keeper on node 1 that knows ``level``."""
     driver, store = FakeDriver(), FakeStore()
-    made: Any = FeatureKeeper(driver, store, NodeId(1), level)  # type: ignore[arg-type]  # fakes
+    made: Any = FeatureKeeper(driver, store, NodeId(1), level, bool)  # type: ignore[arg-type]
     return driver, store, made
 
 

@@ -1,0 +1,49 @@
+"""``coord upgrade finalize``: raise a feature level that ``upgrade.hold`` has held."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from coord.cli.common import context, output
+from coord.cli.common.confirmation import confirm
+from coord.cli.common.context import Target
+from coord.model.errors import MembershipError
+
+if TYPE_CHECKING:
+    from coord_client import Client
+
+
+@click.group("upgrade")
+def upgrade_group() -> None:
+    """Finish an upgrade of the servers."""
+
+
+@upgrade_group.command("finalize")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@context.data_options
+def finalize_command(target: Target, yes: bool) -> None:
+    """Raise the feature level that the setting upgrade.hold has held.
+
+    This enables the features of the new release. No server can return to an earlier release
+    afterwards, so take a backup first. Every member must be running the new release.
+    `coord status` shows the pending level and what it enables.
+    """
+    status = context.call(target, lambda client: client.admin.status())
+    if "pending_upgrade" not in status:
+        raise MembershipError(f"cannot finalize the upgrade: upgrade server {status['node']} first")
+    step = status["pending_upgrade"]
+    if step and not yes:
+        output.note(f"Feature level {step['level']} enables {output.listed(step['enables'])}.")
+        confirm("Raise the level? No server can then return to an earlier release.")
+
+    async def finalize(client: Client) -> int:
+        return await client.admin.finalize_upgrade()
+
+    # Without a step, nothing was confirmed, and a second connection may reach a newer server.
+    level = context.call(target, finalize) if step else status["feature_level"]
+    if target.as_json:
+        output.json_line({"feature_level": level, "raised": bool(step)})
+    else:
+        output.echo(f"the cluster is {'now' if step else 'already'} at feature level {level}")

@@ -1,0 +1,42 @@
+"""Describes a pending feature level for ``coord status`` and ``coord doctor``, without I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from coord.cli.common.output import listed
+
+
+def pending_step(statuses: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
+    """The step as the leader sees it, or else as the server that has applied most does."""
+    # A server that lags behind still reports a step that has been taken.
+    current = max((it.get("feature_level", 0) for it in statuses), default=0)
+    told = [it for it in statuses if it.get("pending_upgrade") and it["feature_level"] == current]
+    if not told:
+        return None
+    best = max(told, key=lambda it: (it["role"] == "leader", it["applied"]))
+    return {"current": current, **best["pending_upgrade"]}
+
+
+def describe(step: Mapping[str, Any]) -> tuple[str, str]:
+    """The state, and what to do next."""
+    state = f"the feature level is {step['current']}"
+    if step["held_by"]:
+        state += f", held by upgrade.hold on {_servers(step['held_by'])}"
+    state += f"; level {step['level']} enables {listed(step['enables'])}"
+    actions = [
+        f"{verb} {_servers(step[key])}"
+        for verb, key in (("upgrade", "outdated"), ("start", "unreachable"))
+        if step[key]
+    ]
+    first = " and ".join(actions)
+    if step["held_by"]:
+        last = "run `coord upgrade finalize` when you no longer need the option of a downgrade"
+        return state, f"{first}, then {last}" if first else last
+    last = "rises by itself, which ends the option of a downgrade"
+    return state, f"{first}; the level then {last}" if first else f"the level {last}"
+
+
+def _servers(ids: Sequence[int]) -> str:
+    return f"server{'s' * (len(ids) > 1)} {listed(ids)}"

@@ -1,0 +1,122 @@
+"""Holding the feature level after an upgrade, and finalizing the upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.errors import MembershipError, NoAuthError
+from coord.model.features import FEATURE_LEVEL, added_between
+from coord.raft import Member, Membership
+from tests.node.single import Hands, Peer
+from tests.node.trio import Server, Trio
+
+LOCAL = "127.0.0.1:1"
+
+
+class OldTrio(Trio):
+    """Servers that announce an older level until they are upgraded."""
+
+    def __init__(self, level=FEATURE_LEVEL - 1):
+        self.hands, self.failures = Hands(), []
+        self.servers = [Server(self, number) for number in (1, 2, 3)]
+        membership = Membership(tuple(Member(it.id, it.store.incarnation) for it in self.servers))
+        for server in self.servers:
+            server.boot(membership, {})
+        for server in self.servers:
+            self.announce(server, feature_level=level)
+        self.pass_ms(2_000)
+
+    def announce(self, server, **changes):
+        for other in self.servers:
+            if other is not server:
+                other.handler.on_link_up(server.id, server.hello() | changes)
+
+    def upgrade(self, holder=None, but=None):
+        for server in self.servers:
+            if server is not but:
+                self.announce(server, upgrade_hold=server is holder)
+        self.pass_ms(1_000)
+
+    @property
+    def levels(self):
+        return {server.store.machine.feature_level for server in self.servers}
+
+    def ask(self, server, op, address=LOCAL):
+        peer = Peer(server, address)
+        (xid,) = peer.send(rq.Admin(op, {}))
+        self.pass_ms(500)
+        return peer.reply(xid)
+
+    def pending(self):
+        return self.ask(self.leader, rq.STATUS).body[0]["pending_upgrade"]
+
+
+def test_without_a_hold_the_level_rises():
+    """This is the default."""
+    trio = OldTrio()
+    trio.upgrade()
+
+    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.pending() is None
+
+
+@pytest.mark.parametrize("level", range(1, FEATURE_LEVEL))
+@pytest.mark.parametrize("asked", ["leader", "follower"])
+def test_one_follower_holds_the_level_until_it_is_finalized(level, asked):
+    """The leader does not have the setting, and finalizing can be repeated."""
+    trio = OldTrio(level)
+    trio.upgrade(holder=trio.follower)
+
+    assert trio.levels == {level}
+    assert trio.pending() == {
+        "level": FEATURE_LEVEL,
+        "enables": added_between(level, FEATURE_LEVEL),
+        "held_by": [trio.follower.id],
+        "outdated": [],
+        "unreachable": [],
+    }
+    for _ in range(2):
+        assert trio.ask(getattr(trio, asked), rq.FINALIZE_UPGRADE).body == (FEATURE_LEVEL,)
+        assert trio.levels == {FEATURE_LEVEL}
+
+
+def test_a_member_that_is_down_still_holds_and_prevents_finalizing():
+    """It may have been downgraded since its last hello."""
+    trio = OldTrio()
+    trio.upgrade(holder=trio.follower)
+    trio.leader.handler.on_link_lost(trio.follower.id)
+
+    assert trio.ask(trio.leader, rq.FINALIZE_UPGRADE).code == MembershipError.code
+    assert trio.pending()["unreachable"] == [trio.follower.id]
+    assert trio.levels == {FEATURE_LEVEL - 1}
+
+
+def test_an_old_member_prevents_finalizing():
+    """The status names it."""
+    trio = OldTrio()
+    trio.upgrade(but=trio.follower)
+
+    assert trio.ask(trio.leader, rq.FINALIZE_UPGRADE).code == MembershipError.code
+    assert trio.pending()["outdated"] == [trio.follower.id]
+    assert trio.levels == {FEATURE_LEVEL - 1}
+
+
+def test_only_an_operator_may_finalize():
+    """A remote client without a login is not one."""
+    trio = OldTrio()
+    trio.upgrade(holder=trio.follower)
+
+    assert trio.ask(trio.follower, rq.FINALIZE_UPGRADE, "203.0.113.1:1").code == NoAuthError.code
+    assert trio.levels == {FEATURE_LEVEL - 1}
+
+
+def test_a_new_cluster_is_not_held():
+    """It has no earlier release to return to."""
+    assert Trio(hold=True).leader.store.machine.feature_level == FEATURE_LEVEL
+
+
+@pytest.mark.parametrize("level", range(2, FEATURE_LEVEL + 1))
+def test_every_level_says_what_it_enables(level):
+    """A new level needs its text for the status."""
+    assert added_between(level - 1, level)
