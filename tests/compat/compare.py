@@ -21,6 +21,8 @@ def breaks(released, current, where=""):
             elif key == AT_LEAST:
                 if current[key] < value:
                     found.append(f"{where}: lowered from {value} to {current[key]}")
+            elif (key, value, current[key]) == ("values", 1, -1):
+                pass  # A command's argument that now takes any number of values still takes one.
             else:
                 found += breaks(value, current[key], place)
         return found

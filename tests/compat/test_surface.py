@@ -70,3 +70,11 @@ def test_comparison_reports_only_breaking_changes(changed, expected):
 def test_comparison_reports_only_lowered_limits(now, expected):
     """A limit may stay or rise."""
     assert breaks({"n": {AT_LEAST: 10}}, {"n": {AT_LEAST: now}}) == expected
+
+
+@pytest.mark.parametrize(
+    ("was", "now", "is_break"), [(1, -1, False), (-1, 1, True), (1, 2, True), (0, -1, True)]
+)
+def test_comparison_lets_an_argument_take_more_values(was, now, is_break):
+    """Click describes any number of values as -1."""
+    assert bool(breaks({"values": was}, {"values": now})) == is_break
