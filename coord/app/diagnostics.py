@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 COMPARED: Final = (
     "auth.", "limits.", "raft.", "sessions.", "storage.quota_bytes", "tls.client_auth", "tree.",
     "zookeeper.enabled", "zookeeper.read_only", "zookeeper.reconfig", "zookeeper.request_bytes_max",
-    "zookeeper.publish_addresses", "zookeeper.words",
+    "zookeeper.publish_addresses", "zookeeper.words", "upgrade.",
 )  # fmt: skip
 """Prefixes of the keys that should be equal on all servers, because clients or elections depend on
 them. It lists what to send instead of what to omit, so that a new secret or path is not sent."""

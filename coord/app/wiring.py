@@ -115,6 +115,7 @@ def hello_of(config: Config, store: MemberStore) -> Hello:
         http=_http_of(config),
         observer=config.cluster.observer,
         publish_client=config.zookeeper.publish_addresses == "true",
+        upgrade_hold=config.upgrade.hold,
     )
 
 
@@ -255,6 +256,7 @@ def settings_of(config: Config, store: MemberStore) -> NodeSettings:
         session_timeout_ms_max=config.sessions.timeout_ms_max,
         reap_interval_ms=config.tree.reap_interval_ms,
         feature_level=FEATURE_LEVEL,
+        hold=config.upgrade.hold,
         stall_ms=config.raft.election_timeout_ms_max,
         drift_ppm=config.sessions.drift_ppm,
         version=coord.__version__,

@@ -85,6 +85,7 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         "top": Entry("monitor.top", "top_command", "Show live load, latency and hot paths."),
         "digest": Entry("cluster.status", "digest_command", "Compare the replicas' contents."),
         "member": Entry("cluster.member", "member_group", "List and change the members."),
+        "upgrade": Entry("cluster.upgrade", "upgrade_group", "Finish an upgrade of the servers."),
         "backup": Entry("server.backup", "backup_command", "Save a verified backup to a file."),
         "verify": Entry("server.verify", "verify_command", "Check a backup or a data directory."),
         "repair": Entry("server.repair", "repair_command", "Check and repair a data directory."),

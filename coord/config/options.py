@@ -138,6 +138,14 @@ _ALL: Final = (
         _show_switch,
     ),
     Option(
+        "upgrade.hold",
+        parsers.switch,
+        False,
+        "After an upgrade, keep the feature level, and with it the option of a downgrade, until"
+        " `coord upgrade finalize`.",
+        _show_switch,
+    ),
+    Option(
         "peers.dial",
         parsers.dial_table,
         {},

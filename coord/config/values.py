@@ -35,6 +35,13 @@ class ClusterSection:
 
 
 @dataclass(frozen=True, slots=True)
+class UpgradeSection:
+    """A section of its own, because releases that lack it ignore its environment variables."""
+
+    hold: bool
+
+
+@dataclass(frozen=True, slots=True)
 class PeersSection:
     """``dial``: node id → address used instead of the advertised one."""
 
@@ -165,6 +172,7 @@ class Config:
 
     node: NodeSection
     cluster: ClusterSection
+    upgrade: UpgradeSection
     peers: PeersSection
     tls: TlsSection
     auth: AuthSection
@@ -183,6 +191,7 @@ class Config:
 SECTIONS: Mapping[str, type] = {
     "node": NodeSection,
     "cluster": ClusterSection,
+    "upgrade": UpgradeSection,
     "peers": PeersSection,
     "tls": TlsSection,
     "auth": AuthSection,

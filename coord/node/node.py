@@ -107,7 +107,9 @@ class Node:
         self.forwarder = Forwarder(driver, loop, self._unapplied)
         self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
         self.keeper = MembershipKeeper(driver, self.id)
-        self.features = FeatureKeeper(driver, store, self.id, settings.feature_level)
+        self.features = FeatureKeeper(
+            driver, store, self.id, settings.feature_level, self.is_linked, holds=settings.hold
+        )
         self.housekeeping = Housekeeping(driver, store, log_writer)
         self.history = HistoryDropper(store, self.forwarder, self.spaces, clock)
         context = Context(settings, driver, self.forwarder, clock, loop, scheduler, self)
@@ -120,7 +122,7 @@ class Node:
         self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter)
         hashing = HashQueue(offload or _inline(loop))
         self.account_admin = accounts = AccountAdmin(context, hashing, random_bytes)
-        maintenance = Maintenance(self.keeper, self.housekeeping, self.history)
+        maintenance = Maintenance(self.keeper, self.housekeeping, self.history, self.features)
         self.admin = admin = Admin(context, maintenance, status, accounts, self.inspector, calls)
         self.gateway = Gateway(
             context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit

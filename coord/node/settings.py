@@ -35,6 +35,8 @@ class NodeSettings:
     reap_interval_ms: int = 1_000
     feature_level: int = 1
     """Newest feature level that this version can follow."""
+    hold: bool = False
+    """The feature level rises only on an operator's request."""
     drift_ppm: int = 1_000
     """Bound on clock drift between a client and a node: one part in a thousand."""
     version: str = "0"

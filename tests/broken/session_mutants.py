@@ -219,8 +219,8 @@ MEMBERS: Final = (
         (55,),
         "the feature level is one that every member knows",
         "coord.node.core.features",
-        "            common = min(common, level)",
-        "            common = max(common, level)",
+        "            level = min(it.level for it in members.values())",
+        "            level = max(it.level for it in members.values())",
         "upgrade",
     ),
     one(
@@ -228,8 +228,8 @@ MEMBERS: Final = (
         (55,),
         "the level is not raised past a member that has not announced one",
         "coord.node.core.features",
-        "                return 0\n",
-        "                continue\n",
+        "_Support(0, holds=False)",
+        "_Support(self._own.level, holds=False)",
         "half-upgrades",
     ),
 )

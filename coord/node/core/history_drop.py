@@ -12,7 +12,7 @@ from coord.model.errors import (
     CoordError,
     UnimplementedError,
 )
-from coord.model.features import HISTORY_DROP_LEVEL
+from coord.model.features import HISTORY_DROP_LEVEL, HOW_TO_RAISE
 from coord.model.limits import MIB
 from coord.store.tables.journal_rows import block_end, block_of
 
@@ -57,7 +57,7 @@ class HistoryDropper:
         if machine.feature_level < HISTORY_DROP_LEVEL:
             raise UnimplementedError(
                 f"dropping history needs feature level {HISTORY_DROP_LEVEL}, but the cluster is at"
-                f" level {machine.feature_level}: upgrade and start every member, then try again"
+                f" level {machine.feature_level}: {HOW_TO_RAISE}"
             )
         if through > machine.applied_index:
             raise BadArgumentsError(

@@ -17,7 +17,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.errors import BadArgumentsError, CoordError, MembershipError, NotLeaderError
-from coord.model.features import PUBLISHING_LEVEL
+from coord.model.features import HOW_TO_RAISE, PUBLISHING_LEVEL
 from coord.model.networks import is_everywhere
 from coord.node.peers.hello import HELLO_BYTES_MAX
 from coord.raft import RaftRefusal
@@ -252,8 +252,8 @@ class MembershipKeeper:
         member = self._at_level(_awaited(node, addresses))
         if not member.election_port and not (can_dial(member.peer) and can_dial(member.client)):
             raise BadArgumentsError(
-                f"a wildcard address requires feature level {PUBLISHING_LEVEL}: upgrade all"
-                f" servers, or give the host name of server {node}"
+                f"a wildcard address requires feature level {PUBLISHING_LEVEL}: give the host"
+                f" name of server {node}, or {HOW_TO_RAISE}"
             )
         return member
 

@@ -21,6 +21,7 @@ import msgpack
 
 from coord.model import commands
 from coord.model.errors import CorruptionError, ForeignDataError, StorageError
+from coord.model.features import LIMITS_LEVEL
 from coord.model.limits import MAP_BYTES, SESSION_FOLD_ENTRIES
 from coord.raft.types import (
     EntryKind,
@@ -129,7 +130,9 @@ def restore(
             member = _founder(members, NodeId(node_id or known), random_bytes)
             cluster_id = begin_anew(scratch, random_bytes, start)
             ending = commands.end_all_sessions()
-            meta = first_snapshot(directory, scratch, Membership((member,)), wall_ms, ending)
+            # With upgrade.hold, a backup of 0.1.0 would otherwise keep that release's limits.
+            level = commands.raise_feature_level(LIMITS_LEVEL)
+            meta = first_snapshot(directory, scratch, Membership((member,)), wall_ms, ending, level)
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
         if session_wait_ms is None:
@@ -335,18 +338,18 @@ def begin_anew(
 
 
 def first_snapshot(
-    directory: Path, scratch: Path, members: Membership, wall_ms: int, command: bytes
+    directory: Path, scratch: Path, members: Membership, wall_ms: int, *payloads: bytes
 ) -> SnapshotMeta:
-    """Apply the new cluster's membership and one command, and keep the state as its snapshot."""
+    """Apply the new cluster's membership and commands, and keep the state as its snapshot."""
     shelf = DirectoryShelf(directory, verify_in_child)
     with open_machine(scratch) as (env, machine):
         index, term = Index(machine.applied_index + 1), Term(machine.applied_term)
         stamp = commands.STAMP.pack(wall_ms, machine.log_ms)
-        entry = commands.stamped(stamp, command)
+        entries = [commands.stamped(stamp, payload) for payload in payloads]
         machine.apply(
             [
                 LogSlice(index, term, EntryKind.CONFIG, [members.encode()]),
-                LogSlice(Index(index + 1), term, EntryKind.NORMAL, [entry]),
+                LogSlice(Index(index + 1), term, EntryKind.NORMAL, entries),
             ]
         )
         engine = env.folded()

@@ -15,7 +15,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL
 from coord.model.authorization import role_allows
 from coord.model.errors import BadArgumentsError, CoordError, LimitError, TooLargeError
-from coord.model.features import LEVEL_1, LEVEL_2, LIMITS_LEVEL
+from coord.model.features import HOW_TO_RAISE, LEVEL_1, LEVEL_2, LIMITS_LEVEL
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
     VALUE_BYTES_MAX,
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 _EPHEMERAL: Final = frozenset(int(mode) for mode in CreateMode if mode.is_ephemeral)
 _PATH_CHECKED: Final = (rq.Set, rq.SetAcl, rq.Check)
 """Besides creates, the operations whose path ZooKeeper validates."""
-_UPGRADE: Final = f"requires feature level {LIMITS_LEVEL}: upgrade and start every member"
+_UPGRADE: Final = f"requires feature level {LIMITS_LEVEL}: {HOW_TO_RAISE}"
 
 
 class WriteLimits:
