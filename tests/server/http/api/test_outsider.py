@@ -182,6 +182,7 @@ def admin_options(scene):
     """Values of the arguments of each admin operation."""
     return {
         **{op: {} for op in (rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SNAPSHOT)},
+        rq.FINALIZE_UPGRADE: {},
         rq.HISTORY: {
             "path": PATHS,
             "before": (0, scene.middle + 1),
@@ -192,6 +193,7 @@ def admin_options(scene):
         rq.WHY_SESSION: {"session": scene.sessions},
         rq.RESULT_OF: {"session": scene.sessions, "secret": (bytes(16),), "seq": (1, 5)},
         rq.MEMBER_CHANGE: {"action": ("add",), "id": (2,), "dry_run": BOTH},
+        rq.DROP_HISTORY: {"through": (scene.middle,)},
         rq.BACKUP: {},
         rq.BACKUP_READ: {"checksum": (bytes(32),), "offset": (0,)},
         rq.TRANSFER: {"to": (0,)},
