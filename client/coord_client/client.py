@@ -18,6 +18,7 @@ from coord.model.errors import (
     NotEmptyError,
     OperationTimeoutError,
 )
+from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
@@ -325,11 +326,25 @@ class Client:
     ) -> None:
         """Add an identity, for example scheme "digest" with credential "user:password".
 
+        Scheme "kerberos" logs in from the ticket cache if the credential is "", or from a keytab
+        if it is "keytab=FILE,principal=NAME".
+
         It applies to all later requests, also after a reconnect. If the server rejects the
         credential, the client discards it and raises AuthFailedError.
         """
         self._check_usable()
-        await self._proven([self._prove(checked_credential(scheme, credential))], timeout_s)
+        request = checked_credential(scheme, credential)
+        if scheme == KERBEROS:
+            await self._fetch_token(request, self.limit_s(timeout_s))
+        await self._proven([self._prove(request)], timeout_s)
+
+    async def _fetch_token(self, request: rq.Auth, limit_s: float | None) -> None:
+        try:
+            async with asyncio.timeout(limit_s):
+                while not await self._connector.fetch_token(request):
+                    await self.wait_connected(limit_s)
+        except TimeoutError:
+            raise OperationTimeoutError(f"auth: no Kerberos ticket within {limit_s:g} s") from None
 
     async def who_am_i(self, *, timeout_s: float | None = None) -> list[tuple[str, str]]:
         """Return (scheme, name) for each authenticated identity of this connection."""

@@ -12,7 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from coord.model.errors import ProtocolError
+from coord.model.errors import AuthFailedError, CoordError, ProtocolError
+from coord.model.requests import Auth
 from coord_client.clusters import Action, ClusterChoice, Survey
 from coord_client.hosts import Host, Rotation, shuffled
 from coord_client.log import log
@@ -60,6 +61,12 @@ def _find_boot_clock() -> Callable[[], int]:
 
 
 _boot_clock_ns: Final = _find_boot_clock()
+
+
+def _token_for(request: Auth, host: Host) -> asyncio.Future[bytes]:
+    from coord_client.kerberos import token_for  # noqa: PLC0415  # Few programs need it.
+
+    return token_for(request.credential, host.name)
 
 
 class Observer(Protocol):
@@ -165,6 +172,16 @@ class Connector:
         except DIAL_ERRORS as error:
             self._failed(host, reason_of(error))
             return
+        try:
+            await self._fetch_tokens(host)
+        except CoordError as error:
+            self._session.login_refusal = str(error)
+            link.abort(str(error))
+            self._failed(host, str(error))
+            return
+        except asyncio.CancelledError:
+            link.abort("the client was closed")
+            raise
         if link.is_gone.done():
             self._failed(host, link.is_gone.result())
             return
@@ -176,6 +193,26 @@ class Connector:
             log.info("connection to %s ended: %s", host, why)
         else:
             self._failed(host, why)
+
+    async def _fetch_tokens(self, host: Host) -> None:
+        """Prepare the Kerberos logins of a new connection. Raises CoordError."""
+        credentials = self._session.credentials
+        for request in credentials.needing_tokens():
+            try:
+                credentials.tokens[request] = await _token_for(request, host)
+            except AuthFailedError as error:
+                if not credentials.give_up(request, error):
+                    raise
+
+    async def fetch_token(self, request: Auth) -> bool:
+        """Prepare a Kerberos login on the open connection. False if that has ended meanwhile."""
+        link, host = self._link, self.host
+        if link is None or host is None:
+            return False
+        token = await _token_for(request, host)
+        if link is self._link:
+            self._session.credentials.tokens[request] = token
+        return link is self._link
 
     def _balance(self, survey: Survey) -> Host | None:
         """Put the working servers in random order, and return the host of the first.

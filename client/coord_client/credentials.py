@@ -1,7 +1,8 @@
 """Stores a client's credentials and decides when to send them. No I/O.
 
 Identities belong to a connection, so each new connection sends all credentials first. A credential
-is kept while its caller waits, and permanently once a server accepts it.
+is kept while its caller waits, and permanently once a server accepts it. A Kerberos credential
+is not sent itself: each connection needs a new token for it.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from coord.model.errors import (
     LimitError,
     from_code,
 )
+from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.requests import Auth
 from coord.protocol.native.client import Reply, encode_request
 from coord.protocol.native.requests import CREDENTIAL_BYTES_MAX, SCHEME_BYTES_MAX
@@ -38,6 +40,10 @@ def checked_credential(scheme: str, credential: str | bytes) -> Auth:
         raise BadArgumentsError(f"a credential must not exceed {CREDENTIAL_BYTES_MAX} bytes")
     if scheme == "digest" and b":" not in data:
         raise BadArgumentsError("a digest credential must have the form user:password")
+    if scheme == KERBEROS:
+        from coord_client.kerberos import parse_login  # noqa: PLC0415  # Few programs need it.
+
+        parse_login(data)
     return Auth(scheme, data)
 
 
@@ -46,7 +52,7 @@ def checked_credentials(auth: Iterable[tuple[str, str | bytes]]) -> list[Auth]:
     pairs: list[Any] = list(auth)
     if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in pairs):
         raise BadArgumentsError("auth must be a list of (scheme, credential) pairs")
-    return [checked_credential(*pair) for pair in pairs]
+    return list(dict.fromkeys(checked_credential(*pair) for pair in pairs))
 
 
 def digest_id(user: str, password: str) -> str:
@@ -85,6 +91,8 @@ class Credentials:
         self._all: list[_Credential] = []
         self._asked: dict[int, _Credential] = {}
         """By xid, on the present connection."""
+        self.tokens: dict[Auth, bytes] = {}
+        """For each Kerberos credential, the token that is sent next."""
 
     def add(self, request: Auth, waiter: Waiter) -> None:
         """Store a credential; ``waiter`` receives the server's reply. Raises LimitError."""
@@ -111,7 +119,21 @@ class Credentials:
 
     def _asking(self, xid: int, credential: _Credential) -> bytes:
         self._asked[xid] = credential
-        return encode_request(xid, credential.request)
+        request = credential.request
+        if request.scheme == KERBEROS:
+            request = Auth(KERBEROS, self.tokens[request])
+        return encode_request(xid, request)
+
+    def needing_tokens(self) -> list[Auth]:
+        """The Kerberos credentials, which need an entry in ``tokens`` before each connection."""
+        return [it.request for it in self._all if it.request.scheme == KERBEROS and it.is_wanted]
+
+    def give_up(self, request: Auth, error: CoordError) -> bool:
+        """There is no token. Fail the credential's caller, unless a server has accepted it."""
+        for credential in self._all:
+            if credential.request == request and not credential.waiter.done():
+                credential.waiter.set_exception(error)
+        return request not in self.needing_tokens()
 
     @property
     def are_answered(self) -> bool:

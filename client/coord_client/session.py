@@ -130,7 +130,7 @@ class Session:
         self._secret = b""
         self._phase = _Phase.DISCONNECTED
         self._codec = ClientCodec()
-        self._credentials = Credentials()
+        self.credentials = Credentials()
         self._urgent: list[bytes] = []
         self._queue: deque[Operation] = deque()
         self._pending: dict[int, Operation] = {}
@@ -247,10 +247,10 @@ class Session:
 
     def prove(self, request: Auth, waiter: Waiter) -> None:
         """Send a credential, and send it again first thing on every connection to come."""
-        self._credentials.add(request, waiter)
+        self.credentials.add(request, waiter)
         if self._phase is not _Phase.DISCONNECTED:
             self._xid = xid = self._xid + 1
-            self._urgent.append(self._credentials.newest(xid))
+            self._urgent.append(self.credentials.newest(xid))
 
     def take_output(self, now_ms: int) -> list[bytes]:
         """Frames to write now, in order. Call again after writing, until it returns none."""
@@ -319,7 +319,7 @@ class Session:
         if self.cluster:  # First, so that it is answered before anything that we would act on.
             self._xid = self._identify_xid = self._xid + 1
             self._urgent.append(encode_request(self._xid, IDENTIFY))
-        proofs = list(self._credentials.frames(self._xid))
+        proofs = list(self.credentials.frames(self._xid))
         self._xid += len(proofs)
         self._urgent += proofs
         self.drop_reason = None
@@ -408,7 +408,7 @@ class Session:
         """No more: everything that waits fails; the session is not ended by this."""
         for operation in self._all_operations():
             operation.lose("the client was closed")
-        self._credentials.close()
+        self.credentials.close()
         for table in (self._queue, self._pending, self._returned, self._fates, self._window):
             table.clear()
         self._phase = _Phase.DISCONNECTED
@@ -463,7 +463,7 @@ class Session:
                 if reply.code == errors.NoAuthError.code:
                     self._denied(reply.error())
                 self._session_refused(reply)
-        elif self._credentials.is_about(reply):
+        elif self.credentials.is_about(reply):
             self._auth_answered(reply)
 
     def _denied(self, error: errors.CoordError) -> None:
@@ -473,11 +473,11 @@ class Session:
             self.login_refusal = str(error)
 
     def _auth_answered(self, reply: Reply) -> None:
-        if refusal := self._credentials.judged(reply):
+        if refusal := self.credentials.judged(reply):
             if isinstance(refusal, errors.AuthFailedError):
                 self.login_refusal = str(refusal)
             self._drop(f"the server refused the session: {refusal}")
-        elif self._credentials.are_answered:
+        elif self.credentials.are_answered:
             self.login_refusal = ""
 
     def _attached(self, reply: Reply, now_ms: int) -> None:

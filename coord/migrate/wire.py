@@ -13,9 +13,11 @@ from typing import Final, NamedTuple
 from coord.migrate.snapshots import FIELD_BYTES_MAX
 from coord.model import requests as rq
 from coord.model.errors import AuthFailedError, ConnectionLostError, ProtocolError
+from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.limits import KIB
 from coord.protocol.zookeeper.jute import INT, Body, packed_buffer, packed_string
 from coord_client.hosts import Host
+from coord_client.kerberos import parse_login, sasl_login
 
 _AUTH: Final = 100
 _AUTH_XID: Final = -4
@@ -87,13 +89,25 @@ class Connection:
             self._frame()
             self._has_session = True
             for scheme, secret in ensemble.auth:
-                arguments = INT.pack(0) + packed_string(scheme) + packed_string(secret)
-                self._socket.sendall(packed_buffer(_REQUEST.pack(_AUTH_XID, _AUTH) + arguments))
-                if self._reply(_AUTH_XID).code:
-                    raise AuthFailedError(f"{host} rejected the {scheme} credential")
+                self._log_in(scheme, secret)
         except BaseException:
             self.close()
             raise
+
+    def _log_in(self, scheme: str, secret: str) -> None:
+        if scheme == KERBEROS:
+            sasl_login(parse_login(secret.encode()), self._host.name, self._sasl)
+            return
+        arguments = INT.pack(0) + packed_string(scheme) + packed_string(secret)
+        self._socket.sendall(packed_buffer(_REQUEST.pack(_AUTH_XID, _AUTH) + arguments))
+        if self._reply(_AUTH_XID).code:
+            raise AuthFailedError(f"{self._host} rejected the {scheme} credential")
+
+    def _sasl(self, token: bytes) -> bytes:
+        (reply,) = self.call([(rq.SASL, packed_buffer(token))])
+        if reply.code:
+            raise AuthFailedError(f"{self._host} rejected the Kerberos ticket; its log says why")
+        return reply.body.buffer() or b""
 
     def call(self, requests: Sequence[Request]) -> Iterator[Reply]:
         """Send the requests and yield their replies, all of which must be consumed.

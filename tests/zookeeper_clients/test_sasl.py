@@ -98,7 +98,7 @@ def test_kazoo_is_refused_once(server, caplog, user, password):
     assert "wrong user name or password" in line
 
 
-def test_kerberos_is_refused(server):
+def test_kerberos_is_refused_without_a_keytab(server):
     """A GSS-API token gets AuthFailed with a null token, and the log names Kerberos."""
     since = len(server.log())
     token = bytes.fromhex("600d06092a864886f7120102020100")

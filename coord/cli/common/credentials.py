@@ -32,7 +32,8 @@ def auth_options(function: F) -> F:
             "--auth-file",
             type=click.Path(exists=True, dir_okay=False, path_type=Path),
             envvar="COORD_AUTH_FILE",
-            help="File with one credential per line: digest:USER:PASSWORD or a token."
+            help="File with one credential per line: digest:USER:PASSWORD, a token, kerberos"
+            " (the ticket cache) or kerberos:keytab=FILE."
             " COORD_AUTH can hold the same lines. [COORD_AUTH_FILE]",
         ),
         click.option(
@@ -110,6 +111,8 @@ def _parsed(text: str, origin: str) -> Iterator[Credential]:
         scheme, colon, credential = line.partition(":")
         if not colon and line.startswith("coord_"):
             scheme, colon, credential = "token", ":", line
+        if line.rstrip() == "kerberos":
+            scheme, colon = "kerberos", ":"
         if not scheme or not colon or (scheme == "digest" and ":" not in credential):
             raise ConfigError(
                 f"{origin}, line {number}: expected SCHEME:CREDENTIAL, such as digest:user:password"

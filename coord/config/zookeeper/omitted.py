@@ -31,9 +31,11 @@ _REASONS: Final = {
     "ssl.*Store.*": "coord reads one set of PEM files; see tls.dir",
     "ssl.*": "coord uses TLS 1.2 or later, verifies peers and reloads changed certificates",
     "quorum.auth.*": "servers authenticate each other with TLS certificates",
-    "authProvider.* kerberos.* jaasLoginRenew requireClientAuthScheme enforce.auth.*": (
-        "clients log in with a password, token or certificate; see `coord user --help`"
+    "authProvider.* requireClientAuthScheme enforce.auth.*": (
+        "clients log in with a password, token, certificate or Kerberos; see `coord user --help`"
     ),
+    "jaasLoginRenew kerberos.*": "coord only reads its keytab, and needs no ticket of its own",
+    "superUser*": "create that user with `coord user add NAME --no-password --role admin`",
     "serverCnxnFactory clientCnxnSocket jvm.*": "applies only to Java",
 }
 

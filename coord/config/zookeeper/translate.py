@@ -36,6 +36,8 @@ class Local(NamedTuple):
     tls_dir: str = ""
     is_dual_stack: bool = False
     """Whether a listener on [::] accepts IPv4 as well on this host."""
+    keytab: str | None = None
+    """From the JAAS file: "" if that does not use Kerberos, None if there is no such file."""
 
 
 class Translation(NamedTuple):
@@ -68,6 +70,7 @@ class _Translator:
         self._http(client, own)
         self._timeouts()
         self._limits()
+        self._kerberos()
         self._features()
         for key, entry in self._zoo.entries.items():
             if key not in self._zoo.used:
@@ -283,6 +286,26 @@ class _Translator:
             if zoo.text(source):
                 self._carry(source, key, zoo.number(source))
 
+    def _kerberos(self) -> None:
+        zoo, settings = self._zoo, self._settings
+        for part in ("Host", "Realm"):
+            # ZooKeeper takes any other spelling as false, and identities must not change.
+            if zoo.text(f"kerberos.remove{part}FromPrincipal") == "true":
+                settings[f"auth.kerberos_remove_{part.lower()}"] = True
+        if rules := zoo.text("security.auth_to_local"):
+            settings["auth.kerberos_rules"] = rules
+        if self._local.keytab:
+            settings["auth.keytab"] = self._local.keytab
+            self._notes.append(
+                f"Kerberos needs coord[kerberos], and coord's user must be able to read"
+                f" {self._local.keytab}"
+            )
+        elif self._local.keytab is None and any(
+            key.startswith("kerberos.") or entry.value.endswith("SASLAuthenticationProvider")
+            for key, entry in zoo.entries.items()
+        ):
+            self._notes.append("no JAAS file was read: if clients use Kerberos, pass --jaas")
+
     def _features(self) -> None:
         zoo, settings = self._zoo, self._settings
         for source, key in (
@@ -293,7 +316,7 @@ class _Translator:
         ):
             if zoo.switch(source):
                 settings[key] = True
-        if "auth.required" in settings:
+        if "auth.required" in settings and not self._local.keytab:
             self._notes.append(
                 "clients must log in: set zookeeper.super_digest_file, then create their accounts"
                 " with `coord user add`"

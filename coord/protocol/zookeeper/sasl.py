@@ -61,16 +61,19 @@ def _narrowed(text: str) -> bytes:
         return text.encode()
 
 
+def is_gssapi(first_token: bytes) -> bool:
+    """Whether the client has begun a Kerberos login instead."""
+    return first_token.startswith(_GSSAPI_TAG)
+
+
 def challenge(first_token: bytes, nonce: bytes) -> bytes:
     """Answer a client's first token. Raises AuthFailedError if it is of another mechanism.
 
     ZooKeeper's protocol does not name the mechanism. A DIGEST-MD5 client sends nothing, or tries
     to reuse an earlier nonce, which a new challenge declines (RFC 2831, section 2.2.2).
     """
-    if first_token.startswith(_GSSAPI_TAG):
-        raise AuthFailedError("SASL mechanism GSSAPI (Kerberos) is not supported; use DIGEST-MD5")
     if first_token and not _DIRECTIVE.match(first_token[:TOKEN_BYTES_MAX]):
-        raise AuthFailedError("unsupported SASL mechanism; use DIGEST-MD5")
+        raise AuthFailedError("unsupported SASL mechanism; use DIGEST-MD5 or GSSAPI")
     return b'realm="%b",nonce="%b",qop="auth",charset=utf-8,algorithm=md5-sess' % (REALM, nonce)
 
 

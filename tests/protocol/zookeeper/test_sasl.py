@@ -49,13 +49,12 @@ def test_refused_responses(old, new, reason):
         sasl.parse_response(_exchange("bob", "secret")[1].replace(old, new), NONCE)
 
 
-@pytest.mark.parametrize(
-    ("token", "reason"), [(b"\x60\x82\x02", "Kerberos"), (b"\0bob\0secret", "unsupported SASL")]
-)
-def test_other_mechanisms(token, reason):
+def test_other_mechanisms():
     """GSSAPI and PLAIN are recognized by their first token."""
-    with pytest.raises(AuthFailedError, match=reason):
-        sasl.challenge(token, NONCE)
+    assert sasl.is_gssapi(b"\x60\x82\x02")
+    assert not sasl.is_gssapi(b"")
+    with pytest.raises(AuthFailedError, match="unsupported SASL"):
+        sasl.challenge(b"\0bob\0secret", NONCE)
 
 
 @pytest.mark.parametrize("record", [jute.buffer(b""), b"\0"])

@@ -1,4 +1,4 @@
-"""Queues password hashing, which runs outside the event loop."""
+"""Queues password hashing and Kerberos checks, which run outside the event loop."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class HashQueue:
     def submit(self, source: str, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
         """``done`` gets the result of ``work`` later. Raises OverloadedError."""
         if self._queued >= QUEUED_MAX:
-            raise OverloadedError("too many password checks are waiting; retry later")
+            raise OverloadedError("too many logins are waiting; retry later")
         self._queues.setdefault(source, deque()).append((work, done))
         self._queued += 1
         self._start()

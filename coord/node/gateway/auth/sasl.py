@@ -1,19 +1,24 @@
-"""Logs ZooKeeper clients in with SASL DIGEST-MD5."""
+"""Logs ZooKeeper clients in with SASL DIGEST-MD5 or GSSAPI (Kerberos)."""
 
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from coord.model import requests as rq
-from coord.model.errors import AuthFailedError, OverloadedError
+from coord.model.accounts import value_of
+from coord.model.acl import USER
+from coord.model.errors import AuthFailedError, CoordError, OverloadedError
 from coord.node.gateway.auth.audit import clip
+from coord.node.gateway.base.connection import Pause, Phase
 from coord.protocol.zookeeper import sasl
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from coord.node.gateway.auth.logins import Logins
+    from coord.node.gateway.auth.verifier import Exchange, KerberosOutcome
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.output.replies import Replies
 
@@ -23,7 +28,7 @@ log = logging.getLogger(__name__)
 
 
 class SaslLogins:
-    """Serves the two requests of a SASL exchange."""
+    """Serves the requests of a SASL exchange."""
 
     KINDS: ClassVar[tuple[type, ...]] = (rq.Sasl,)
 
@@ -36,19 +41,56 @@ class SaslLogins:
 
     def serve(self, conn: Connection, xid: int, request: rq.Sasl) -> None:
         """Reply with the next token. A failure ends the connection, as in ZooKeeper."""
+        if conn.sasl_exchange is not None or sasl.is_gssapi(request.token):
+            self._kerberos(conn, xid, request.token)
+            return
         try:
             token = self._step(conn, request.token)
         except (AuthFailedError, OverloadedError) as error:
-            facts = {"address": conn.address, "user": clip(conn.sasl_user), "reason": str(error)}
-            log.warning("SASL login failed", extra=facts)
-            refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
-            # The Java client never retries after a refusal. If the rate limit kept the password
-            # from being checked, it may be right, so the client must only reconnect.
-            if isinstance(error, AuthFailedError):
-                self._replies.send(conn, refusal)
-            self._replies.close(conn)
+            self._fail(conn, xid, error)
         else:
             self._replies.send(conn, conn.codec.reply(xid, 0, (token,)))
+
+    def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
+        facts = {"address": conn.address, "user": clip(conn.sasl_user), "reason": str(error)}
+        log.warning("SASL login failed", extra=facts)
+        refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
+        # The Java client never retries after a refusal. If the credential was not checked, it may
+        # be right, so the client must only reconnect.
+        if isinstance(error, AuthFailedError):
+            self._replies.send(conn, refusal)
+        else:
+            self._logins.postpone(conn)
+        self._replies.close(conn)
+
+    def _kerberos(self, conn: Connection, xid: int, token: bytes) -> None:
+        verifier = self._logins.verifier
+        exchange = conn.sasl_exchange or verifier.kerberos_exchange()
+        conn.sasl_exchange, conn.sasl_nonce, conn.sasl_user = None, b"", ""
+        conn.pause(Pause.LOGIN)
+        done = partial(self._checked, conn, xid, exchange)
+        verifier.kerberos_step(exchange, token, conn.address, done)
+
+    def _checked(
+        self, conn: Connection, xid: int, exchange: Exchange, outcome: KerberosOutcome
+    ) -> None:
+        if conn.phase is Phase.CLOSED:
+            return
+        token = None  # The Java client waits for a null token at the end.
+        try:
+            if isinstance(outcome, CoordError):
+                raise outcome
+            if isinstance(outcome, bytes):
+                conn.sasl_exchange, token = exchange, outcome
+            else:
+                conn.sasl_user = value_of(USER, outcome)
+                self._logins.adopt(conn, outcome)
+        except CoordError as error:
+            conn.unpause(Pause.LOGIN)
+            self._fail(conn, xid, error)
+        else:
+            self._replies.send(conn, conn.codec.reply(xid, 0, (token,)))
+        self._replies.resume(conn, Pause.LOGIN)
 
     def _step(self, conn: Connection, token: bytes) -> bytes:
         nonce, conn.sasl_nonce, conn.sasl_user = conn.sasl_nonce, b"", ""

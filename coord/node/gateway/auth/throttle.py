@@ -39,7 +39,10 @@ def _source_of_host(text: str) -> str:
 
 
 class Throttle:
-    """An attempt is charged before its check, so that parallel guesses count too."""
+    """A password is charged before its check, so that parallel guesses count too.
+
+    The name is None for a Kerberos token, which reveals its user only if it is valid.
+    """
 
     def __init__(self) -> None:
         self._full_ms: dict[tuple[str, str | None], int] = {}
@@ -47,13 +50,15 @@ class Throttle:
         self._known: dict[tuple[str, str], None] = {}
         """(source, user name) of successful logins, oldest first."""
 
-    def _buckets(self, source: str, name: str) -> list[tuple[tuple[str, str | None], _Rate]]:
+    def _buckets(self, source: str, name: str | None) -> list[tuple[tuple[str, str | None], _Rate]]:
+        if name is None:
+            return [((source, None), PER_SOURCE)]
         buckets: list[tuple[tuple[str, str | None], _Rate]] = [((source, name), PER_USER)]
         if (source, name) not in self._known:
             buckets.append(((source, None), PER_SOURCE))
         return buckets
 
-    def check(self, source: str, name: str, now_ms: int) -> None:
+    def check(self, source: str, name: str | None, now_ms: int) -> None:
         """Raise OverloadedError if a bucket is empty."""
         for key, rate in self._buckets(source, name):
             wait_ms = self._full_ms.get(key, now_ms) - now_ms - (rate.burst - 1) * rate.interval_ms
@@ -62,7 +67,7 @@ class Throttle:
                     f"too many failed logins from this address; retry in {-(-wait_ms // 1_000)} s"
                 )
 
-    def charge(self, source: str, name: str, now_ms: int) -> None:
+    def charge(self, source: str, name: str | None, now_ms: int) -> None:
         """Count one guess."""
         for key, rate in self._buckets(source, name):
             self._full_ms[key] = max(self._full_ms.pop(key, now_ms), now_ms) + rate.interval_ms

@@ -1,18 +1,20 @@
-"""Checks passwords, tokens and certificates for all protocols."""
+"""Checks passwords, tokens, certificates and Kerberos tickets for all protocols."""
 
 from __future__ import annotations
 
 import hmac
+import logging
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from coord.model import passwords
+from coord.model import kerberos, passwords
 from coord.model.accounts import Accounts, login
-from coord.model.acl import X509, Identity
+from coord.model.acl import USER, X509, Identity
 from coord.model.authorization import is_superuser
 from coord.model.errors import AuthFailedError, CoordError, OverloadedError
+from coord.model.features import KERBEROS_USER_LEVEL
 from coord.node.gateway.auth.identity import prove
 from coord.node.gateway.auth.throttle import Throttle, source_of
 from coord.node.scheduler import named, one_step
@@ -25,8 +27,13 @@ if TYPE_CHECKING:
 VERDICTS_MAX: Final = 20_000
 _WRONG_PASSWORD: Final = "wrong user name or password"  # noqa: S105
 
+log = logging.getLogger(__name__)
+
 Proven = tuple[Identity, ...]
 Done = Callable[[Proven | CoordError], None]
+Exchange = Callable[[bytes], kerberos.Step]
+KerberosOutcome = bytes | Proven | CoordError
+"""The next token for the client, the proven identities, or the reason for the refusal."""
 _Key = tuple[bytes, passwords.PasswordHash]
 
 
@@ -36,6 +43,10 @@ class _Attempt(NamedTuple):
     allows_digest: bool
     done: Done
     is_retry: bool = False
+
+
+def _without_keytab(_token: bytes) -> kerberos.Step:
+    raise AuthFailedError("Kerberos is off on this server: set auth.keytab")
 
 
 class Verifier:
@@ -70,6 +81,9 @@ class Verifier:
         A name that is not a user's yields a digest identity, as in ZooKeeper. If a login is
         required, it does so only for a client that is ``logged_in`` already.
         """
+        if request.scheme == kerberos.SCHEME:
+            self._kerberos_token(request.credential, address, done)
+            return
         allows_digest = logged_in or not self._settings.auth_required
         self._try(_Attempt(request, source_of(address), allows_digest, done))
 
@@ -93,6 +107,65 @@ class Verifier:
         self._throttle.charge(source, name, self._clock.monotonic_ms())
         self.outcomes["failed"] += 1
         raise AuthFailedError(f"{_WRONG_PASSWORD}, or SASL is not enabled for this user")
+
+    def kerberos_exchange(self) -> Exchange:
+        """Begin a SASL GSSAPI exchange, whose tokens go to ``kerberos_step``."""
+        acceptor = self._settings.kerberos
+        return _without_keytab if acceptor is None else acceptor.exchange()
+
+    def kerberos_step(
+        self,
+        exchange: Exchange,
+        token: bytes,
+        address: str,
+        done: Callable[[KerberosOutcome], None],
+    ) -> None:
+        """Check a token outside the event loop, and call ``done`` now or later."""
+        source = source_of(address)
+
+        def work() -> kerberos.Step | CoordError:
+            if len(token) > kerberos.TOKEN_BYTES_MAX:
+                why = f"the Kerberos token is longer than {kerberos.TOKEN_BYTES_MAX} bytes"
+                return AuthFailedError(why)
+            try:
+                return exchange(token)
+            except CoordError as error:
+                return error
+
+        try:
+            self._throttle.check(source, None, self._clock.monotonic_ms())
+            self._hashing.submit(source, work, lambda step: done(self._judged(source, step)))
+        except OverloadedError as error:
+            done(self._judged(source, error))
+
+    def _judged(self, source: str, step: kerberos.Step | CoordError) -> KerberosOutcome:
+        if isinstance(step, CoordError):
+            is_refused = isinstance(step, AuthFailedError)
+            self.outcomes["failed" if is_refused else "throttled"] += 1
+            if is_refused:
+                self._throttle.charge(source, None, self._clock.monotonic_ms())
+            return step
+        if step.token is not None:
+            return step.token
+        is_user = step.name in self.accounts().users
+        if is_user and self._store.machine.feature_level < KERBEROS_USER_LEVEL:
+            # An older server would apply this user's writes without its roles.
+            why = f"user {step.name} needs feature level {KERBEROS_USER_LEVEL} to use Kerberos"
+            return self._judged(source, AuthFailedError(why))
+        self.outcomes["ok"] += 1
+        return login(step.name, kerberos.SCHEME) if is_user else ((USER, step.name),)
+
+    def _kerberos_token(self, token: bytes, address: str, done: Done) -> None:
+        def checked(outcome: KerberosOutcome) -> None:
+            assert not isinstance(outcome, bytes)
+            if isinstance(outcome, CoordError):
+                facts = {"address": address, "reason": str(outcome)}
+                log.warning("Kerberos login failed", extra=facts)
+            done(outcome)
+
+        acceptor = self._settings.kerberos
+        accept = _without_keytab if acceptor is None else acceptor.accept
+        self.kerberos_step(accept, token, address, checked)
 
     def _try(self, attempt: _Attempt) -> None:
         try:

@@ -1,0 +1,238 @@
+"""Kerberos logins with a real KDC, on a server that requires a login."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import socket
+import struct
+import subprocess
+import sys
+import time
+
+import pytest
+
+from coord.model.errors import (
+    AuthFailedError,
+    ConnectionLostError,
+    NoAuthError,
+    OperationTimeoutError,
+    OverloadedError,
+)
+from coord.model.kerberos import Naming
+from coord_client import CreateMode, connect, digest_id
+from coord_client.kerberos import token_for
+from tests.integration.processes import ServedNode, initial_members
+from tests.kerberized.realm import REALM, SERVICE
+from tests.protocol import jute
+from tests.zookeeper_clients.lab import PATIENCE_S, wait_until
+from tests.zookeeper_clients.relay import Relay
+
+pytestmark = [pytest.mark.integration, pytest.mark.needs("krb5kdc", "gssapi")]
+
+SUPER = [("digest", "su:x")]
+CACHE = [("kerberos", "")]
+
+
+@pytest.fixture(scope="module")
+def server(realm, tmp_path_factory):
+    """It has an audit log, and its keytab is that of ``SERVICE``."""
+    node = ServedNode(1, tmp_path_factory.mktemp("server") / "data")
+    settings = {
+        "COORD_AUTH_REQUIRED": "true",
+        "COORD_AUTH_KEYTAB": str(realm.keytab(SERVICE)),
+        "COORD_AUDIT_FILE": str(realm.directory / "audit"),
+        "COORD_AUDIT_READS": "true",
+        "COORD_ZOOKEEPER_SUPER_DIGEST": digest_id("su", "x"),
+    }
+    node.start(initial_members([node]), environment=settings)
+    try:
+        node.wait_ready()
+        yield node
+    finally:
+        node.kill()
+
+
+def _named(address):
+    return address.replace("127.0.0.1", "localhost")
+
+
+async def _identity(server, auth):
+    async with connect(_named(server.client), auth=auth) as client:
+        return dict(await client.who_am_i())["sasl"]
+
+
+def _coord(*arguments, auth):
+    command = [sys.executable, "-m", "coord", *arguments]
+    environment = {**os.environ, "COORD_AUTH": auth}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+async def test_cache_keytab_and_add_auth(realm, server):
+    """A later login replaces the identity, and a keytab login leaves the ticket cache alone."""
+    realm.kinit("ann")
+    async with connect(_named(server.client), auth=CACHE) as client:
+        assert ("sasl", f"ann@{REALM}") in await client.who_am_i()
+        await client.add_auth(*realm.auth("eve")[0])
+        assert [it for kind, it in await client.who_am_i() if kind == "sasl"] == [f"eve@{REALM}"]
+    assert await _identity(server, CACHE) == f"ann@{REALM}"
+
+
+async def test_keytab_tickets_stay_in_memory(realm, tmp_path, monkeypatch):
+    """They are reused without the KDC, and no file is written."""
+    monkeypatch.chdir(tmp_path)
+    credential = realm.auth("eve")[0][1].encode()
+    await token_for(credential, "localhost")
+    realm.stop()
+    try:
+        assert await token_for(credential, "localhost")
+        with pytest.raises(ConnectionLostError):
+            await token_for(credential + b",service=uncached", "localhost")
+    finally:
+        realm.start()
+    assert not list(tmp_path.iterdir())
+
+
+def test_command(realm, server):
+    """Commands with and without a session log in, and a missing ticket is explained."""
+    realm.kinit("ann")
+    hosts = ("--hosts", _named(server.client))
+    for command in (("ls", "/"), ("status",)):
+        done = _coord(*command, *hosts, auth="kerberos")
+        assert done.returncode == 0, done.stderr
+    realm.cache.unlink()
+    done = _coord("ls", "/", *hosts, auth="kerberos")
+    assert done.returncode
+    assert "No Kerberos credentials available" in done.stderr
+
+
+async def test_roles_apply_once_the_user_exists(realm, server):
+    """They also confine a connection that was open before."""
+    name, hosts = f"hbase/node1@{REALM}", _named(server.client)
+    async with (
+        connect(hosts, auth=SUPER) as root,
+        connect(hosts, auth=realm.auth("hbase/node1")) as hbase,
+    ):
+        await hbase.create("/before")
+        while (await root.admin.status())["feature_level"] < 3:
+            await root.sync()
+        await root.admin.add_role("hbase")
+        await root.admin.grant("hbase", "write", "/hbase")
+        await root.admin.add_user(name, roles=["hbase"])
+        await hbase.create("/hbase")
+        with pytest.raises(NoAuthError):
+            await hbase.get("/before")
+        with pytest.raises(NoAuthError):
+            await hbase.create("/after")
+        await root.admin.delete_user(name)
+
+
+@pytest.mark.needs("kerberos")
+def test_kazoo_is_audited_once(realm, server):
+    """The steps before the last are not logins."""
+    with realm.kazoo(_named(server.client), "eve") as eve:
+        eve.create("/eve")
+
+    def records():
+        lines = (realm.directory / "audit").read_text().split("\n")[:-1]
+        return [it for it in map(json.loads, lines) if it.get("protocol") == "zookeeper"]
+
+    wait_until(lambda: any(it["op"] == "create" for it in records()))
+    logins = [(it["user"], it["result"]) for it in records() if it["op"] == "sasl"]
+    assert logins == [(f"eve@{REALM}", "allowed")]
+
+
+async def test_reconnect_waits_for_a_ticket(realm, server):
+    """The client keeps its session while it has no ticket, and goes on after kinit."""
+    realm.kinit("ann")
+    with contextlib.closing(Relay([server.client])) as relay:
+        async with connect(_named(relay.address), auth=CACHE, session_timeout_s=40) as client:
+            await client.create("/held", mode=CreateMode.EPHEMERAL)
+            realm.cache.unlink()
+            relay.drop()
+            async with asyncio.timeout(PATIENCE_S):
+                while True:
+                    with pytest.raises(OperationTimeoutError) as caught:
+                        await client.get("/held", timeout_s=0.2)
+                    if "No Kerberos credentials" in str(caught.value):
+                        break
+            realm.kinit("ann")
+            assert await client.exists("/held")
+
+
+async def test_unknown_principal(realm, server):
+    """The ticket is for a service that the keytab lacks."""
+    realm.add("other/localhost")
+    realm.kinit("ann")
+    with pytest.raises(AuthFailedError, match="unknown principal"):
+        await _identity(server, [("kerberos", "service=other")])
+    assert f"other/localhost@{REALM}" in server.log()
+
+
+async def test_clock_skew(realm, server):
+    """A ticket cache stores the offset of its client's clock, after an 8 byte header."""
+    realm.kinit("ann")
+    await _identity(server, CACHE)
+    with realm.cache.open("r+b") as cache:
+        cache.seek(8)
+        cache.write(struct.pack(">i", 1_000))
+    with pytest.raises(AuthFailedError):
+        await _identity(server, CACHE)
+    assert "clock skew" in server.log()
+
+
+async def test_new_key_version(realm, server, tmp_path):
+    """Tickets for a new key fail until the keytab is replaced, which needs no restart."""
+    fresh = shutil.copy(realm.keytab(SERVICE), tmp_path / "fresh")
+    realm.new_key(SERVICE, fresh)
+    realm.kinit("ann")
+    with pytest.raises(AuthFailedError):
+        await _identity(server, CACHE)
+    assert "wrong key version" in server.log()
+    fresh.replace(realm.keytab(SERVICE))
+    assert await _identity(server, CACHE) == f"ann@{REALM}"
+
+
+async def test_expired_ticket_and_its_renewal(realm, server, tmp_path, monkeypatch):
+    """The server refuses the old token, and a client with a keytab gets a new ticket."""
+    from coord.app.kerberos import Keytab
+
+    realm.add("brief")
+    realm.limit_tickets("brief", 3)
+    token = await token_for(realm.auth("brief")[0][1].encode(), "localhost")
+    expired_at = time.time() + 5.1
+    await asyncio.to_thread(wait_until, lambda: time.time() > expired_at)
+    assert await _identity(server, realm.auth("brief")) == f"brief@{REALM}"
+    strict = tmp_path / "krb5.conf"
+    strict.write_text(realm.config.read_text().replace("rdns", "clockskew = 1\nrdns"))
+    monkeypatch.setenv("KRB5_CONFIG", str(strict))
+    with pytest.raises(AuthFailedError, match="expired ticket"):
+        Keytab(str(realm.keytab(SERVICE)), Naming()).accept(token)
+
+
+async def test_token_is_good_once_and_only_whole(realm, tmp_path):
+    """Without its keytab, the server asks the client to retry instead."""
+    from coord.app.kerberos import Keytab
+
+    realm.kinit("ann")
+    keytab, token = Keytab(str(realm.keytab(SERVICE)), Naming()), await token_for(b"", "localhost")
+    with pytest.raises(OverloadedError, match="cannot read keys"):
+        Keytab(str(tmp_path / "missing"), Naming()).accept(token)
+    for size in range(0, len(token), 37):
+        with pytest.raises(AuthFailedError):
+            keytab.accept(token[:size])
+    assert keytab.accept(token).name == f"ann@{REALM}"
+    with pytest.raises(AuthFailedError, match="replayed"):
+        keytab.accept(token)
+
+
+def test_damaged_sasl_token(server):
+    """It gets AuthFailed with a null token."""
+    with socket.create_connection(server.address, PATIENCE_S) as connection:
+        connection.sendall(jute.handshake() + jute.request(1, 102, jute.buffer(b"\x60\x03abc")))
+        received = b"".join(iter(lambda: connection.recv(4_096), b""))
+    assert received.endswith(jute.i32(-115) + jute.buffer(None))
+    assert "the token cannot be verified" in server.log()
