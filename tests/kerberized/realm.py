@@ -63,6 +63,7 @@ class Realm:
             "KRB5_KDC_PROFILE": str(directory / "kdc.conf"),
             "KRB5CCNAME": f"FILE:{self.cache}",
             "KRB5_CLIENT_KTNAME": f"FILE:{directory}/none",
+            "KRB5_KTNAME": f"FILE:{directory}/none",
             "KRB5RCACHEDIR": str(directory),
         }
 

@@ -35,6 +35,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.needs("krb5kdc", "gssapi")]
 
 SUPER = [("digest", "su:x")]
 CACHE = [("kerberos", "")]
+CHECKED_MEMORY = {"PYTHONMALLOC": "debug"}
+"""Overwrites freed memory, which gssapi reads if it is given a str as a keytab's name."""
 
 
 @pytest.fixture(scope="module")
@@ -42,6 +44,7 @@ def server(realm, tmp_path_factory):
     """It has an audit log, and its keytab is that of ``SERVICE``."""
     node = ServedNode(1, tmp_path_factory.mktemp("server") / "data")
     settings = {
+        **CHECKED_MEMORY,
         "COORD_AUTH_REQUIRED": "true",
         "COORD_AUTH_KEYTAB": str(realm.keytab(SERVICE)),
         "COORD_AUDIT_FILE": str(realm.directory / "audit"),
@@ -67,7 +70,7 @@ async def _identity(server, auth):
 
 def _coord(*arguments, auth):
     command = [sys.executable, "-m", "coord", *arguments]
-    environment = {**os.environ, "COORD_AUTH": auth}
+    environment = {**os.environ, **CHECKED_MEMORY, "COORD_AUTH": auth}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
@@ -100,8 +103,9 @@ def test_command(realm, server):
     """Commands with and without a session log in, and a missing ticket is explained."""
     realm.kinit("ann")
     hosts = ("--hosts", _named(server.client))
-    for command in (("ls", "/"), ("status",)):
-        done = _coord(*command, *hosts, auth="kerberos")
+    keytab = f"kerberos:keytab={realm.keytab('eve')},principal=eve"
+    for command, auth in ((("ls", "/"), "kerberos"), (("status",), keytab)):
+        done = _coord(*command, *hosts, auth=auth)
         assert done.returncode == 0, done.stderr
     realm.cache.unlink()
     done = _coord("ls", "/", *hosts, auth="kerberos")
