@@ -129,6 +129,11 @@ $(VENV)/.has-test: $(MADE) pyproject.toml constraints.txt
 	@$(INSTALL) --no-compile -e '.[test]'
 	@touch $@ $(VENV)/.has-server $(VENV)/.has-agent $(VENV)/.has-compiler
 
+# These build from source; without the Kerberos headers, their tests are skipped. kazoo uses the second.
+KERBEROS := $(if $(shell command -v krb5-config),$(VENV)/.has-kerberos)
+$(VENV)/.has-kerberos: $(VENV)/.has-test
+	@$(INSTALL) gssapi kerberos && touch $@ || echo "the Kerberos tests will be skipped" >&2
+
 # Node's ZooKeeper client goes beside the Python packages: nothing of it enters the tree.
 NODE_CLIENT := node-zookeeper-client@1.1.3
 $(VENV)/.has-$(NODE_CLIENT): $(MADE)
@@ -150,10 +155,10 @@ UNIT := not integration and not slow and not simulation and not fuzz and not lon
 # Many of these tests wait for server processes, so two cores can serve a third worker.
 test test-long test-compiled: WORKERS = 3
 
-test: $(VENV)/.has-test
+test: $(VENV)/.has-test $(KERBEROS)
 	@$(PYTEST) -m 'not long'
 
-test-long: $(VENV)/.has-test $(if $(shell command -v npm),node-client)
+test-long: $(VENV)/.has-test $(KERBEROS) $(if $(shell command -v npm),node-client)
 	@$(PYTEST) --dist loadgroup -m long
 
 test-all: test test-long crash damage jepsen-ci
@@ -312,8 +317,9 @@ bench-deps:
 SYSTEM_TOOLS := gcc:gcc strace:strace curl:curl jq:jq java:default-jre-headless javac:default-jdk-headless \
 	go:golang-go node:nodejs npm:npm chromium-headless-shell:chromium-headless-shell promtool:prometheus \
 	systemd-analyze:systemd haproxy:haproxy nginx:nginx-light keepalived:keepalived \
-	dig:bind9-dnsutils ip:iproute2 openssl:openssl
+	dig:bind9-dnsutils ip:iproute2 openssl:openssl kinit:krb5-user krb5-config:libkrb5-dev
 SYSTEM_FILES := /usr/lib/ocf/resource.d/heartbeat/Dummy:resource-agents \
+	/usr/sbin/krb5kdc:krb5-kdc /usr/sbin/kadmin.local:krb5-admin-server \
 	/usr/share/java/zookeeper.jar:libzookeeper-java \
 	/usr/share/java/curator-recipes.jar:libcurator-recipes-java \
 	/usr/include/zookeeper/zookeeper.h:libzookeeper-mt-dev \
@@ -328,7 +334,8 @@ system-deps:
 	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || missing="$$missing python3-venv"; \
 	[ -f /usr/include/stdio.h ] || missing="$$missing libc6-dev"; \
 	[ -z "$$missing" ] && { echo "system-deps: all there"; exit 0; }; \
-	apt-get update -qq && apt-get install -qq -y --no-install-recommends $$missing
+	apt-get update -qq && DEBIAN_FRONTEND=noninteractive \
+	  apt-get install -qq -y --no-install-recommends $$missing
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .sim bench/bin build

@@ -60,6 +60,9 @@ INSTALLS: Final = {
     "dig": "apt-get install bind9-dnsutils",
     "ip": "apt-get install iproute2",
     "openssl": "apt-get install openssl",
+    "krb5kdc": "apt-get install krb5-kdc krb5-admin-server krb5-user",
+    "gssapi": "apt-get install libkrb5-dev gcc python3-dev, then pip install gssapi",
+    "kerberos": "apt-get install libkrb5-dev gcc python3-dev, then pip install kerberos",
     "resource-agents": "apt-get install resource-agents",
 }
 """Every tool a suite may need, and the command that brings it."""
@@ -73,12 +76,15 @@ CHROMIUM: Final = shutil.which("chromium-headless-shell") or shutil.which("chrom
 _FILES: Final = {
     "zookeeper.jar": Path("/usr/share/java/zookeeper.jar"),
     "curator-recipes.jar": Path("/usr/share/java/curator-recipes.jar"),
+    "krb5kdc": Path("/usr/sbin/krb5kdc"),
     "zookeeper.h": Path("/usr/include/zookeeper/zookeeper.h"),
     "go-zookeeper": Path("/usr/share/gocode/src/github.com/samuel/go-zookeeper"),
     "resource-agents": Path("/usr/lib/ocf/resource.d/heartbeat/Dummy"),
     "node-zookeeper-client": NODE_MODULES / "node-zookeeper-client",
 }
-_PYTHON_PACKAGES: Final = frozenset({"kazoo", "aiozk", "kubernetes_validate", "playwright"})
+_PYTHON_PACKAGES: Final = frozenset(
+    {"gssapi", "kazoo", "kerberos", "aiozk", "kubernetes_validate", "playwright"}
+)
 """What is no command: a file that the installation leaves, or a package of this interpreter."""
 
 _PREFIX: Final = "needs "

@@ -14,8 +14,9 @@ import coord
 from coord.app.parts import NodeLoop, Parts
 from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
-from coord.model.errors import ConfigError, CorruptionError, ForeignDataError
+from coord.model.errors import ConfigError, CorruptionError, ForeignDataError, OverloadedError
 from coord.model.features import FEATURE_LEVEL
+from coord.model.kerberos import Acceptor, Naming, parse_rules
 from coord.model.limits import TICK_MS
 from coord.model.user_input import decode_text
 from coord.node.gateway.auth.audit import Audit
@@ -146,6 +147,25 @@ def make_tls(config: Config) -> ServerTls | None:
     return ServerTls(config)
 
 
+def make_kerberos(config: Config) -> Acceptor | None:
+    """What checks Kerberos tickets, or None without a keytab. Raises ConfigError."""
+    auth = config.auth
+    if not auth.keytab:
+        return None
+    try:
+        from coord.app.kerberos import Keytab  # noqa: PLC0415 - gssapi is optional
+    except ImportError as error:
+        raise ConfigError(f"auth.keytab needs coord[kerberos]: {error}") from error
+    rules = parse_rules(auth.kerberos_rules)
+    naming = Naming(rules, auth.kerberos_remove_host, auth.kerberos_remove_realm)
+    keytab = Keytab(auth.keytab, naming)
+    try:
+        keytab.keys()
+    except OverloadedError as error:
+        raise ConfigError(f"auth.keytab: {error}") from error
+    return keytab
+
+
 @contextlib.contextmanager
 def open_audit(config: Config) -> Iterator[Audit | None]:
     """The audit log, or None if there is none. Raises ConfigError."""
@@ -233,6 +253,7 @@ def once_per_turn(turn: Callable[[], float], check: Callable[[], None]) -> Calla
 def with_secrets(config: Config) -> Config:
     """The configuration with what the files it names hold. Raises ConfigError, which does not
     repeat any of it."""
+    make_kerberos(config)  # Only checks the keytab, which each login reads again.
     file = config.zookeeper.super_digest_file
     if not file:
         return config
@@ -262,6 +283,7 @@ def settings_of(config: Config, store: MemberStore) -> NodeSettings:
         reconfig=config.zookeeper.reconfig,
         read_only=config.zookeeper.read_only,
         auth_required=config.auth.required,
+        kerberos=make_kerberos(config),
         multi_bytes_max=config.limits.multi_bytes_max,
         sessions_max=config.limits.sessions_max,
         ephemerals_per_session_max=config.limits.ephemerals_per_session_max,

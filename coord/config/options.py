@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from coord.config import parsers
-from coord.model import limits
+from coord.model import kerberos, limits
 from coord.model.limits import KIB, MIB
 from coord.protocol.sniff import FOUR_LETTER_WORDS
 
@@ -61,6 +61,11 @@ _tls_level = parsers.choice("required", "optional", "off")
 
 def _tls_override(raw: Any) -> str:
     return "" if raw == "" else str(_tls_level(raw))
+
+
+def _kerberos_rules(raw: Any) -> str:
+    kerberos.parse_rules(parsers.text(raw))
+    return " ".join(raw.strip().splitlines())
 
 
 def _switch_or_auto(raw: Any) -> str:
@@ -188,6 +193,27 @@ _ALL: Final = (
         False,
         "Deny clients that have not logged in everything but health probes.",
         _show_switch,
+    ),
+    Option("auth.keytab", parsers.optional_path, "", "The server's keytab. Turns on Kerberos."),
+    Option(
+        "auth.kerberos_remove_host",
+        parsers.switch,
+        False,
+        "Leave the host out of a principal's identity.",
+        _show_switch,
+    ),
+    Option(
+        "auth.kerberos_remove_realm",
+        parsers.switch,
+        False,
+        "Leave the realm out of a principal's identity.",
+        _show_switch,
+    ),
+    Option(
+        "auth.kerberos_rules",
+        _kerberos_rules,
+        "DEFAULT",
+        "The auth_to_local rules that shorten principals, in ZooKeeper's syntax.",
     ),
     Option(
         "audit.file",

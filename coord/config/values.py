@@ -68,6 +68,10 @@ class AuthSection:
     """Who may use the server."""
 
     required: bool
+    keytab: str
+    kerberos_remove_host: bool
+    kerberos_remove_realm: bool
+    kerberos_rules: str
 
 
 @dataclass(frozen=True, slots=True)

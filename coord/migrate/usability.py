@@ -30,7 +30,7 @@ def warnings(staging: Staging, config: Config) -> Iterator[str]:
                 f"{shown(limited)} has a hard quota, which coord enforces even if ZooKeeper did not"
                 " (enforceQuota): check its limits"
             )
-    if config.auth.required:
+    if config.auth.required and not config.auth.keytab:
         yield "auth.required is set, and no accounts are imported: add them with `coord user add`"
     if not config.zookeeper.enabled:
         yield "zookeeper.enabled is off, so ZooKeeper clients cannot connect"
@@ -46,7 +46,7 @@ def _identities(staging: Staging, config: Config) -> Iterator[str]:
                 examples.setdefault(identity, path)
     has_certificates = config.tls.clients != "off" and config.tls.client_auth != "off"
     for (scheme, name), count in sorted(counts.items()):
-        if scheme == X509 and has_certificates:
+        if (scheme == X509 and has_certificates) or (scheme == USER and config.auth.keytab):
             continue
         if scheme == X509:
             problem = "this configuration takes no client certificates: set tls.clients"
@@ -54,8 +54,8 @@ def _identities(staging: Staging, config: Config) -> Iterator[str]:
             problem = f"coord has no scheme {scheme}: change the ACLs first"
         else:
             problem = (
-                "accounts are not imported: create the user with `coord user add --sasl`."
-                " Kerberos is not supported"
+                "accounts are not imported: create the user with `coord user add --sasl`,"
+                " or set auth.keytab for Kerberos"
             )
         where = _some(count, examples[scheme, name])
         yield f"{scheme}:{name} is in the ACL of {where}, but {problem}"

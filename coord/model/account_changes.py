@@ -43,6 +43,10 @@ _RECORDS_PER_WORK: Final = 4
 """A step yields its size: one for each edit, and one for this many records that it only reads."""
 _TTL_MS_MAX: Final = 100 * 365 * 86_400_000
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
+_PRINCIPAL: Final = re.compile(
+    r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}/[A-Za-z0-9][A-Za-z0-9_.@-]{0,319}"
+)
+"""A user can also have the name of a Kerberos service, such as hbase/host@REALM."""
 _ATTRIBUTE: Final = r"(?:CN|C|DC|L|O|OU|ST|STREET|UID|[0-9.]+)=(?! )(?:\\.|[^,+=\\])*(?<![^\\] )"
 _SUBJECT: Final = re.compile(rf"{_ATTRIBUTE}(?:[,+]{_ATTRIBUTE})*")
 """Subjects are compared as text, so another spelling, such as openssl's, would never match."""
@@ -154,6 +158,8 @@ def _printable(arguments: Mapping[str, Any], key: str) -> str:
 
 
 def _checked_name(kind: str, name: object) -> str:
+    if kind == "user" and type(name) is str and _PRINCIPAL.fullmatch(name):
+        return name
     if type(name) is not str or not _NAME.fullmatch(name):
         raise BadArgumentsError(
             f"a {kind} name has 1 to 128 letters, digits and the characters _ . @ -,"

@@ -3,6 +3,8 @@
 A connection keeps what it has *proven*: ("sasl", user name) and a PROOF identity that names the
 credential. Both travel with its writes. ``Accounts.who`` adds the user's current grants, so
 revoking a credential or a grant takes effect wherever ``who`` is evaluated again.
+
+A Kerberos principal that is not a user has no PROOF, so only ACLs limit it.
 """
 
 from __future__ import annotations
@@ -80,13 +82,13 @@ def value_of(scheme: str, identities: Iterable[Identity]) -> str:
 
 
 def method_of(proven: Iterable[Identity]) -> str:
-    """The login method: password, sasl, token or certificate. Empty without a login."""
+    """The login method: password, sasl, token, certificate or kerberos. Empty without a login."""
     return value_of(PROOF, proven).partition(":")[0]
 
 
 def is_anonymous(proven: tuple[Identity, ...]) -> bool:
     """A digest identity does not count as a login, because any password yields one."""
-    return not is_superuser(proven) and not value_of(PROOF, proven)
+    return not is_superuser(proven) and not value_of(USER, proven)
 
 
 def keys_changed(edits: list[Edit]) -> list[bytes]:
@@ -236,6 +238,8 @@ class Accounts:
             is_valid = credential in self.tokens
         elif method == "certificate":
             is_valid = (X509, user.certificate) in proven
+        elif method == "kerberos":
+            is_valid = True
         else:
             is_enabled = method == "password" or bool(user.sasl)
             is_valid = is_enabled and credential == str(user.password_version)
@@ -257,6 +261,7 @@ class Accounts:
             return self._user(proven) is not None and not 0 < self.expiry_ms(proven) <= wall_ms
         return is_superuser(proven) or not any(
             (scheme == "digest" and value.partition(":")[0] in self.users)
+            or (scheme == USER and value in self.users)
             or (scheme == X509 and value in self.subjects)
             for scheme, value in proven
         )

@@ -18,6 +18,8 @@ HISTORY_DROP_LEVEL: Final = 3
 """The command that drops history."""
 BACKUP_GRANT_LEVEL: Final = 3
 """A role that may only take backups."""
+KERBEROS_USER_LEVEL: Final = 3
+"""Kerberos logins of a principal that is also a user, and so has roles."""
 
 
 class Bounds(NamedTuple):

@@ -21,6 +21,7 @@ from coord.session.expiry import GRACE_MS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from coord.model.kerberos import Acceptor
     from coord.raft.config import RaftConfig
 
 
@@ -43,6 +44,8 @@ class NodeSettings:
     """``user:base64`` digest of the identity that no ACL binds; "" without one."""
     auth_required: bool = False
     """Clients that have not logged in are denied everything but health probes."""
+    kerberos: Acceptor | None = None
+    """None without a keytab."""
     reconfig: bool = False
     """ZooKeeper clients may change the membership."""
     read_only: bool = False

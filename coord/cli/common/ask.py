@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
 
+from coord.model import kerberos
 from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.errors import ConnectionLostError, CoordError, NoAuthError, ProtocolError
 from coord.model.requests import STATUS, Admin, Auth, Request
@@ -18,6 +19,7 @@ from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_req
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
 from coord.tls.stream import dial
 from coord_client.hosts import parse_connect_string, parse_host
+from coord_client.kerberos import token_for
 
 _READ_BYTES: Final = 1 << 16
 SERVER_REQUIRES_TLS: Final = "the server requires TLS: use --tls-dir or COORD_TLS_DIR"
@@ -83,7 +85,10 @@ class Channel:
         self._codec, self._xids = ClientCodec(), count(1)
         self._streams[1].write(OPENING)
         for scheme, credential in self._auth:
-            reply = await self._exchange(Auth(scheme, credential.encode()))
+            data = credential.encode()
+            if scheme == kerberos.SCHEME:
+                data = await token_for(data, host)
+            reply = await self._exchange(Auth(scheme, data))
             if reply.code:
                 raise reply.error()
 

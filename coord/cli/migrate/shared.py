@@ -55,7 +55,8 @@ def zookeeper_options(command: F) -> F:
         click.option(
             "--zk-auth-file",
             type=click.Path(exists=True, dir_okay=False, path_type=Path),
-            help="File with ZooKeeper credentials, one digest:USER:PASSWORD per line."
+            help="File with ZooKeeper credentials, one per line: digest:USER:PASSWORD, kerberos"
+            " or kerberos:keytab=FILE."
             f" {AUTH_VARIABLE} can hold the same lines.",
         ),
     ):

@@ -14,6 +14,7 @@ from typing import Final
 import click
 
 from coord.cli.common import output
+from coord.config.zookeeper.jaas import keytab_of
 from coord.config.zookeeper.properties import Properties
 from coord.config.zookeeper.servers import parse_host, read_servers
 from coord.config.zookeeper.translate import Local, Translation, translate
@@ -54,6 +55,12 @@ _FILE_BYTES_MAX: Final = 1_024 * 1_024
     help="This server's ca.crt, tls.crt and tls.key. Turns on TLS between servers.",
 )
 @click.option(
+    "--jaas",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="ZooKeeper's JAAS file. The keytab in its Server section turns on Kerberos.",
+)
+@click.option(
     "--output",
     "-o",
     "target",
@@ -64,7 +71,7 @@ _FILE_BYTES_MAX: Final = 1_024 * 1_024
 @click.option("--json", "as_json", is_flag=True, help="Print the settings and the report as JSON.")
 def from_zookeeper_command(
     zoo_cfg: Path, *, myid: int | None, directory: str, host: str, tls_dir: str,
-    target: Path | None, as_json: bool,
+    jaas: Path | None, target: Path | None, as_json: bool,
 ) -> None:  # fmt: skip
     """Translate a ZooKeeper server's zoo.cfg into a file for `coord serve --config`.
 
@@ -90,6 +97,10 @@ def from_zookeeper_command(
             raise ConfigError(f"{directory} is ZooKeeper's {key}: choose another --dir")
         properties.used.discard(key)  # Read, but still not carried over.
     local = Local(myid, directory, host, tls_dir and _absolute(tls_dir), is_dual_stack())
+    if jaas is not None:
+        section = properties.text("sasl.serverconfig", "Server")
+        data = read_bytes(jaas, bytes_max=_FILE_BYTES_MAX)
+        local = local._replace(keytab=keytab_of(data, str(jaas), section))
     made = translate(properties, local)
     if target is not None:
         _write(target, _toml(made))

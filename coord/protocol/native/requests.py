@@ -25,6 +25,7 @@ from coord.model.errors import (
     TooLargeError,
     UnimplementedError,
 )
+from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.limits import (
     ACL_ENTRIES_MAX,
     ACL_ID_BYTES_MAX,
@@ -318,7 +319,10 @@ def _auth(arguments: Arguments) -> requests.Auth:
     scheme, credential = _fill(arguments, ("scheme", "credential"))
     _text(scheme, "scheme", SCHEME_BYTES_MAX)
     # What is wrong with a credential must not be told with the credential in it.
-    if type(credential) is not bytes or len(credential) > CREDENTIAL_BYTES_MAX:
+    # The verifier limits Kerberos tokens, so that an oversized one counts as a failed login.
+    if type(credential) is not bytes or (
+        len(credential) > CREDENTIAL_BYTES_MAX and scheme != KERBEROS
+    ):
         raise BadArgumentsError(f"credential must be binary, {CREDENTIAL_BYTES_MAX} bytes at most")
     return requests.Auth(scheme, credential)
 

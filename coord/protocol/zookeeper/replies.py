@@ -140,7 +140,7 @@ _RECORDS: Final[dict[int, Callable[[Body], bytes]]] = {
     Shape.ZERO: lambda _body: INT.pack(0),
     Shape.PING: lambda _body: b"",
     Shape.AUTH: lambda _body: b"",
-    Shape.SASL: lambda body: packed_buffer(body[0]),
+    Shape.SASL: lambda body: INT.pack(NULL) if body[0] is None else packed_buffer(body[0]),
 }
 
 

@@ -105,7 +105,7 @@ class Audit:
         elif kind is rq.MultiRead and code == OK:
             code = next((one[0] for one in detail if one[0] in _DENIALS), OK)
         is_denied = code in _DENIALS or (code != OK and _name(kind) in _LOGINS)
-        if kind is rq.Sasl and code == OK and conn.sasl_nonce:
+        if kind is rq.Sasl and code == OK and (conn.sasl_nonce or conn.sasl_exchange):
             return  # Only the challenge was sent.
         # HTTP records its own reads and denials, of which the gateway sees only some.
         is_wanted = (is_denied or self.reads) and _protocol(conn) != "http"

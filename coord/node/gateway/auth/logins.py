@@ -100,20 +100,20 @@ class Logins:
 
         Raises AuthFailedError, OverloadedError.
         """
-        try:
-            secret, proven = self.verifier.sasl(conn.address, name, check)
-        except OverloadedError:
-            self._anonymous.pop(conn, None)  # The client comes back to this session.
-            raise
+        secret, proven = self.verifier.sasl(conn.address, name, check)
         self.adopt(conn, proven)
         return secret
+
+    def postpone(self, conn: Connection) -> None:
+        """Keep the session of a client whose login was not checked, because it comes back."""
+        self._anonymous.pop(conn, None)
 
     def adopt(self, conn: Connection, proven: Proven) -> None:
         """Add identities; a login replaces the previous one. Raises AuthFailedError."""
         if not proven:
             return
         known = conn.identities or ()
-        if value_of(PROOF, proven):
+        if value_of(USER, proven):
             known = tuple(each for each in known if each[0] not in (USER, PROOF))
             self._expiries.pop(conn, None)
         identities = tuple(dict.fromkeys((*known, *proven)))

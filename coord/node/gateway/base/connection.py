@@ -120,6 +120,7 @@ class Connection:
         "paused",
         "phase",
         "prerequisites",
+        "sasl_exchange",
         "sasl_nonce",
         "sasl_user",
         "session",
@@ -157,6 +158,8 @@ class Connection:
         """Whether roles may limit it, or ``needs_login`` does."""
         self.needs_login = False
         """It is anonymous, and this server requires a login."""
+        self.sasl_exchange: Callable[[bytes], Any] | None = None
+        """The Kerberos exchange that awaits its next token."""
         self.sasl_nonce = b""
         """Of the SASL challenge that awaits its response."""
         self.sasl_user = ""
