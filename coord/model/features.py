@@ -18,13 +18,20 @@ HISTORY_DROP_LEVEL: Final = 3
 """The command that drops history."""
 BACKUP_GRANT_LEVEL: Final = 3
 """A role that may only take backups."""
+KERBEROS_USER_LEVEL: Final = 3
+"""Kerberos logins of a principal that is also a user, and so has roles."""
 HOW_TO_RAISE: Final = (
     "upgrade and start every member, and run `coord upgrade finalize` if upgrade.hold is set"
 )
 """The advice in the error for a request that needs a higher level."""
 _ADDED: Final = {
     2: ("users, roles and tokens", "null data", "higher limits", "unpublished client addresses"),
-    3: ("`coord drop-history`", "dropping history on full disks", "the backup grant"),
+    3: (
+        "`coord drop-history`",
+        "dropping history on full disks",
+        "the backup grant",
+        "roles for Kerberos principals",
+    ),
 }
 
 

@@ -21,6 +21,7 @@ from coord.session.expiry import GRACE_MS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from coord.model.kerberos import Acceptor
     from coord.raft.config import RaftConfig
 
 
@@ -48,6 +49,8 @@ class NodeSettings:
     allow_sasl_failed_clients: bool = False
     auth_required: bool = False
     """Clients that have not logged in are denied everything but health probes."""
+    kerberos: Acceptor | None = None
+    """None without a keytab."""
     reconfig: bool = False
     """ZooKeeper clients may change the membership."""
     read_only: bool = False
