@@ -46,6 +46,17 @@ def test_a_replaced_value_is_gone_from_every_server():
     assert peer.call(get("/password")).body[0] == b"new"
 
 
+def test_the_log_says_why_history_is_missing(caplog):
+    """Once, on the server that was asked."""
+    trio = Trio()
+    trio.leader.client().call(create("/a"))
+
+    (floor,) = drop(Peer(trio.follower, LOCAL), trio).body
+
+    logged = [(it.through, it.cause) for it in caplog.records if it.msg == "history dropped"]
+    assert logged == [(floor, "an operator requested it")]
+
+
 def test_later_history_is_kept():
     """Only the block of the given revision and earlier ones go."""
     trio = Trio()
@@ -93,7 +104,7 @@ def full_trio(full, missing_bytes):
     return trio
 
 
-def test_history_makes_room_when_the_cluster_refuses_writes():
+def test_history_makes_room_when_the_cluster_refuses_writes(caplog):
     """The error says to delete znodes, but history kept their values."""
     trio = full_trio(3, 1_000_000)
     assert trio.leader.client().call(put("/a", b"x")).code == NoSpaceError.code
@@ -102,6 +113,8 @@ def test_history_makes_room_when_the_cluster_refuses_writes():
 
     assert trio.leader.client().call(put("/a", b"x")).code == 0
     assert 0 < trio.leader.store.machine.history_floor < 400
+    causes = {it.cause for it in caplog.records if it.msg == "history dropped"}
+    assert causes == {"writes are refused for lack of disk space"}
 
 
 @pytest.mark.parametrize(("full", "missing_bytes"), [(1, 1_000_000), (3, 30_000_000)])

@@ -33,6 +33,7 @@ WORTH_DROPPING_BYTES: Final = 1 * MIB
 
 class _Drop(NamedTuple):
     through: int
+    cause: str
     deadline_ms: int
     done: Callable[[list[int] | CoordError], None]
 
@@ -50,7 +51,12 @@ class HistoryDropper:
         self._drops: list[_Drop] = []
         self._resend_ms = 0
 
-    def drop(self, through: int, done: Callable[[list[int] | CoordError], None]) -> None:
+    def drop(
+        self,
+        through: int,
+        done: Callable[[list[int] | CoordError], None],
+        cause: str = "an operator requested it",
+    ) -> None:
         """Drop the history of revisions up to ``through``, and give ``done`` the newest revision
         that has none. Raises BadArgumentsError or UnimplementedError."""
         machine = self._store.machine
@@ -63,7 +69,7 @@ class HistoryDropper:
             raise BadArgumentsError(
                 f"revision {through} does not exist yet; the latest is {machine.applied_index}"
             )
-        self._drops.append(_Drop(through, self._clock.monotonic_ms() + WAIT_MS_MAX, done))
+        self._drops.append(_Drop(through, cause, self._clock.monotonic_ms() + WAIT_MS_MAX, done))
         self._resend_ms = 0
         self.upkeep()
 
@@ -75,6 +81,7 @@ class HistoryDropper:
         drops, self._drops = self._drops, []
         for each in drops:
             if each.through <= floor:
+                log.warning("history dropped", extra={"through": floor, "cause": each.cause})
                 each.done([floor])
             elif each.deadline_ms <= now_ms:
                 each.done(ConnectionLostError("no response from the leader; try again"))
@@ -100,8 +107,5 @@ class HistoryDropper:
         helps = 0 < missing <= 2 * machine.history_bytes
         is_worth_it = machine.history_bytes >= WORTH_DROPPING_BYTES
         if helps and is_worth_it and machine.feature_level >= HISTORY_DROP_LEVEL:
-            self.drop((machine.history_floor + machine.applied_index + 1) // 2, self._made_room)
-
-    def _made_room(self, outcome: list[int] | CoordError) -> None:
-        if not isinstance(outcome, CoordError):
-            log.warning("dropped old history to free disk space", extra={"through": outcome[0]})
+            half = (machine.history_floor + machine.applied_index + 1) // 2
+            self.drop(half, lambda _: None, "writes are refused for lack of disk space")
