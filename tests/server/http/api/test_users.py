@@ -69,6 +69,21 @@ async def test_revoking_a_token_ends_its_streams(api, root):
     assert (await api.refused("GET", "/metrics", headers=bearer(token))).status == 401
 
 
+@pytest.mark.parametrize(("access", "statuses"), [("backup", [200, 403]), ("read", [403, 200])])
+async def test_a_backup_needs_the_backup_grant(api, root, access, statuses):
+    """Reading every znode is not enough, and the grant does not allow reading one."""
+    change(root, "add_role", role="jobs", grants=[["/", access]])
+    change(root, "add_user", name="job", add_roles=["jobs"])
+    headers = bearer(change(root, "create_token", name="job"))
+
+    async with api.client.get(api.url("/v1/backup"), headers=headers) as backup:
+        has_data = b"x3" in await backup.read()
+    read = await api.ask("GET", "/v1/nodes/b", headers=headers)
+
+    assert [backup.status, read.status] == statuses
+    assert has_data is (access == "backup")
+
+
 async def test_a_session_survives_token_rotation(api, root):
     """Both tokens belong to the same user."""
     old, new = (bearer(change(root, "create_token", name="ann")) for _ in range(2))
