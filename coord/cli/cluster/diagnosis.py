@@ -15,6 +15,7 @@ from coord.model.errors import ConfigError
 
 BEHIND_MAX: Final = 10_000
 """Committed entries that a node may still have to apply and count as caught up, as for /readyz."""
+_TROUBLESHOOTING: Final = "docs/operations/troubleshooting.md"
 _REFUSED_LOGINS: Final = ("wrong user name or password", "the token is", "the token has expired")
 
 
@@ -34,6 +35,8 @@ class MemberView:
     """Why the node that answered cannot connect to it."""
     lag: int | None = None
     """Entries that it lacks. Only a leader knows."""
+    is_silent: bool = False
+    """It does not answer the leader, although its connection may still be open."""
 
     @property
     def observer(self) -> bool:
@@ -118,6 +121,7 @@ def _member(fields: dict[str, Any]) -> MemberView:
         role == "joining",
         str(fields.get("error", "")),
         fields.get("lag"),
+        bool(fields.get("is_silent")),
     )
 
 
@@ -219,6 +223,7 @@ def _hidden(views: Sequence[NodeView], voting: Sequence[NodeView], leader: int) 
         if leader and view.leader == leader
         for member in view.members
         if member.reachable and (member.lag is not None or member.client not in refused)
+        if not member.is_silent
     }
     return linked - {view.id for view in views}
 
@@ -267,7 +272,7 @@ def _led(
     ids = {member.id for member in members}
     up = [view for view in answered if view.id in ids]
     reasons = [f"server {view.id}: {alarm}" for view in up for alarm in view.alarms]
-    advice = ["check that server's log; `coord digest` compares the replicas"] if reasons else []
+    advice = [f"check that server's log, and see {_TROUBLESHOOTING}"] if reasons else []
     headline = f"healthy, led by server {leader}"
     if reasons:
         headline = f"serving, led by server {leader}, with alarms"
@@ -284,7 +289,17 @@ def _led(
         missing = "observers" if {it.id for it in observers}.issuperset(down) else "members"
         headline = f"serving, led by server {leader}, with {missing} missing"
         reasons.append(f"{_nodes(down)} cannot be reached from here")
-        advice.append(f"start {_nodes(down)}, or use `coord member` to replace a lost server")
+        seen = [it for view in up if view.id == leader for it in view.members]
+        linked = {it.id for it in seen if it.reachable and it.is_silent}
+        if stuck := sorted(linked.intersection(down)):
+            advice.append(
+                f"{_nodes(stuck)} may be paused, cut off or waiting for a disk:"
+                f" see {_TROUBLESHOOTING}"
+            )
+        if stopped := sorted(set(down) - linked):
+            advice.append(
+                f"start {_nodes(stopped)}, or use `coord member` to replace a lost server"
+            )
     unsettled = _unsettled(up, leader, [member for member in members if not member.observer])
     if unsettled:
         headline = unsettled[0]

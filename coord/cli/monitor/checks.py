@@ -115,7 +115,7 @@ def health(reports: Sequence[Report]) -> diagnosis.Diagnosis:
             view,
             alarms=(),
             members=tuple(
-                replace(it, reachable=False) if it.id in frozen else it for it in view.members
+                replace(it, is_silent=True) if it.id in frozen else it for it in view.members
             ),
         )
         for view in (report.view for report in reports)

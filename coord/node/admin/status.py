@@ -34,6 +34,8 @@ class MemberStatus:
     lag: int | None
     error: str = ""
     """Why this server cannot connect to it, if that is known."""
+    is_silent: bool = False
+    """It does not answer this server's heartbeats. Only the leader knows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +188,9 @@ def _digest(node: StatusSource) -> DigestStatus | None:
 
 def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, ...]:
     raft = node.raft
-    matches = {follower.id: follower.match for follower in raft.statistics().progress}
+    progress = raft.statistics().progress
+    matches = {follower.id: follower.match for follower in progress}
+    silent = {follower.id for follower in progress if not follower.recently_active}
     return tuple(
         MemberStatus(
             id=int(member.id),
@@ -197,6 +201,7 @@ def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, 
             reachable=member.id == node.id or node.is_linked(member.id),
             lag=raft.last_index - matches[member.id] if member.id in matches else None,
             error=errors.get(member.id, ""),
+            is_silent=member.id in silent,
         )
         for member in raft.membership.members
     )

@@ -264,3 +264,16 @@ def test_an_observer_does_not_endanger_the_quorum(state, ending):
 def test_a_refused_login_is_not_an_outage(why):
     """The advice used to be to start the servers."""
     assert diagnose([_down(1, why)]).headline == "the servers refused the login"
+
+
+@pytest.mark.parametrize("is_silent", [True, False])
+def test_a_frozen_server_is_not_mistaken_for_a_wrong_address(is_silent: bool) -> None:
+    """Its peer connections stay open, but it does not answer the leader either."""
+    members = [*MEMBERS[:2], {**MEMBERS[2], "lag": 0, "is_silent": is_silent}]
+    views = [_up(1, leader=2), _up(2, leader=2, members=members), _down(3, "no answer within 2 s")]
+    text = _text(diagnose(views, believe_links=True))
+
+    assert ("waiting for a disk" in text) is is_silent
+    assert ("loses its quorum if one more voter fails" in text) is is_silent
+    assert ("--hosts" in text) is not is_silent
+    assert "start server 3" not in text

@@ -152,6 +152,7 @@ def test_a_frozen_member_is_a_finding():
 
     assert {it.level for it in results} == {WARNING}
     assert "members missing" in results[0].message
+    assert "waiting for a disk" in results[0].remedy
 
 
 def test_nothing_passes_without_an_answer():
