@@ -1,4 +1,4 @@
-"""Kerberos logins with a real KDC, on a server that requires a login."""
+"""Kerberos logins with a real KDC."""
 
 from __future__ import annotations
 
@@ -39,17 +39,15 @@ CHECKED_MEMORY = {"PYTHONMALLOC": "debug"}
 """Overwrites freed memory, which gssapi reads if it is given a str as a keytab's name."""
 
 
-@pytest.fixture(scope="module")
-def server(realm, tmp_path_factory):
-    """It has an audit log, and its keytab is that of ``SERVICE``."""
-    node = ServedNode(1, tmp_path_factory.mktemp("server") / "data")
-    settings = {
+@contextlib.contextmanager
+def _serving(realm, directory, **settings):
+    """A server that has the keytab of ``SERVICE``, and its audit log in ``directory``."""
+    node = ServedNode(1, directory / "data")
+    settings |= {
         **CHECKED_MEMORY,
-        "COORD_AUTH_REQUIRED": "true",
         "COORD_AUTH_KEYTAB": str(realm.keytab(SERVICE)),
-        "COORD_AUDIT_FILE": str(realm.directory / "audit"),
+        "COORD_AUDIT_FILE": str(directory / "audit"),
         "COORD_AUDIT_READS": "true",
-        "COORD_ZOOKEEPER_SUPER_DIGEST": digest_id("su", "x"),
     }
     node.start(initial_members([node]), environment=settings)
     try:
@@ -57,6 +55,30 @@ def server(realm, tmp_path_factory):
         yield node
     finally:
         node.kill()
+
+
+@pytest.fixture(scope="module")
+def server(realm):
+    """It requires a login, and has a superuser."""
+    settings = {"COORD_AUTH_REQUIRED": "true", "COORD_ZOOKEEPER_SUPER_DIGEST": digest_id("su", "x")}
+    with _serving(realm, realm.directory, **settings) as node:
+        yield node
+
+
+def _wait_for_log(server, text):
+    """The reply to a client can arrive before the line is written."""
+    wait_until(lambda: text in server.log(), f"the log has {text!r}")
+
+
+def _audited(directory, last_op):
+    """The records of ZooKeeper clients, once one of them is for ``last_op``."""
+
+    def records():
+        lines = (directory / "audit").read_text().split("\n")[:-1]
+        return [it for it in map(json.loads, lines) if it.get("protocol") == "zookeeper"]
+
+    wait_until(lambda: any(it["op"] == last_op for it in records()))
+    return records()
 
 
 def _named(address):
@@ -139,13 +161,8 @@ def test_kazoo_is_audited_once(realm, server):
     """The steps before the last are not logins."""
     with realm.kazoo(_named(server.client), "eve") as eve:
         eve.create("/eve")
-
-    def records():
-        lines = (realm.directory / "audit").read_text().split("\n")[:-1]
-        return [it for it in map(json.loads, lines) if it.get("protocol") == "zookeeper"]
-
-    wait_until(lambda: any(it["op"] == "create" for it in records()))
-    logins = [(it["user"], it["result"]) for it in records() if it["op"] == "sasl"]
+    records = _audited(realm.directory, "create")
+    logins = [(it["user"], it["result"]) for it in records if it["op"] == "sasl"]
     assert logins == [(f"eve@{REALM}", "allowed")]
 
 
@@ -173,7 +190,7 @@ async def test_unknown_principal(realm, server):
     realm.kinit("ann")
     with pytest.raises(AuthFailedError, match="unknown principal"):
         await _identity(server, [("kerberos", "service=other")])
-    assert f"other/localhost@{REALM}" in server.log()
+    _wait_for_log(server, f"other/localhost@{REALM}")
 
 
 async def test_clock_skew(realm, server):
@@ -185,7 +202,7 @@ async def test_clock_skew(realm, server):
         cache.write(struct.pack(">i", 1_000))
     with pytest.raises(AuthFailedError):
         await _identity(server, CACHE)
-    assert "clock skew" in server.log()
+    _wait_for_log(server, "clock skew")
 
 
 async def test_new_key_version(realm, server, tmp_path):
@@ -195,8 +212,8 @@ async def test_new_key_version(realm, server, tmp_path):
     realm.kinit("ann")
     with pytest.raises(AuthFailedError):
         await _identity(server, CACHE)
-    assert "wrong key version" in server.log()
     fresh.replace(realm.keytab(SERVICE))
+    _wait_for_log(server, "wrong key version")
     assert await _identity(server, CACHE) == f"ann@{REALM}"
 
 
@@ -239,4 +256,42 @@ def test_damaged_sasl_token(server):
         connection.sendall(jute.handshake() + jute.request(1, 102, jute.buffer(b"\x60\x03abc")))
         received = b"".join(iter(lambda: connection.recv(4_096), b""))
     assert received.endswith(jute.i32(-115) + jute.buffer(None))
-    assert "the token cannot be verified" in server.log()
+    _wait_for_log(server, "the token cannot be verified")
+
+
+async def test_a_principal_without_an_account_is_no_operator(realm, tmp_path):
+    """Not even on loopback, on a server that has no superuser."""
+    with _serving(realm, tmp_path, COORD_AUTH_REQUIRED="true") as node:
+        async with connect(_named(node.client), auth=realm.auth("eve")) as eve:
+            with pytest.raises(NoAuthError, match="Kerberos principal"):
+                await eve.admin.add_user(f"eve@{REALM}", roles=["admin"])
+        backup = ("backup", str(tmp_path / "backup"), "--hosts", _named(node.client))
+        assert "permission denied" in _coord(*backup, auth=":".join(realm.auth("eve")[0])).stderr
+
+
+async def test_a_refused_client_may_continue_anonymously(realm, tmp_path):
+    """The requests behind its ticket are served without an identity. A second failure is final."""
+    realm.add("stranger/localhost")
+    realm.kinit("ann")
+    login = jute.buffer(await token_for(b"service=stranger", "localhost"))
+    for_creator = jute.i32(1) + jute.i32(31) + jute.buffer(b"auth") + jute.buffer(b"")
+    create = jute.buffer(b"/own") + jute.buffer(b"") + for_creator + jute.i32(0)
+    requests = (
+        jute.request(1, 102, login),
+        jute.request(2, 1, create),
+        jute.request(3, 102, login),
+    )
+    with (
+        _serving(realm, tmp_path, COORD_ZOOKEEPER_ALLOW_SASL_FAILED_CLIENTS="true") as node,
+        socket.create_connection(node.address, PATIENCE_S) as connection,
+        connection.makefile("rb") as stream,
+    ):
+        connection.sendall(jute.handshake() + b"".join(requests))
+        frames = []
+        while length := stream.read(4):
+            frames.append(stream.read(int.from_bytes(length)))
+        replies = [(*struct.unpack_from(">i8xi", it), it[16:]) for it in frames[1:]]
+        assert replies == [(1, 0, jute.buffer(None)), (2, -114, b""), (3, -115, jute.buffer(None))]
+        _wait_for_log(node, "unknown principal")
+        logins = [it["result"] for it in _audited(tmp_path, "create") if it["op"] == "sasl"]
+        assert set(logins) == {"denied"}

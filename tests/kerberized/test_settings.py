@@ -85,6 +85,14 @@ def test_translation():
     assert any("--jaas" in note for note in translate(properties, Local(None, "/data")).notes)
 
 
+def test_translation_of_a_required_login():
+    """Principals can log in at once, but none of them can create the first administrator."""
+    properties = Properties()
+    properties.load(b"clientPort=2181\nsessionRequireClientSASLAuth=true", "zoo.cfg")
+    notes = translate(properties, Local(None, "/data", keytab="/keytab")).notes
+    assert any("zookeeper.super_digest_file" in note for note in notes)
+
+
 def test_large_native_token():
     """Tickets from Active Directory can be longer than any other credential."""
     lengths = []
