@@ -29,6 +29,7 @@ from coord.model.acl import (
     SCOPE,
     SUPER,
     UNPACED_BYTES_MAX,
+    USER,
     Acl,
     Identity,
     permits,
@@ -283,6 +284,13 @@ def require_operator(who: Who, address: str, super_digest: str) -> None:
         raise NoAuthError(
             "permission denied: authenticate as a user with the admin role or the superuser set in "
             "zookeeper.super_digest (coord: --auth-file or --auth-user)"
+        )
+    if any(scheme == USER for scheme, _ in who):
+        # A Kerberos principal satisfies auth.required without an account, and so without roles.
+        raise NoAuthError(
+            "permission denied: this Kerberos principal is not a user with the admin role. To "
+            "create the first one, connect to 127.0.0.1 without logging in or, with "
+            "auth.required, set zookeeper.super_digest and authenticate as that superuser"
         )
     if not is_loopback(address.rpartition(":")[0]):
         raise NoAuthError(

@@ -335,6 +335,11 @@ class _Translator:
                 "clients must log in: set zookeeper.super_digest_file, then create their accounts"
                 " with `coord user add`"
             )
+        elif "auth.required" in settings:
+            self._notes.append(
+                "clients must log in: set zookeeper.super_digest_file to create the first"
+                " administrator"
+            )
         if "4lw.commands.whitelist" not in zoo.entries:
             return
         words = {word.strip() for word in zoo.text("4lw.commands.whitelist").split(",")} - {""}
