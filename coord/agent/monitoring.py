@@ -85,7 +85,7 @@ async def serving_metrics(
 async def serving_status(
     directory: Path, describe: Callable[[], dict[str, Any]]
 ) -> AsyncIterator[None]:
-    """Send ``describe()`` as JSON to whoever connects to a new socket. Raises OSError."""
+    """Send ``describe()`` as JSON to each client of a new socket. Raises OSError."""
 
     async def respond(_reader: asyncio.StreamReader) -> bytes:
         return json.dumps(describe()).encode()

@@ -67,7 +67,7 @@ def decompressed(source: Path) -> Iterator[Path]:
 
 
 def _start(source: Path) -> bytes:
-    """Empty if ``source`` is unreadable, which whoever reads it next reports."""
+    """Empty if ``source`` is unreadable. The next reader reports that."""
     with suppress(OSError):
         if source.is_file():
             with source.open("rb") as file:
