@@ -98,13 +98,13 @@ def overwrite_file(
     """
 
     def opener(name: str, flags: int) -> int:
-        return os.open(name, flags | os.O_NOFOLLOW, dir_fd=dir_fd)
+        return os.open(name, flags | getattr(os, "O_NOFOLLOW", 0), dir_fd=dir_fd)
 
     def fill(contents: bytes) -> None:
         # Truncating first would show readers an empty file, and give up the file's disk space.
-        done = 0
+        done = file.seek(0)
         while done < len(contents):
-            done += os.pwrite(file.fileno(), contents[done:], done)
+            done += os.write(file.fileno(), contents[done:])
         file.truncate(done)
         os.fsync(file.fileno())
 
@@ -145,7 +145,7 @@ def _copy_metadata(
     fd: int, old: os.stat_result, owner: Owner | None, attributes: dict[str, bytes]
 ) -> list[str]:
     """Returns what could not be copied. The order matters: a new owner clears the rest."""
-    lost = []
+    lost: list[str] = []
     if sys.platform != "win32":
         user, group = owner or (-1, -1)
         for what, ids, is_given in (

@@ -192,9 +192,9 @@ def printer(as_json: bool, task: str | None = None) -> Report:
     return Report(show)
 
 
-def _line_writer(stream: TextIO) -> Callable[[str], object]:
+def _line_writer(stream: TextIO | None) -> Callable[[str], object]:
     """A blocked or closed pipe, or a full disk, must not stop the tasks that are being logged."""
-    if stream is None or stream not in (sys.__stdout__, sys.__stderr__):
+    if stream not in (sys.__stdout__, sys.__stderr__) or stream is None:
         return partial(click.echo, file=stream)  # It is closed, or the caller has replaced it.
     background = standard(stream.fileno())
     click.get_current_context().call_on_close(background.drain)

@@ -47,7 +47,7 @@ def _watch() -> None:
 
 def _has_terminal() -> bool:
     try:
-        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+        os.close(os.open("/dev/tty", os.O_RDONLY | getattr(os, "O_NONBLOCK", 0)))
     except OSError as error:
         return error.errno in (errno.EMFILE, errno.ENFILE)
     return True
