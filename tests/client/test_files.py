@@ -66,14 +66,15 @@ def test_hard_links(file, caplog):
 
 def test_a_full_disk_leaves_the_old_contents(file, monkeypatch):
     """Also when writing in place."""
-    pwrite = os.pwrite
+    write = os.write
 
-    def write_within_the_file(fd, data, offset):
+    def write_within_the_file(fd, data):
+        offset = os.lseek(fd, 0, os.SEEK_CUR)
         if offset >= len(b"old contents"):
             raise OSError(errno.ENOSPC, "full")
-        return pwrite(fd, data[:4], offset)
+        return write(fd, data[:4])
 
-    monkeypatch.setattr(os, "pwrite", write_within_the_file)
+    monkeypatch.setattr(os, "write", write_within_the_file)
     with pytest.raises(OSError, match="full"):
         overwrite_file(file, b"new and longer contents", mode=0o600)
     assert file.read_bytes() == b"old contents"
