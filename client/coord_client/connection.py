@@ -343,7 +343,7 @@ class Connector:
             log.warning("%s; watches will list again", session.epoch_reason)
         if session.state is not self._state:
             self._state = session.state
-            if session.state is ConnectionState.EXPIRED:
+            if session.state is ConnectionState.EXPIRED and not session.is_closing:
                 log.warning("the session has expired; opening a new session")
             self._observer.on_state_change(session.state)
         if session.drop_reason is not None and self._link is not None:

@@ -213,6 +213,18 @@ async def test_closing_ends_the_session(cluster: FakeCluster) -> None:
         await client.get("/e")
 
 
+@in_virtual_time
+async def test_a_closing_client_announces_no_new_session(cluster, caplog):
+    """If the reply to its close is lost, it reconnects and learns that the session has ended."""
+    client = await client_of(cluster).start()
+    cluster.expire_silently(client.session_id)
+    cluster.cut()
+
+    await client.close()
+
+    assert "expired" not in caplog.text
+
+
 async def _cancelled_at_every_await(work: Coroutine[Any, Any, object], after_s: float) -> None:
     """As by a cancel scope of anyio, which cancels until the task has left the scope."""
     task = asyncio.ensure_future(work)
