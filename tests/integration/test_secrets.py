@@ -15,6 +15,7 @@ from click.testing import CliRunner
 from kazoo.client import KazooClient
 
 from coord.cli.root import root
+from coord.model.features import FEATURE_LEVEL
 from coord_client import digest_id
 from tests.integration.processes import (
     HOST,
@@ -61,7 +62,8 @@ class Scene:
         }
         self.node.start(initial_members([self.node]), environment=settings)
         self.node.wait_ready()
-        wait_until(lambda: self.http("GET", "/metrics").text.count("\ncoord_feature_level 2"))
+        level = f"\ncoord_feature_level {FEATURE_LEVEL}"
+        wait_until(lambda: level in self.http("GET", "/metrics").text)
 
     def coord(self, *arguments, succeeds=True, **environment):
         """Run a command and return its output."""

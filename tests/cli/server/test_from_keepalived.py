@@ -100,11 +100,12 @@ def _load(result):
 
 def test_a_sync_group_becomes_one_table(run):
     """Every line is either in the table or named, and the password is in neither."""
-    result = run(PAIR, "--hosts", "h1,h2", "--auth-file", "/etc/coord-agent/token")
+    Path("token").write_text("token:secret\n")
+    result = run(PAIR, "--hosts", "h1,h2", "--auth-file", "token")
 
     assert tomllib.loads(result.stdout) == {
         "hosts": "h1,h2",
-        "auth_file": "/etc/coord-agent/token",
+        "auth_file": str(Path("token").resolve()),
         "vip": [
             {
                 "address": ["192.0.2.10/24", "2001:db8::10/128", "10.0.0.1/8@eth1"],

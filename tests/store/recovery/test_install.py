@@ -200,7 +200,8 @@ def nameless(directory: Path) -> set[Path]:
     links = [link for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
     names = [str(link.readlink()) for link in links]
     gone = [Path(name.removesuffix(" (deleted)")) for name in names if name.endswith(" (deleted)")]
-    return {path for path in gone if path.is_relative_to(directory)}
+    # An O_TMPFILE is shown as #INODE. It never had a name.
+    return {path for path in gone if path.is_relative_to(directory) and path.name[0] != "#"}
 
 
 def test_transfer_resumes_where_it_stopped_across_a_restart(kind: Kind) -> None:

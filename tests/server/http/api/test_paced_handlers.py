@@ -45,7 +45,7 @@ async def test_a_join_checks_names_in_turns(api, monkeypatch, word, kind):
     """A foreign name in the last step is still found."""
     monkeypatch.setattr(recipe_steps, "NAMES_PER_STEP", 10)
     client = api.single.client()
-    contender = create("/r/c-")._replace(mode=CreateMode.PERSISTENT_SEQUENTIAL)
+    contender = create("/r/c-")._replace(mode=CreateMode.EPHEMERAL_SEQUENTIAL)
     assert client.call(rq.Multi((create("/r", MARKS[kind]), *[contender] * 35))).code == 0
     checks = ("queue_of", "refuse_beside_line", "refuse_beside_members")
     steps = _steps(monkeypatch, (Call, "take_turn"), [(recipe_steps, it) for it in checks], len)
