@@ -23,6 +23,7 @@ from coord.tls.stream import TlsStream
 
 if TYPE_CHECKING:
     from coord.node.gateway.gateway import Gateway
+    from coord.protocol.native.server import NativeCodec
 
 KEEPALIVE_IDLE_S: Final = 30
 KEEPALIVE_INTERVAL_S: Final = 10
@@ -64,6 +65,9 @@ class ClientListener:
         self.newcomers = Newcomers(SNIFF_TIMEOUT_MS)
         self.shared = Shared(input_bytes_max, output_bytes_max)
         self.read_queue = ReadQueue()
+        self.native_read_queue = ReadQueue()
+        """A native client leaves a server that is silent for about half a second. A pass over
+        10,000 ready sockets of ZooKeeper clients, which wait far longer, can take that long."""
         self.refused = 0
         self.tls_failures = FailureLog("client")
         self._connections_max = connections_max
@@ -154,7 +158,7 @@ class ClientListener:
 class ListenedConnection(PacedConnection):
     """A client connection that is counted, and ahead of whose input a stall is noticed."""
 
-    __slots__ = ("_host", "_listener", "_socket")
+    __slots__ = ("_host", "_listener", "_queue", "_socket")
 
     def __init__(self, listener: ClientListener) -> None:
         super().__init__(
@@ -166,6 +170,7 @@ class ListenedConnection(PacedConnection):
             request_bytes_max=listener.request_bytes_max,
         )
         self._listener = listener
+        self._queue = listener.read_queue
         self._socket: QueuedTransport | None = None
         self._host: str | None = None
         """Set while this connection counts."""
@@ -179,7 +184,7 @@ class ListenedConnection(PacedConnection):
             cast("asyncio.Transport", tcp).abort()
             return
         self._host = host
-        self._socket = self._listener.read_queue.add(cast("asyncio.Transport", tcp))
+        self._socket = self._queue.add(cast("asyncio.Transport", tcp))
         queued: Any = self._socket
         if isinstance(transport, TlsStream):
             transport.raw = queued
@@ -193,10 +198,16 @@ class ListenedConnection(PacedConnection):
             self._listener.before_input()
             super().data_received(data)
 
+    def _native_codec(self) -> NativeCodec:
+        if self._socket is not None:
+            self._queue.pass_on(self._socket, self._listener.native_read_queue)
+            self._queue = self._listener.native_read_queue
+        return super()._native_codec()
+
     def connection_lost(self, exc: Exception | None) -> None:
         """The client is gone."""
         if self._socket is not None:
-            self._listener.read_queue.remove(self._socket)
+            self._queue.remove(self._socket)
             self._socket = None
         if self._host is not None:
             host, self._host = self._host, None

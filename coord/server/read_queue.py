@@ -61,6 +61,16 @@ class ReadQueue:
     def remove(self, transport: QueuedTransport) -> None:
         """Forget a lost connection."""
         transport.pause_reading()
+        self._release(transport)
+
+    def pass_on(self, transport: QueuedTransport, other: ReadQueue) -> None:
+        """Let another queue read the socket from now on."""
+        transport.change_queue(other)
+        self._release(transport)
+        other._sockets.add(transport)
+        other._start(transport)
+
+    def _release(self, transport: QueuedTransport) -> None:
         self._sockets.remove(transport)
         if len(self._sockets) <= DIRECT_MAX // 2:
             self._set_queueing(False)
@@ -132,6 +142,11 @@ class QueuedTransport:
         """Allow queueing, once the loop has set the socket up."""
         self._is_started = True
         self.place()
+
+    def change_queue(self, queue: ReadQueue) -> None:
+        """Leave the current queue. ``start`` must follow."""
+        self._set_queued(False)
+        self._queue = queue
 
     def place(self) -> None:
         """Register the socket with its reader."""

@@ -127,3 +127,21 @@ def test_uploads_do_not_delay_a_heartbeat(run):
         assert {len(end.received) for end in uploading} == {100_000}
 
     run(scenario)
+
+
+def test_a_socket_in_another_queue_does_not_wait_for_a_pass_over_this_one(run):
+    """Native clients gave up on a server while it read 10,000 ZooKeeper clients."""
+
+    async def scenario(ends):
+        *crowd, last = ends
+        last.queue.pass_on(last.transport, other := ReadQueue())
+        last.queue = other
+        await iterate()
+        for end in ends:
+            end.client.send(b"x")
+        while not last.received:
+            await iterate(1)
+
+        assert not all(end.received for end in crowd)
+
+    run(scenario)
