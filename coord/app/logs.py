@@ -170,7 +170,9 @@ class LogHandler(logging.Handler):
             line = self.format(record)
         except (TypeError, ValueError) as error:  # The arguments do not fit the message.
             line = printable(f"cannot format the log message {record.msg!r}: {error}")
-        self._dropped += not self._out.write(line)
+        # No line may get ahead of the report of those that were dropped before it.
+        if self._dropped or not self._out.write(line):
+            self._dropped += 1
 
 
 def flush() -> None:

@@ -328,6 +328,7 @@ def without_vote(action, node):
 
 @pytest.mark.parametrize("action", ["remove", "demote", RECONFIGURE])
 @pytest.mark.parametrize("is_forwarded", [False, True])
+@pytest.mark.simulation
 def test_a_change_just_after_a_voter_froze_is_refused(cluster, action, is_forwarded):
     """The two healthy servers remain a majority, and can remove the frozen one instead."""
     leader, healthy, frozen = leader_first(cluster)
@@ -347,6 +348,7 @@ def test_a_change_just_after_a_voter_froze_is_refused(cluster, action, is_forwar
     assert voters_of(healthy) == {leader.id, healthy.id}
 
 
+@pytest.mark.simulation
 def test_a_leader_confirms_its_own_removal_before_it_steps_down(cluster):
     """The follower that forwarded the request would otherwise report an unknown outcome."""
     leader, follower, _ = leader_first(cluster)
@@ -358,6 +360,7 @@ def test_a_leader_confirms_its_own_removal_before_it_steps_down(cluster):
     assert voters_of(follower) == {1, 2, 3} - {leader.id}
 
 
+@pytest.mark.simulation
 def test_a_leader_that_steps_down_before_the_answers_arrive_says_so(cluster):
     """Nothing was appended, so the client may repeat the request."""
     leader, *followers = leader_first(cluster)
@@ -370,6 +373,7 @@ def test_a_leader_that_steps_down_before_the_answers_arrive_says_so(cluster):
     assert voters_of(leader) == {1, 2, 3}
 
 
+@pytest.mark.simulation
 def test_a_dry_run_changes_nothing(cluster):
     """It is answered at once."""
     leader, follower, _ = leader_first(cluster)
