@@ -37,8 +37,7 @@ EXPIRY: Final = (
                 _LEADER,
                 "        if not self._driver.propose(proposals):\n",
                 "        if not self._driver.is_leader:\n"
-                "            gateway = self._acknowledge_local.__self__.gateway\n"
-                "            gateway._forwarder.commands.extend(proposals)\n"
+                "            self._driver._events.forwarder.commands.extend(proposals)\n"
                 "        elif not self._driver.propose(proposals):\n",
             ),
         ),
