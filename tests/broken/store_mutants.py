@@ -112,8 +112,8 @@ TREES: Final = (
         (36,),
         "what an entry does depends on the log alone",
         _WRITES,
-        "run.wall_ms = run.tree.wall_ms = wall_ms",
-        "run.wall_ms = run.tree.wall_ms = wall_ms + run.batch.first % 2",
+        "run.tree.wall_packed = stamp[:8]",
+        "run.tree.wall_packed = (wall_ms + run.batch.first % 2).to_bytes(8)",
     ),
     one(
         "acl-not-asked",

@@ -36,12 +36,13 @@ def _paths(root, count):
     return [f"{root}/item-{number:010}" for number in range(count)]
 
 
-async def _fill(session, root, count, data=b"", flags=0):
+async def _fill(session, root, count, data=b"", flags=0, at_once=1_000):
     """Create ``root`` and its children, and return their paths."""
     paths = _paths(root, count)
     await session.call(zk.create(root))
-    for at in range(0, count, 1_000):
-        await session.call(zk.multi(*(zk.create(it, data, flags) for it in paths[at : at + 1_000])))
+    for at in range(0, count, at_once):
+        some = paths[at : at + at_once]
+        await session.call(zk.multi(*(zk.create(it, data, flags) for it in some)))
     return paths
 
 
@@ -344,7 +345,9 @@ async def tree(world, root, size):
     await session.call(zk.create(root), zk.create(quota))
     async with world.measured():
         for at in range(0, size, 10_000):
-            await _fill(session, f"{root}/{at}", min(10_000, size - at))
+            # A transaction of 1,000 operations is at the native limit, and so not of a usual size.
+            at_once = min(1_000, size // 100)
+            await _fill(session, f"{root}/{at}", min(10_000, size - at), at_once=at_once)
         assert int.from_bytes(await session.call(zk.count(root))) >= size
         await session.call(zk.create(f"{quota}/zookeeper_stats", b"count=0,bytes=0"))
         await asyncio.to_thread(four_letter_word, world.leader.client, b"srvr")
