@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import click
 from coord.cli.common import output
 from coord.cli.common.arguments import HOSTS
 from coord.cli.common.context import DEFAULT_HOSTS
+from coord.cli.server.translated_file import output_option, write_new_file
 from coord.model.errors import ConfigError
 
 
@@ -38,14 +38,7 @@ from coord.model.errors import ConfigError
     metavar="ID",
     help="The host to translate for, as in keepalived's @ID lines.",
 )
-@click.option(
-    "--output",
-    "-o",
-    "target",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="Write to this new file instead of standard output.",
-)
+@output_option
 @click.option("--json", "as_json", is_flag=True, help="Print the tables and the report as JSON.")
 def from_keepalived_command(
     file: Path,
@@ -71,7 +64,7 @@ def from_keepalived_command(
 
     made = translate.translate(syntax.read(file, config_id), config_id)
     if made.tables and target is not None:
-        _write(target, made.toml(hosts, auth_file))
+        write_new_file(target, made.toml(hosts, auth_file))
     if as_json:
         output.json_line({name: [e._asdict() for e in v] for name, v in made._asdict().items()})
     else:
@@ -88,13 +81,3 @@ def from_keepalived_command(
         )
     if not as_json and target is not None:
         output.note(f"wrote {target}; check it with `coord agent --check --config {target}`")
-
-
-def _write(target: Path, text: str) -> None:
-    try:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        with target.open("x", encoding="utf-8") as stream:
-            stream.write(text)
-    except OSError as error:
-        hint = "; remove it, or choose another --output" if os.path.lexists(target) else ""
-        raise ConfigError(f"cannot write {target}: {error.strerror}{hint}") from error

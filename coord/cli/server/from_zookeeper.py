@@ -14,6 +14,7 @@ from typing import Final
 import click
 
 from coord.cli.common import output
+from coord.cli.server.translated_file import output_option, write_new_file
 from coord.config.zookeeper.jaas import keytab_of
 from coord.config.zookeeper.properties import Properties
 from coord.config.zookeeper.servers import parse_host, read_servers
@@ -60,14 +61,7 @@ _FILE_BYTES_MAX: Final = 1_024 * 1_024
     metavar="FILE",
     help="ZooKeeper's JAAS file. The keytab in its Server section turns on Kerberos.",
 )
-@click.option(
-    "--output",
-    "-o",
-    "target",
-    type=click.Path(path_type=Path),
-    metavar="FILE",
-    help="Write to this new file instead of standard output.",
-)
+@output_option
 @click.option("--json", "as_json", is_flag=True, help="Print the settings and the report as JSON.")
 def from_zookeeper_command(
     zoo_cfg: Path, *, myid: int | None, directory: str, host: str, tls_dir: str,
@@ -103,7 +97,7 @@ def from_zookeeper_command(
         local = local._replace(keytab=keytab_of(data, str(jaas), section))
     made = translate(properties, local)
     if target is not None:
-        _write(target, _toml(made))
+        write_new_file(target, _toml(made))
     if as_json:
         output.json_line(made._asdict())
         return
@@ -171,15 +165,3 @@ def _toml(made: Translation) -> str:
             100, initial_indent="# ", subsequent_indent="# ",
         )]  # fmt: skip
     return "\n".join(lines) + "\n"
-
-
-def _write(target: Path, text: str) -> None:
-    from coord_client.files import replace_file
-
-    if os.path.lexists(target):
-        raise ConfigError(f"{target} already exists: remove it, or choose another --output")
-    try:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        replace_file(target, text.encode(), mode=0o644)
-    except OSError as error:
-        raise ConfigError(f"cannot write {target}: {error.strerror}") from error
