@@ -95,8 +95,8 @@ TREES: Final = (
         (0,),
         "a deletion changes its parent's counters",
         _TREE,
-        "wrap32(cversion + 1), aversion, owner, length, children - 1, self.index",
-        "cversion, aversion, owner, length, children - 1, self.index",
+        "wrap32(cversion + count), aversion, owner, length, children - count, self.index",
+        "cversion, aversion, owner, length, children - count, self.index",
     ),
     one(
         "failed-transaction-stays",

@@ -18,7 +18,7 @@ from coord.store.apply.batch import STEP_OPERATIONS, Run, obstacle
 from coord.store.apply.retention import in_pages
 from coord.store.apply.write_parts import drop_parts
 from coord.store.tables.journal_rows import ADDRESS_CHARS_MAX
-from coord.store.tables.schema import CRC_BYTES, U64, missing, successor, unseal
+from coord.store.tables.schema import CRC_BYTES, U64, successor, unseal
 from coord.store.tables.sessions import SessionDetails, SessionFacts, SessionRow, session_key
 
 
@@ -129,24 +129,18 @@ def _write_row(run: Run, row: SessionRow) -> None:
 
 def _end(run: Run, row: SessionRow, reason: dict[str, Any]) -> Steps[None]:
     """Delete the session's ephemerals and write its post-mortem."""
-    tree = run.tree
     prefix = U64.pack(row.id)
-    owned: list[tuple[str, bytes]] = []
-    start, stop = prefix, successor(prefix)
-    for key, record in in_pages(run, run.tables.ephemerals, start, stop):
-        owned.append((unseal("ephemerals", key, record).decode(), key[len(prefix) :]))
+    owned: list[str] = []
+    for key, record in in_pages(run, run.tables.ephemerals, prefix, successor(prefix)):
+        owned.append(unseal("ephemerals", key, record).decode())
         if not len(owned) % (10 * STEP_OPERATIONS):
             yield
     assert len(owned) == row.ephemerals, "every ephemeral is listed once"
-    owned = yield from sorted_in_steps(owned)
-    for done, (path, key) in enumerate(owned, 1):
-        record_of = tree.nodes.load(key)
-        if record_of is None:
-            raise missing("nodes", key, f"the ephemeral node {path}")
-        tree.remove(path, key, record_of)
-        if not done % STEP_OPERATIONS:
+    paths = yield from sorted_in_steps(owned)
+    for at in range(0, len(paths), STEP_OPERATIONS):
+        run.tree.remove_ephemerals(row.id, paths[at : at + STEP_OPERATIONS])
+        if at + STEP_OPERATIONS <= len(paths):
             yield
-    paths = [path for path, _ in owned]
     if len(paths) > 10 * STEP_OPERATIONS:
         yield
     facts, details = row.facts, row.facts.details

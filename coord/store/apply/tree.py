@@ -49,11 +49,13 @@ from coord.store.tables.znode_record import (
     CHILDREN,
     CHILDREN_AT,
     CONTAINER,
+    DELETABLE,
     FLAGS_AT,
     INITIAL,
     INT32_MAX,
     NULL,
     PATH_AT,
+    REMOVED,
     REWRITTEN,
     STAT_AT,
     STAT_END,
@@ -63,7 +65,6 @@ from coord.store.tables.znode_record import (
     Node,
     children_created,
     is_at,
-    offsets_of,
     pack_acl,
     pack_shape,
     packed_acl_of,
@@ -82,10 +83,11 @@ _new: Final = tuple.__new__
 _unpack_written: Final = WRITTEN.unpack_from
 _pack_rewritten: Final = REWRITTEN.pack
 _pack_change_head: Final = CHANGE_HEAD.pack
-_join: Final = b"".join
 _pack_initial: Final = INITIAL.pack
 _NO_REVISION: Final = bytes(8)
 _unpack_children: Final = CHILDREN.unpack_from
+_unpack_deletable: Final = DELETABLE.unpack_from
+_unpack_removed: Final = REMOVED.unpack_from
 _pack_children: Final = CHILDREN.pack
 
 
@@ -131,10 +133,8 @@ class Tree:
         "_blob",
         "_last_parent",
         "_last_parent_key",
-        "_load",
         "_old_bytes",
         "_prefixes",
-        "_store",
         "accounts",
         "acl_bytes",
         "added_ephemerals",
@@ -202,7 +202,6 @@ class Tree:
         self.reap = Records(txn, tables.reap)
         self.gone = Records(txn, tables.gone)
         self.graves = Records(txn, tables.graves)
-        self._load, self._store = self.nodes.load, self.nodes.store
         self._prefixes = keys.cache
         self._last_parent = self._last_parent_key = b""
         self.index = 0
@@ -233,7 +232,7 @@ class Tree:
         if len(name) > SHORT_NAME_BYTES_MAX:
             name = name_key(name)
         key = (self._prefixes.get(parent) or self.keys.prefix(parent)) + name
-        record = self._load(key)
+        record = self.nodes.load(key)
         if record is None:
             raise NoNodeError(path)
         czxid, ctime, current, kept, counts, changed, flags, acl_length, path_length = (
@@ -262,11 +261,11 @@ class Tree:
         if self.limited:
             quotas.charge(self, raw, 0, length - Node.of(record).data_length)
         new = stamped + record[FLAGS_AT:end] + data
-        self._store(key, new)
+        self.nodes.store(key, new)
         before, after = record[STAT_AT:], new[STAT_AT:]
         stat = after[:STAT_BYTES]
         head = _pack_change_head(DATA, changed, len(before), len(after))
-        self.row.append(_join((head, before, after)))
+        self.row.append(b"".join((head, before, after)))
         self.changes.append(
             _new(Change, (DATA, path, index, stat, data, before[:STAT_BYTES], record[end:], acl))
         )
@@ -319,12 +318,15 @@ class Tree:
         raw = path.encode()
         parent_key, parent_record = self._parent(raw.rpartition(b"/")[0], DELETE, path)
         key, record = self.find(path)
-        node = Node.of(record)
-        if version not in (-1, node.version):
-            raise BadVersionError(f"{path} has version {node.version}, not {version}")
-        if node.children:
-            raise NotEmptyError(f"{path} has {node.children} children")
-        self._remove(path, raw, key, record, node, parent_key, parent_record)
+        found, owner, children = _unpack_deletable(record)
+        if version not in (-1, found):
+            raise BadVersionError(f"{path} has version {found}, not {version}")
+        if children:
+            raise NotEmptyError(f"{path} has {children} children")
+        self._lose_children(parent_key, parent_record, 1)
+        self._remove(path, raw, key, record)
+        if owner:
+            self._release(owner, key)
         return ()
 
     def set_acl(self, path: str, acl: Any, version: int) -> tuple[bytes]:
@@ -340,7 +342,7 @@ class Tree:
         )
         head = fields.head() + record[node.path_at : node.acl_at]
         new = head + packed + record[node.ttl_at :]
-        self._store(key, new)
+        self.nodes.store(key, new)
         self.row.append(pack_change(ACL, node.changed, record, new))
         stat, old = new[STAT_AT:STAT_END], record[STAT_AT:STAT_END]
         self.changes.append(Change(ACL, path, self.index, stat, None, old, None, packed))
@@ -352,7 +354,7 @@ class Tree:
         """(key, record) of an existing node. Raises NoNodeError."""
         raw = path.encode()
         key = self.keys.key(raw)
-        record = self._load(key)
+        record = self.nodes.load(key)
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
         if len(record) > acls.STEP_BYTES:  # Not every caller goes on to check the ACL.
@@ -374,52 +376,70 @@ class Tree:
         node = Node.of(record)
         assert node.children == 0, f"{path} has children"
         raw = path.encode()
-        parent = raw[: raw.rfind(b"/")]
-        parent_key = self.keys.key(parent or _PROTECTED_ROOT)
-        parent_record = self._load(parent_key)
-        if parent_record is None:
-            raise missing("nodes", parent_key, f"the parent of {path}")
-        self._remove(path, raw, key, record, node, parent_key, parent_record)
-
-    def _remove(
-        self,
-        path: str,
-        raw: bytes,
-        key: bytes,
-        record: bytes,
-        node: Node,
-        parent_key: bytes,
-        parent_record: bytes,
-    ) -> None:
-        cversion, aversion, owner, length, children, _ = _unpack_children(
-            parent_record, CHILDREN_AT
-        )
-        counts = _pack_children(
-            wrap32(cversion + 1), aversion, owner, length, children - 1, self.index
-        )
-        self._store_parent(parent_key, parent_record, counts, children, children - 1)
-        self._store(key, None)
-        self.added_nodes -= 1
-        _, acl_at, acl_end = offsets_of(record)
-        data: bytes | None = record[acl_end:]
-        if node.flags:
-            data = self._old_value(path, record, node)
-            self._unlist(key, record, node)
-            self._bury_blob(record, node)
+        self._shrink(raw.rpartition(b"/")[0], 1)
+        self._remove(path, raw, key, record)
         if node.owner:
             self._release(node.owner, key)
-        index = self.index_packed
+
+    def remove_ephemerals(self, session: int, paths: list[str]) -> None:
+        """``remove`` for ephemerals of one session. It and each parent are updated only once."""
+        owner = session.to_bytes(8, "big")
+        lost: dict[bytes, int] = {}
+        for path in paths:
+            raw = path.encode()
+            parent, _, name = raw.rpartition(b"/")
+            key = self._key(parent, name)
+            record = self.nodes.load(key)
+            if record is None:
+                raise missing("nodes", key, f"the ephemeral node {path}")
+            lost[parent] = lost.get(parent, 0) + 1
+            self._remove(path, raw, key, record)
+            self.ephemerals.store(owner + key, None)
+        for parent, count in lost.items():
+            self._shrink(parent, count)
+        self._count(session, -len(paths))
+
+    def _shrink(self, parent: bytes, count: int) -> None:
+        """``_lose_children`` by path."""
+        key = self.keys.key(parent or _PROTECTED_ROOT)
+        record = self.nodes.load(key)
+        if record is None:
+            raise missing("nodes", key, f"the parent of znodes in {parent.decode()}/")
+        self._lose_children(key, record, count)
+
+    def _lose_children(self, key: bytes, record: bytes, count: int) -> None:
+        cversion, aversion, owner, length, children, _ = _unpack_children(record, CHILDREN_AT)
+        counts = _pack_children(
+            wrap32(cversion + count), aversion, owner, length, children - count, self.index
+        )
+        self._store_parent(key, record, counts, children, children - count)
+
+    def _remove(self, path: str, raw: bytes, key: bytes, record: bytes) -> None:
+        """Every deletion ends here. The caller updates the parent and the owner."""
+        self.nodes.store(key, None)
+        self.added_nodes -= 1
+        changed, flags, acl_length, path_length = _unpack_removed(record)
+        data: bytes | None
+        if flags & ~NULL:
+            node = Node.of(record)
+            acl, data = packed_acl_of(record), self._old_value(path, record, node)
+            self._unlist(key, record, node)
+            self._bury_blob(record, node)
+        else:
+            acl_at: int = PATH_AT + path_length
+            data_at: int = acl_at + acl_length
+            acl, data = record[acl_at:data_at], record[data_at:]
+        index, before = self.index_packed, record[STAT_AT:]
         self.gone.store(key, NO_CRC + index)
         self.graves.store(index + GRAVE_NODE + key, NO_CRC)
-        self.row.append(pack_change(DELETED, node.changed, record, b""))
-        old_stat, acl = record[STAT_AT:STAT_END], record[acl_at:acl_end]
+        self.row.append(_pack_change_head(DELETED, changed, len(before), 0) + before)
         self.changes.append(
-            _new(Change, (DELETED, path, self.index, None, None, old_stat, data, acl))
+            _new(Change, (DELETED, path, self.index, None, None, before[:STAT_BYTES], data, acl))
         )
         if raw.startswith(_QUOTAS):
             quotas.node_went(self, raw)
         elif self.limited:
-            quotas.charge(self, raw, -1, -node.data_length)
+            quotas.charge(self, raw, -1, -Node.of(record).data_length)
 
     def amend(self, key: bytes, record: bytes, data: bytes) -> None:
         """Replace a node's data by what lies in the record, leaving no trace: Stat (but for the
@@ -427,7 +447,7 @@ class Tree:
         node = Node.of(record)
         self._bury_blob(record, node)
         fields = node._replace(data_length=len(data), flags=node.flags & ~(BLOB | NULL))
-        self._store(key, fields.head() + record[node.path_at : node.data_at] + data)
+        self.nodes.store(key, fields.head() + record[node.path_at : node.data_at] + data)
 
     def require(self, path: str, record: bytes, wanted: int) -> None:
         """Raises NoAuthError unless the caller holds one of the ``wanted`` permissions.
@@ -462,7 +482,7 @@ class Tree:
             form = _MODES.get(arguments[3])
             if form is not None and form.sequential:
                 path += "0"  # A sequential /app becomes a sibling of /app.
-            elif authorization.leads_to_grant(path, who) and self._load(
+            elif authorization.leads_to_grant(path, who) and self.nodes.load(
                 self.keys.key(path.encode())
             ):
                 raise NodeExistsError(path)  # Clients that create all ancestors expect this error.
@@ -501,20 +521,23 @@ class Tree:
         if parent != self._last_parent:
             self._last_parent, self._last_parent_key = parent, self.keys.key(parent)
         key = self._last_parent_key
-        record = self._load(key)
+        record = self.nodes.load(key)
         if record is None or not is_at(record, parent):
             raise NoNodeError(f"the parent of {path} does not exist")
         if record[FLAGS_AT + 1] or record[FLAGS_AT + 2]:
             self.require(parent.decode(), record, wanted)
         return key, record
 
+    def _key(self, parent: bytes, name: bytes) -> bytes:
+        prefix = self._prefixes.get(parent) or self.keys.prefix(parent)
+        return prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
+
     def _free_key(self, parent: bytes, name: bytes, raw: bytes, path: str) -> bytes:
         bounds = self.bounds
         if not 0 < len(name) <= bounds.name_bytes or len(raw) > bounds.path_bytes or not name[0]:
             raise BadArgumentsError(f"{path} is too long a name, or none")
-        prefix = self._prefixes.get(parent) or self.keys.prefix(parent)
-        key = prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
-        record = self._load(key)
+        key = self._key(parent, name)
+        record = self.nodes.load(key)
         if record is not None:
             self.acl_bytes += len(record)
             if is_at(record, raw):
@@ -526,7 +549,7 @@ class Tree:
         self, key: bytes, record: bytes, counts: bytes, before: int, after: int
     ) -> None:
         new = record[:CHILDREN_AT] + counts + record[STAT_END:]
-        self._store(key, new)
+        self.nodes.store(key, new)
         if record[FLAGS_AT] & (TTL | CONTAINER) and not (before and after):
             node = Node.of(record)
             self._unlist(key, record, node)
@@ -550,8 +573,8 @@ class Tree:
             tail = self._bear_blob(data)
         extra = TTL_FIELDS.pack(ttl_ms, self.log_ms) if flags & TTL else b""
         shape = pack_shape(flags, len(acl), len(raw))
-        record = _join((stamped, shape, raw, acl, extra, tail))
-        self._store(key, record)
+        record = b"".join((stamped, shape, raw, acl, extra, tail))
+        self.nodes.store(key, record)
         self.added_nodes += 1
         if flags & TTL:
             self._list(key, record)
@@ -594,7 +617,7 @@ class Tree:
             ttl_ms, _ = TTL_FIELDS.unpack_from(record, node.ttl_at)
             middle += TTL_FIELDS.pack(ttl_ms, self.log_ms)
         new = stamped + flags.to_bytes(1, "big") + middle + tail
-        self._store(key, new)
+        self.nodes.store(key, new)
         self._list(key, new)
         self.row.append(pack_change(DATA, node.changed, record, new))
         stat = new[STAT_AT:STAT_END]

@@ -241,10 +241,10 @@ class SessionBatch:
         self.count -= 1
 
     def count_ephemerals(self, session: int, change: int) -> None:
-        """A session got (+1) or lost (−1) an ephemeral node."""
+        """Add ``change``, which may be negative, to a session's number of ephemeral znodes."""
         row = self.get(session)
         assert row is not None, "an ephemeral's session is open"
-        self.live[session] = SessionRow(*row[:5], row.ephemerals + change, row.touched)
+        self.live[session] = _new(SessionRow, (*row[:5], row.ephemerals + change, row.touched))
 
     def open_ids(self) -> list[int]:
         """Ids of the sessions open at this point, ascending."""

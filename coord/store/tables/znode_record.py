@@ -48,6 +48,10 @@ REWRITTEN: Final = struct.Struct(">4x8s8s8s8si16si12s8s")
 are only passed on stay bytes."""
 CHILDREN: Final = struct.Struct(">iiQiiq")
 """cversion, aversion, ephemeral owner, data length, child count, pzxid: at CHILDREN_AT."""
+DELETABLE: Final = struct.Struct(">36xi8xQ4xi")
+"""What a delete checks: version, ephemeral owner, child count."""
+REMOVED: Final = struct.Struct(">72x8sBHH")
+"""What it then reads: changed, flags, ACL length, path length."""
 TTL_FIELDS: Final = struct.Struct(">QQ")
 _SHAPE: Final = struct.Struct(">BHH")
 _WIDE_LENGTHS: Final = struct.Struct(">II")
@@ -57,7 +61,7 @@ STAT_END: Final = 72
 FLAGS_AT: Final = 80
 PATH_AT: Final = 85
 CHILDREN_AT: Final = 40
-assert NODE.size == WRITTEN.size == PATH_AT
+assert NODE.size == WRITTEN.size == REMOVED.size == PATH_AT
 assert STAMPED.size == INITIAL.size == REWRITTEN.size == FLAGS_AT
 assert CHILDREN_AT + CHILDREN.size == STAT_END
 
@@ -204,7 +208,7 @@ def _is_entry(entry: Any, permissions: range) -> bool:
 
 
 def wrap32(value: int) -> int:
-    """A counter of the Stat after it grew by one: 32 bits, signed, as ZooKeeper's overflow."""
+    """A counter of the Stat after it grew: 32 bits, signed, as ZooKeeper's overflow."""
     return value - 2**32 if value > INT32_MAX else value
 
 
