@@ -1,6 +1,7 @@
 // Command etcdload is coordload's twin for etcd: closed loops of puts and linearizable gets through
 // etcd's own client, one client with its own connection for each of -c, -d requests in flight on
-// each, spread over the endpoints. It prints one line of JSON of the same shape.
+// each, spread over the endpoints. It prints one line of JSON of the same shape. SIGTERM ends the
+// measurement early.
 package main
 
 import (
@@ -10,6 +11,7 @@ import (
 	"fmt"
 	"math/rand"
 	"os"
+	"os/signal"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,16 +21,20 @@ import (
 	"go.etcd.io/etcd/clientv3"
 )
 
+const multiSets = 10
+
 type options struct {
-	endpoints              []string
-	op                     string
-	conns, depth           int
-	seconds, warmup        float64
-	keys, bytes            int
-	readPercent            int
-	fill, onlyFill         bool
-	value                  string
-	measureFrom, measureTo time.Time
+	endpoints                   []string
+	op                          string
+	conns, depth                int
+	seconds, warmup             float64
+	keys, bytes                 int
+	readPercent                 int
+	rate, progressMs, timeoutMs int
+	progress                    progress
+	fill, onlyFill              bool
+	value                       string
+	measureFrom, measureTo      time.Time
 }
 
 // tally is what one loop has seen; the loops' tallies are added at the end.
@@ -41,7 +47,7 @@ type tally struct {
 func parse() *options {
 	o := &options{}
 	endpoints := flag.String("s", "127.0.0.1:2379", "endpoints, host:port[,host:port]")
-	flag.StringVar(&o.op, "o", "set", "set, get, create or mixed")
+	flag.StringVar(&o.op, "o", "set", "set, get, create, mixed or multi")
 	flag.IntVar(&o.conns, "c", 64, "connections")
 	flag.IntVar(&o.depth, "d", 1, "requests in flight on each")
 	flag.Float64Var(&o.seconds, "t", 8, "seconds measured")
@@ -49,6 +55,9 @@ func parse() *options {
 	flag.IntVar(&o.keys, "k", 10000, "keys")
 	flag.IntVar(&o.bytes, "v", 100, "bytes of a value")
 	flag.IntVar(&o.readPercent, "r", 90, "percent of reads in mixed")
+	flag.IntVar(&o.rate, "R", 0, "requests per second of all loops together; 0: no limit")
+	flag.IntVar(&o.progressMs, "i", 0, "ms between reports of the writes so far; measures their gaps")
+	flag.IntVar(&o.timeoutMs, "T", 0, "ms after which a request is abandoned; 0: never")
 	skip := flag.Bool("n", false, "do not create the keys first")
 	flag.BoolVar(&o.onlyFill, "F", false, "create the keys, measure nothing")
 	flag.Parse()
@@ -56,7 +65,7 @@ func parse() *options {
 	o.endpoints = strings.Split(*endpoints, ",")
 	o.value = strings.Repeat("x", o.bytes)
 	switch o.op {
-	case "set", "get", "create", "mixed":
+	case "set", "get", "create", "mixed", "multi":
 	default:
 		fail(64, fmt.Errorf("unknown operation: %s", o.op))
 	}
@@ -102,6 +111,20 @@ func (o *options) fillKeys(client *clientv3.Client) {
 // request does one operation; whether it was a read.
 func (o *options) request(client *clientv3.Client, dice *rand.Rand, fresh string) (bool, error) {
 	ctx := context.Background()
+	if o.timeoutMs > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(o.timeoutMs)*time.Millisecond)
+		defer cancel()
+	}
+	if o.op == "multi" {
+		first := dice.Intn(o.keys) / multiSets * multiSets
+		puts := make([]clientv3.Op, multiSets)
+		for i := range puts {
+			puts[i] = clientv3.OpPut(key(first+i), o.value)
+		}
+		_, err := client.Txn(ctx).Then(puts...).Commit()
+		return false, err
+	}
 	name := key(dice.Intn(o.keys))
 	read := o.op == "get" || (o.op == "mixed" && dice.Intn(100) < o.readPercent)
 	if o.op == "create" {
@@ -116,9 +139,14 @@ func (o *options) request(client *clientv3.Client, dice *rand.Rand, fresh string
 	return read, err
 }
 
-func (o *options) loop(client *clientv3.Client, number int, t *tally) {
+func (o *options) loop(running context.Context, client *clientv3.Client, number int, t *tally) {
 	dice := rand.New(rand.NewSource(int64(number)))
-	for i := 0; ; i++ {
+	started := time.Now()
+	for i := 0; running.Err() == nil; i++ {
+		if o.rate > 0 {
+			due := time.Duration(i*o.conns*o.depth) * time.Second / time.Duration(o.rate)
+			time.Sleep(due - time.Since(started))
+		}
 		sent := time.Now()
 		if sent.After(o.measureTo) {
 			return
@@ -138,6 +166,9 @@ func (o *options) loop(client *clientv3.Client, number int, t *tally) {
 			t.reads++
 		} else {
 			t.writes++
+			if o.progressMs > 0 {
+				o.progress.add()
+			}
 		}
 	}
 }
@@ -150,15 +181,23 @@ func (o *options) measure() *tally {
 	tallies := make([]tally, o.conns*o.depth)
 	o.measureFrom = time.Now().Add(time.Duration(o.warmup * float64(time.Second)))
 	o.measureTo = o.measureFrom.Add(time.Duration(o.seconds * float64(time.Second)))
+	running, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	if o.progressMs > 0 {
+		go o.progress.show(time.Duration(o.progressMs) * time.Millisecond)
+	}
 	var loops sync.WaitGroup
 	for i := range tallies {
 		loops.Add(1)
 		go func(i int) {
 			defer loops.Done()
-			o.loop(clients[i%o.conns], i, &tallies[i])
+			o.loop(running, clients[i%o.conns], i, &tallies[i])
 		}(i)
 	}
 	loops.Wait()
+	if running.Err() != nil {
+		o.seconds = time.Since(o.measureFrom).Seconds()
+	}
 	total := &tally{}
 	for i := range tallies {
 		total.latency.merge(&tallies[i].latency)
@@ -185,14 +224,18 @@ func (o *options) report(t *tally) {
 	if t.errors > 0 {
 		errors["any"] = t.errors
 	}
-	print(map[string]interface{}{
+	figures := map[string]interface{}{
 		"wire": "etcd", "op": o.op, "level": "linearizable", "conns": o.conns, "depth": o.depth,
 		"keys": o.keys, "bytes": o.bytes, "seconds": o.seconds, "finished": true,
 		"ops_s": rate(t.latency.count), "reads_s": rate(t.reads), "writes_s": rate(t.writes),
 		"p50_us": micros(.5), "p90_us": micros(.9), "p99_us": micros(.99),
 		"p999_us": micros(.999), "max_us": float64(t.latency.max) / 1e3,
 		"reconnects": 0, "sessions_lost": 0, "generator_cpu_s": cpuSeconds(), "errors": errors,
-	})
+	}
+	if o.progressMs > 0 {
+		figures["write_gap_max_ms"] = o.progress.gapMax.Seconds() * 1e3
+	}
+	print(figures)
 }
 
 func print(values map[string]interface{}) {

@@ -115,6 +115,7 @@ static void issue(client *c, uint64_t now)
     } else if (options.mode == MODE_MIXED && next_random(c) % 100 < options.read_percent) {
         op = OP_GET;
     }
+    shared.issued++;
     slot *s = slot_at(c, c->head++);
     *s = (slot){.sent_ns = now, .op = op, .key = key, .seq = is_read(op) ? 0 : ++c->seq};
     send_slot(c, s);
@@ -122,7 +123,9 @@ static void issue(client *c, uint64_t now)
 
 static bool may_issue(void)
 {
-    return is_preparing() ? shared.next_key < options.keys : !shared.stopping && !shared.waiting;
+    if (is_preparing())
+        return shared.next_key < options.keys;
+    return !shared.stopping && !shared.waiting && (!options.rate || shared.issued < shared.due);
 }
 
 /* --- connections ------------------------------------------------------------------------------ */

@@ -35,6 +35,7 @@ typedef struct {
 typedef struct {
     tally tally;
     uint32_t next_key, keys_done;
+    uint64_t issued, due; /* requests so far, and how many options.rate allows by now */
     bool waiting; /* for all clients to connect: none sends requests yet */
     bool stopping;
     const void *value;

@@ -55,10 +55,22 @@ static void begin_if_connected(client *clients, unsigned count, uint64_t now)
         if (clients[i].phase != UP)
             return;
     shared.waiting = false;
+    shared.issued = 0;
     shared.tally.measure_ns = now + (uint64_t)(options.warmup * NS_PER_S);
     shared.tally.end_ns = shared.tally.measure_ns + (uint64_t)(options.seconds * NS_PER_S);
     for (unsigned i = 0; i < count && !told_to_end; i++)
         client_begin(&clients[i], now);
+}
+
+/* Requests that a stall has delayed stay due, so that the average rate holds. */
+static void pace(client *clients, unsigned count, uint64_t ticks)
+{
+    static uint64_t elapsed_ms;
+    elapsed_ms += ticks * TICK_MS;
+    shared.due = elapsed_ms * options.rate / 1000;
+    for (unsigned i = 0; i < count; i++)
+        if (clients[i].phase == UP && client_is_idle(&clients[i]))
+            client_begin(&clients[i], now_ns());
 }
 
 /* The timer has fired; *due_ns is when it should have. */
@@ -79,6 +91,8 @@ static void ticked(client *clients, unsigned count, int timer_fd, uint64_t *due_
         shared.stopping = true;
     for (unsigned i = 0; i < count; i++)
         client_tick(&clients[i], now);
+    if (options.rate && !is_preparing() && !shared.waiting)
+        pace(clients, count, expired);
     show_progress(now);
 }
 

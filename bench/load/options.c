@@ -69,6 +69,7 @@ static void take(int letter, char *text)
     case 'v': options.bytes = number(text, 1); break;
     case 'r': options.read_percent = number(text, 0); break;
     case 'i': options.progress_ms = number(text, 1); break;
+    case 'R': options.rate = number(text, 1); break;
     case 'p': options.root = text; break;
     case 'n': options.fill = false; break;
     case 'F': options.only_fill = true; break;
@@ -79,7 +80,7 @@ static void take(int letter, char *text)
 void parse(int argc, char **argv)
 {
     int letter;
-    while ((letter = getopt(argc, argv, "s:P:o:l:c:d:t:w:k:f:v:r:i:p:nF")) != -1)
+    while ((letter = getopt(argc, argv, "s:P:o:l:c:d:t:w:k:f:v:r:i:R:p:nF")) != -1)
         take(letter, optarg);
     if (options.hosts == 0 || strlen(options.root) > PATH_BYTES / 2 || options.root[0] != '/') {
         fprintf(stderr, "usage: coordload -s host:port[,host:port] [options as in options.h]\n");

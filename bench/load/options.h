@@ -8,6 +8,7 @@
  *             [-r percent of reads in mixed] [-l linearizable|session|stale] (native reads)
  *             [-n] (do not create the keys first) [-F] (create them, measure nothing)
  *             [-i ms] (say the number of finished operations on standard error, every so often)
+ *             [-R requests per second] (of all clients together, in steps of 5 ms)
  */
 #ifndef COORD_LOAD_OPTIONS_H
 #define COORD_LOAD_OPTIONS_H
@@ -27,7 +28,7 @@ typedef struct {
     const wire *wire;
     mode mode;
     unsigned conns, depth, keys, per_directory, bytes, level, read_percent, hosts;
-    unsigned progress_ms;
+    unsigned progress_ms, rate;
     double seconds, warmup;
     bool fill, only_fill;
     const char *mode_name, *level_name, *root;
