@@ -43,7 +43,7 @@
 #   make test-compiled    the server's unit tests against an unoptimized compiled build
 #   make wheel            a compiled wheel in build/dist; COORD_COMPILED=0 for plain Python
 #   make bench            compare both builds with ZooKeeper and etcd and rewrite the performance
-#                         page; 40 minutes. BENCH='--quick' or other options only print results
+#                         page; 30 minutes. BENCH='--quick' or other options only print results
 #   make image            the container image coord:local (BASE=python:3.12-slim-bookworm),
 #                         compiled unless COORD_COMPILED=0
 #   make demo-image       the compose demo's image, with HAProxy
@@ -289,7 +289,7 @@ fuzz: $(VENV)/.has-fuzzer
 zk-differential: $(VENV)/.has-test
 	@$(BIN)/python -m tests.differential --sequences $(SEQUENCES) $(if $(SEED),--seed $(SEED))
 
-bench: compile
+bench: $(VENV)/.has-test compile
 	@$(BIN)/python -m bench.run $(or $(BENCH),--docs)
 
 BASE ?= python:3.12-slim-bookworm

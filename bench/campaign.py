@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +18,9 @@ from bench.servers import Servers, ServersError, cpu_s, wait_idle
 from bench.tools import Figures
 
 CLUSTER_PORTS: Final = 30
+GRACE_S: Final = 60.0
+"""A trial fails when it has taken three times its estimate plus this."""
+CLEANUP_S: Final = 10.0
 
 
 class Progress:
@@ -33,7 +38,8 @@ class Progress:
         elapsed_s = time.monotonic() - self._started_s
         pace = elapsed_s / self._done_s if self._done_s > 60 else 1.0
         left_s = max(self._estimate_s - self._done_s, 0.0) * pace
-        line = f"{self._number}/{self._count}  {what:<42} about {left_s / 60:.0f} min left"
+        times = f"{elapsed_s:.0f} s done, about {left_s / 60:.0f} min left"
+        line = f"{self._number}/{self._count}  {what:<38} {times}"
         if sys.stderr.isatty():
             print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
         else:
@@ -50,55 +56,92 @@ class Progress:
             print("\r\x1b[K", end="", file=sys.stderr, flush=True)
 
 
-def run(blocks: list[Block], port: int, records: list[Record]) -> None:
-    """Append one record per trial to ``records``, which stays usable after an interruption."""
+def run(blocks: list[Block], port: int, keep: Callable[[Record], None]) -> None:
+    """Pass each trial's record to ``keep`` as soon as the trial has ended."""
     progress = Progress(blocks)
     try:
         for block in blocks:
-            _run_block(block, port, progress, records)
+            _run_block(block, port, progress, keep)
     finally:
         progress.end()
 
 
-def _run_block(block: Block, port: int, progress: Progress, records: list[Record]) -> None:
-    """A failure leaves a cluster in an unknown state, so it fails its remaining trials too."""
+def _run_block(block: Block, port: int, progress: Progress, keep: Callable[[Record], None]) -> None:
+    """A cluster that a failure has left unusable fails its remaining trials too."""
     clusters: dict[str, Servers] = {}
-    errors: dict[str, str] = {}
+    lost: dict[str, str] = {}
     with ExitStack() as stack:
         for trial in block:
-            system, figures = trial.system, {}
+            system, is_first = trial.system, trial.system not in clusters
+            record: Record = {"round": trial.round, "system": system, "case": trial.case}
             stage = "warm-up" if trial.round is None else f"round {trial.round + 1}"
             progress.show(f"{stage}: {trial.case} {system}")
+            if is_first:
+                folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))
+                clusters[system] = KINDS[system](Path(folder), port + CLUSTER_PORTS * len(clusters))
+                stack.callback(clusters[system].stop)
+                progress.advance(START_S, is_trial=False)
+            servers = clusters[system]
             try:
-                if system not in clusters:
-                    folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))
-                    first_port = port + CLUSTER_PORTS * len(clusters)
-                    clusters[system] = KINDS[system](Path(folder), first_port)
-                    stack.enter_context(clusters[system])
-                    progress.advance(START_S, is_trial=False)
-                if system not in errors:
-                    figures = _run_alone(trial, clusters)
-            except ServersError as error:
-                errors[system] = str(error)
-                clusters[system].stop()
-                progress.end()
-                print(f"{system} failed: {error}\n{clusters[system].last_words()}", file=sys.stderr)
+                if is_first:
+                    servers.start()
+                if system in lost:
+                    record["error"] = lost[system]
+                else:
+                    with _deadline(3 * trial.estimate_s + GRACE_S):
+                        record["figures"] = _measure(trial, clusters)
+            except Exception as error:  # The client libraries raise errors of their own.
+                record["error"] = _complain(progress, servers, error)
+                # Later trials rely on warm-ups, and on the keys that the first trial creates.
+                if is_first or trial.round is None or not servers.is_ready():
+                    lost[system] = record["error"]
             if trial.round is not None:
-                record = {"round": trial.round, "system": system, "case": trial.case}
-                failure = {"error": errors[system]} if system in errors else {}
-                records.append({**record, "figures": figures, **failure})
-            progress.advance(trial.estimate_s)
+                keep({"figures": {}, **record})
+            try:
+                if system not in lost and trial is not block[-1]:
+                    _settle(servers, clusters)
+            except Exception as error:
+                lost[system] = _complain(progress, servers, error)
+            if system in lost:
+                servers.stop()
+            progress.advance(trial.total_s)
 
 
-def _run_alone(trial: Trial, clusters: dict[str, Servers]) -> Figures:
-    """Run a trial, and keep its background work out of the next one."""
+def _complain(progress: Progress, servers: Servers, error: Exception) -> str:
+    text = str(error) if isinstance(error, ServersError) else repr(error)
+    progress.end()
+    print(f"{servers.name} failed: {text}\n{servers.last_words()}", file=sys.stderr)
+    return text
+
+
+@contextmanager
+def _deadline(limit_s: float) -> Iterator[None]:
+    """Raise ServersError in the body after ``limit_s``, and again if its cleanup hangs too."""
+
+    def expire(*_: object) -> None:
+        raise ServersError(f"no result within {limit_s:.0f} s")
+
+    handler = signal.signal(signal.SIGALRM, expire)
+    timer = signal.setitimer(signal.ITIMER_REAL, limit_s, CLEANUP_S)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *timer)
+        signal.signal(signal.SIGALRM, handler)
+
+
+def _measure(trial: Trial, clusters: dict[str, Servers]) -> Figures:
     servers = clusters[trial.system]
     others = [pid for other in clusters.values() if other is not servers for pid in other.pids]
     before_s, started_s = cpu_s(others), time.monotonic()
     figures = trial.run(servers)
     others_busy = (cpu_s(others) - before_s) / (time.monotonic() - started_s)
+    return {**figures, "others_busy": round(others_busy, 3)}
+
+
+def _settle(servers: Servers, clusters: dict[str, Servers]) -> None:
+    """Keep a trial's background work out of the next one."""
     servers.flush()
     # A timer may also have started work on another cluster.
-    wait_idle([*servers.pids, *others])
+    wait_idle([pid for cluster in clusters.values() for pid in cluster.pids])
     os.sync()
-    return {**figures, "others_busy": round(others_busy, 3)}

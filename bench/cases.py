@@ -9,13 +9,14 @@ BUILDS: Final = {"coord": "default", "coord-compiled": "compiled"}
 """The systems that get a ratio to ZooKeeper. They are driven over its protocol."""
 LABELS: Final = {
     "zookeeper": "ZooKeeper",
+    "etcd": "etcd",
     "coord": "coord default",
     "coord-compiled": "coord compiled",
     "coord-native": "coord default, native protocol",
-    "etcd": "etcd",
 }
 SYSTEMS: Final = tuple(LABELS)
 ON_ZOOKEEPERS_WIRE: Final = ("zookeeper", *BUILDS)
+PUBLISHED_SYSTEMS: Final = ("zookeeper", *BUILDS, "etcd")
 WIRES: Final = {
     **dict.fromkeys(ON_ZOOKEEPERS_WIRE, "zookeeper"),
     "coord-native": "native",
@@ -57,7 +58,7 @@ LOADS: Final = (
         "-o get -l linearizable -c 64 -d 1",
         ("coord-native",),
     ),
-    _load("multi-64x1", "multi of 10 sets, 64 × 1", "-o multi -c 64 -d 1", ON_ZOOKEEPERS_WIRE),
+    _load("multi-64x1", "multi of 10 sets, 64 × 1", "-o multi -c 64 -d 1", PUBLISHED_SYSTEMS),
     _on_parent("children-10", "getChildren of 10, 64 × 1", "-o children -c 64 -d 1", 10),
     _on_parent("children-1000", "getChildren of 1,000, 64 × 1", "-o children -c 64 -d 1", 1_000),
     _on_parent("children-100000", "getChildren of 100,000, 3 × 1", "-o children -c 3", 100_000),
@@ -68,14 +69,33 @@ PROBES: Final = (
     Case("idle", "5,000 idle sessions", systems=ON_ZOOKEEPERS_WIRE),
     Case("sessions", "5,000 sessions", systems=ON_ZOOKEEPERS_WIRE),
     Case("fanout", "5,000 watchers of one znode", systems=(*ON_ZOOKEEPERS_WIRE, "coord-native")),
-    Case("memory", "200,000 znodes of 100 bytes", systems=(*ON_ZOOKEEPERS_WIRE, "etcd")),
+    Case("memory", "200,000 znodes of 100 bytes", systems=PUBLISHED_SYSTEMS),
 )
+LOCK: Final = Case("lock-8", "lock, 8 contenders", systems=ON_ZOOKEEPERS_WIRE)
 FAILOVERS: Final = (
-    Case("failover-kill", "kill -9 of the leader", systems=ON_ZOOKEEPERS_WIRE),
-    Case("failover-stop", "SIGSTOP of the leader", systems=ON_ZOOKEEPERS_WIRE),
+    Case("failover-kill", "kill -9 of the leader", systems=PUBLISHED_SYSTEMS),
+    Case("failover-stop", "SIGSTOP of the leader", systems=PUBLISHED_SYSTEMS),
 )
-CASES: Final = (*LOADS, *PROBES, *FAILOVERS)
+ON_LARGE_TREE: Final = (
+    Case("restart", "restart after kill -9"),
+    Case("sustained", "sustained set, 64 × 1"),
+    Case("light", "200 sets a second"),
+    Case("idle-cpu", "no clients"),
+    Case("long-session", "end of a session with 50,000 ephemerals", systems=PUBLISHED_SYSTEMS),
+    Case("long-multi", "multi of 20,000 sets", systems=ON_ZOOKEEPERS_WIRE),
+    *FAILOVERS,
+)
+"""In the order in which they run on one cluster. A failover leaves a cold JVM, so it comes last."""
+CASES: Final = (*LOADS, LOCK, *PROBES, *ON_LARGE_TREE)
 NAMES: Final = tuple(case.name for case in CASES)
+GROUPS: Final = {
+    "published": (
+        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name),
+        *(case.name for case in ON_LARGE_TREE if case.name != "failover-stop"),
+    ),
+    "loads": tuple(case.name for case in LOADS),
+    "all": NAMES,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +131,33 @@ def _rate(case: str, label: str, target: float) -> Metric:
     return Metric(case, "ops_s", label, "ops/s", target)
 
 
+def _delay(case: str, label: str) -> Metric:
+    return Metric(case, "write_gap_max_ms", f"write delay, {label}", "ms", 2.0, False)
+
+
 METRICS: Final = (
+    _rate("sustained", "sustained set, 64 × 1", 1.2),
+    Metric("sustained", "p99_us", "sustained set: p99", "ms", 0, False, scale=1e-3),
+    Metric(
+        "sustained",
+        "device_bytes_per_set",
+        "sustained set: disk writes",
+        "kB/set",
+        1.5,
+        False,
+        scale=1e-3,
+    ),
+    Metric("sustained", "anonymous_mib", "sustained set: memory", "MiB", 0, False),
+    Metric("light", "cpu_percent", "CPU at 200 sets a second", "% of a core", 1.0, False),
+    Metric("idle-cpu", "cpu_percent", "CPU when idle", "% of a core", 3, False, True),
+    Metric("restart", "restart_s", "restart after kill -9", "s", 5, False, True),
+    Metric("failover-kill", "write_gap_max_ms", "write gap, leader killed", "ms", 250, False, True),
+    Metric(
+        "failover-stop", "write_gap_max_ms", "write gap, leader paused", "ms", 1000, False, True
+    ),
+    _delay("long-session", "50,000 ephemerals end"),
+    _delay("long-multi", "multi of 20,000 sets"),
+    _rate(LOCK.name, LOCK.label, 1.5),
     _rate("set-64x1", "set, 64 × 1", 1.5),
     _rate("set-256x1", "set, 256 × 1", 1.6),
     _rate("set-16x16", "set, 16 × 16", 2.2),
@@ -126,10 +172,6 @@ METRICS: Final = (
     _rate("mixed-64x1", "90 % get, 10 % set, 64 × 1", 1.6),
     Metric("set-64x1", "p99_us", "set, 64 × 1: p99", "ms", 0.5, False, scale=1e-3),
     Metric("set-1x1", "p50_us", "set, 1 × 1: p50", "ms", 1.0, False, scale=1e-3),
-    Metric("failover-kill", "write_gap_max_ms", "write gap, leader killed", "ms", 250, False, True),
-    Metric(
-        "failover-stop", "write_gap_max_ms", "write gap, leader paused", "ms", 1000, False, True
-    ),
     Metric("fanout", "last_ms", "notify 5,000 watchers", "ms", 0.6, False),
     Metric("idle", "kib_per_session", "memory per idle session", "KiB", 0.5, False),
     Metric("memory", "anonymous_mib", "anonymous memory, 200,000 znodes", "MiB", 0.15, False),

@@ -98,7 +98,7 @@ def ratios(rows: Sequence[Row]) -> str:
 
 
 def _legend(rows: Sequence[Row]) -> list[str]:
-    hint = "Right of 1× is better than ZooKeeper. Ratios of time and memory are inverted."
+    hint = "Right of 1× is better than ZooKeeper. Ratios are inverted where lower is better."
     return [_text(16, 46, hint, kind="faint")] + [
         _text(WIDTH - 270 + 125 * at, 28, f"■ {LABELS[build]}", kind=f"dot{at}")
         for at, build in enumerate(BUILDS)

@@ -29,6 +29,8 @@ from coord_client import sync
 PORT: Final = 23_400
 VALUE: Final = b"x" * 100
 PIPELINED: Final = 500
+SESSION_TIMEOUT_S: Final = 40
+"""Long enough that kazoo keeps its connection while it waits for a long command."""
 
 Operation = Callable[[], object]
 
@@ -41,22 +43,25 @@ class Case(NamedTuple):
     clients: int
 
 
+CONTENDED_LOCK: Final = Case("lock, 8 contenders", "lock", 8)
 CASES: Final = (
     Case("get", "get", 1),
     Case("set", "set", 1),
     Case("uncontended lock", "lock", 1),
-    Case("lock, 8 contenders", "lock", 8),
+    CONTENDED_LOCK,
 )
 
 
-@contextlib.contextmanager
-def connected(servers: Servers, number: int) -> Iterator[Any]:
+def connected(servers: Servers, number: int) -> contextlib.AbstractContextManager[Any]:
     """The system's own client library, connected to one server."""
-    if isinstance(servers, Coord):
-        with sync.connect(servers.address(number)) as client:
-            yield client
-        return
-    with contextlib.closing(KazooClient(servers.address(number))) as kazoo:
+    host = servers.address(number)
+    return sync.connect(host) if isinstance(servers, Coord) else kazoo_session(host)
+
+
+@contextlib.contextmanager
+def kazoo_session(host: str) -> Iterator[Any]:
+    """A started kazoo client."""
+    with contextlib.closing(KazooClient(host, SESSION_TIMEOUT_S)) as kazoo:
         kazoo.start()
         try:
             yield kazoo
@@ -81,10 +86,9 @@ def operation_of(client: Any, name: str) -> Operation:
 
 def measure(servers: Servers, case: Case, seconds: float) -> float:
     """Operations per second, summed over the case's clients."""
-    leader = servers.leader()
-    if leader is None:
-        raise ServersError(f"{servers.name} has no leader")
-    with contextlib.ExitStack() as stack, ThreadPoolExecutor(case.clients) as threads:
+    leader = servers.require_leader()
+    # The clients close first, which wakes the threads that still wait after a failure.
+    with ThreadPoolExecutor(case.clients) as threads, contextlib.ExitStack() as stack:
         operations = []
         for index in range(case.clients):
             client = stack.enter_context(connected(servers, (leader + 1 + index) % servers.count))

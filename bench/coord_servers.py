@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import filecmp
 import os
+import re
+import time
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import ClassVar, Final
 
-from bench.servers import Servers, ServersError
-from coord.model.errors import CoordError
+from bench.servers import Servers, wait_until, word
+from bench.tools import load
 from deploy import compile as compiling
 from tests.integration.processes import serve_command
 
 ROOT: Final = Path(__file__).resolve().parents[1]
+IDLE_FLUSH_S: Final = 2.1
+"""A server begins to flush its tree within this time after the last write."""
+FLUSH_LIMIT_S: Final = 30.0
 
 
 class Coord(Servers):
@@ -23,6 +27,7 @@ class Coord(Servers):
     name = "coord"
     packages: ClassVar[tuple[Path, ...]] = (ROOT, ROOT / "client")
     """Where the nodes find coord: this checkout, or what was compiled of it."""
+    _flushed_zxid = ""
 
     def command(self, number: int) -> list[str]:
         """One node; members are the same for all of them."""
@@ -42,19 +47,29 @@ class Coord(Servers):
         return self.has_quorum_view()
 
     def flush(self) -> None:
-        """Asking for the digest flushes the tree, as an idle server would within two seconds."""
-        # The compiled build is trained with this class, where the client may not be installed.
-        from coord_client import connect  # noqa: PLC0415
+        """Wait for the flush that follows when writes stop. Raises ServersError without one.
 
-        async def ask(number: int) -> None:
-            async with connect(self.address(number), session=False) as client:
-                await client.admin.digest()
+        Only a snapshot forces a flush, and that would add work of its own.
+        """
+        if self._zxid() == self._flushed_zxid:
+            return
+        before = [self._flushed_ns(number) for number in range(self.count)]
+        # With one more write, every server must flush, even one that has just done so.
+        load("zookeeper", self.hosts, "-F", "-k", "1")
+        time.sleep(IDLE_FLUSH_S)
+        wait_until(
+            lambda: all(self._flushed_ns(number) > old for number, old in enumerate(before)),
+            "the idle servers have flushed their trees",
+            FLUSH_LIMIT_S,
+        )
+        self._flushed_zxid = self._zxid()
 
-        try:
-            for number in range(self.count):
-                asyncio.run(ask(number))
-        except CoordError as error:
-            raise ServersError(f"cannot flush the tree: {error}") from error
+    def _zxid(self) -> str:
+        return str(re.findall(r"Zxid: (\w+)", word(self.address(0), "srvr")))
+
+    def _flushed_ns(self, number: int) -> int:
+        files = self.home(number).glob("data/tree-*/data.mdb")
+        return max(file.stat().st_mtime_ns for file in files)
 
 
 class CompiledCoord(Coord):

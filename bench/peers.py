@@ -17,9 +17,9 @@ import tempfile
 import urllib.error
 import urllib.request
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from bench.servers import HOST, Servers
+from bench.servers import HOST, READY_S, Servers
 
 JAR: Final = Path("/usr/share/java/zookeeper.jar")
 PORT: Final = 23_100
@@ -101,9 +101,22 @@ class Etcd(Servers):
 
     def is_ready(self) -> bool:
         """Every member says that it can commit."""
-        return all(self._is_healthy(number) for number in range(self.count))
+        return all(self.is_serving(number) for number in range(self.count))
 
-    def _is_healthy(self, number: int) -> bool:
+    def call(self, number: int, method: str, **arguments: object) -> Any:
+        """Call one member through its JSON gateway. Raises OSError."""
+        url, body = f"http://{self.address(number)}/v3/{method}", json.dumps(arguments).encode()
+        with urllib.request.urlopen(url, body, READY_S) as answer:
+            return json.load(answer)
+
+    def leader(self) -> int | None:
+        """The number of the member that says it leads."""
+        states = [self.call(number, "maintenance/status") for number in range(self.count)]
+        leads = [state.get("leader") == state["header"]["member_id"] for state in states]
+        return leads.index(True) if leads.count(True) == 1 else None
+
+    def is_serving(self, number: int) -> bool:
+        """Whether one member says that it can commit."""
         with contextlib.suppress(urllib.error.URLError, OSError, ValueError):
             url = f"http://{self.address(number)}/health"
             with urllib.request.urlopen(url, timeout=HTTP_S) as answer:

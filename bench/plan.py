@@ -1,7 +1,8 @@
 """The order of a comparison.
 
-The machine's speed changes within seconds. Each round therefore runs one case on all systems in
-turn before the next case, and the many short rounds spread every case over the whole run.
+The machine's speed changes within seconds, so the short cases run on all systems in turn, on
+clusters that stand side by side. The others need the machine to themselves: each system gets a new
+cluster in each round.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from bench import probes
-from bench.cases import CASES, FAILOVERS, LOADS, WIRES, Case
-from bench.coord_servers import CompiledCoord, Coord
+from bench import client, costs, long_commands, probes
+from bench.cases import CASES, FAILOVERS, LOADS, LOCK, ON_LARGE_TREE, WIRES, Case
+from bench.coord_servers import IDLE_FLUSH_S, CompiledCoord, Coord
 from bench.peers import Etcd, ZooKeeper
 from bench.servers import Servers, cpu_s
 from bench.tools import Figures, load
@@ -31,31 +32,48 @@ WARMUP_S: Final = 3
 FILL_KEYS_PER_S: Final = 12_000
 PAUSE_S: Final = 0.25
 """Estimated time between two loads, to connect and to wait for background work."""
-LIMIT_S: Final = {"failover-kill": 10.0, "failover-stop": 30.0}
+LOCK_S: Final = 2.0
 FAILOVER_S: Final = 5.0
 ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
-PROBE_S: Final = {"idle": 6.0, "sessions": 4.0, "fanout": 8.0, "memory": 22.0}
 
 
 @dataclass(frozen=True, slots=True)
 class Scale:
     """How much is done. Times in seconds."""
 
-    rounds: int = 11
-    seconds: float = 0.8
+    rounds: int = 3
+    seconds: float = 1.0
     warmup: float = 0.2
     jvm_warmup: int = 20
     probe_rounds: int = 3
-    """Of the cases other than loads, which take much longer."""
+    """Of the cases other than loads and the lock, which take much longer."""
     keys: int = 10_000
     sessions: int = 5_000
     fan_out_rounds: int = 7
     nodes: int = 200_000
-    failovers: int = 9
+    tree_keys: int = 100_000
+    sustained_seconds: float = 40.0
+    light_seconds: float = 8.0
+    idle_seconds: float = 3.0
+    restart_seconds: float = 8.0
+    ephemerals: int = 50_000
+    multi_sets: int = 20_000
+    failovers: int = 3
     """Per kind and system, over all probe rounds."""
 
 
-QUICK: Final = Scale(rounds=1, jvm_warmup=5, probe_rounds=1, failovers=1)
+QUICK: Final = Scale(
+    rounds=1,
+    seconds=0.5,
+    jvm_warmup=5,
+    probe_rounds=1,
+    tree_keys=10_000,
+    sustained_seconds=2,
+    light_seconds=2,
+    idle_seconds=1,
+    restart_seconds=1,
+    failovers=1,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +86,12 @@ class Trial:
     estimate_s: float
     run: Callable[[Servers], Figures]
 
+    @property
+    def total_s(self) -> float:
+        """The estimate, plus the waits for coord's flush: a long command also has one before it."""
+        waits = {"idle-cpu": 0, "long-session": 2, "long-multi": 2}.get(self.case, 1)
+        return self.estimate_s + waits * IDLE_FLUSH_S * issubclass(KINDS[self.system], Coord)
+
 
 Block = list[Trial]
 """Trials that share one cluster per system. These clusters run side by side."""
@@ -76,27 +100,48 @@ Block = list[Trial]
 def estimate_s(block: Block) -> float:
     """Estimated time to start the clusters and run the trials."""
     clusters = len({trial.system for trial in block})
-    return START_S * clusters + sum(trial.estimate_s for trial in block)
+    return START_S * clusters + sum(trial.total_s for trial in block)
 
 
 def plan(scale: Scale, systems: list[str], names: list[str]) -> list[Block]:
     """All blocks in order."""
     cases = [case for case in CASES if case.name in names]
     blocks = [_shared_block(scale, systems, cases)]
-    # Memory use and failover time depend on earlier work, so they get new clusters.
     for number in range(scale.probe_rounds):
-        for group in ("idle", "memory", "failover"):
-            members = [case for case in cases if case.name.startswith(group)]
+        blocks += [_tree_block(scale, number, it, cases) for it in _rotated(systems, number)]
+        # Memory use depends on earlier work, so these cases get new clusters.
+        for name in ("idle", "memory"):
+            members = [case for case in cases if case.name == name]
             for system in systems:
                 block = list(_round(scale, number, [system], members))
-                if block and group != "idle":  # A grown heap hides the cost of a session.
+                if block and name != "idle":  # A grown heap hides the cost of a session.
                     block.insert(0, _warmup(scale, system, WARMUP_S))
                 blocks.append(block)
     return [block for block in blocks if block]
 
 
+def _tree_block(scale: Scale, number: int, system: str, cases: list[Case]) -> Block:
+    """The restart case also creates the keys and warms up, but it leaves a cold JVM."""
+    block = list(_round(scale, number, [system], [it for it in cases if it in ON_LARGE_TREE]))
+    if not block:
+        return block
+    seconds = scale.jvm_warmup if system == "zookeeper" else WARMUP_S
+    sets = ("-o", "set", "-k", str(scale.tree_keys), "-t", str(seconds), "-w", "0")
+
+    def warmup(lasts_s: float, *arguments: str) -> Trial:
+        return Trial(
+            None, system, "sustained", lasts_s, lambda it: load(WIRES[system], it.hosts, *arguments)
+        )
+
+    if block[0].case != "restart":
+        block.insert(0, warmup(seconds + scale.tree_keys / FILL_KEYS_PER_S, *sets))
+    elif system == "zookeeper" and len(block) > 1:
+        block.insert(1, warmup(seconds, *sets, "-n"))
+    return block
+
+
 def _shared_block(scale: Scale, systems: list[str], cases: list[Case]) -> Block:
-    loads = [case for case in cases if case in LOADS]
+    loads = [case for case in cases if case in (*LOADS, LOCK)]
     others = [case for case in cases if case.name in ("sessions", "fanout")]
     block = [
         _warmup(scale, system, scale.jvm_warmup if system == "zookeeper" else WARMUP_S)
@@ -110,6 +155,9 @@ def _shared_block(scale: Scale, systems: list[str], cases: list[Case]) -> Block:
                 Trial(None, it, case.name, fill_s, fill) for it in systems if it in case.systems
             ]
     # The JVM also has to compile the code that only some loads use.
+    if LOCK in loads and "zookeeper" in systems:
+        seconds = scale.jvm_warmup / 2
+        block.append(Trial(None, "zookeeper", LOCK.name, seconds, partial(_warm_lock, seconds)))
     block += [replace(trial, round=None) for trial in _round(scale, 0, systems, loads)]
     for count, members in ((scale.rounds, loads), (scale.probe_rounds, others)):
         for number in range(count):
@@ -144,6 +192,15 @@ def warm_up(scale: Scale, seconds: int, servers: Servers) -> Figures:
         WIRES[servers.name], servers.hosts, "-o", "mixed", "-r", "50", "-c", "64",
         "-k", str(scale.keys), "-t", str(seconds), "-w", "0",
     )  # fmt: skip
+
+
+def _warm_lock(seconds: float, servers: Servers) -> Figures:
+    client.warm_up(servers, seconds)
+    return {}
+
+
+def _lock(servers: Servers) -> Figures:
+    return {"ops_s": client.measure(servers, client.CONTENDED_LOCK, LOCK_S)}
 
 
 def _fill(case: Case, count: int, servers: Servers) -> Figures:
@@ -183,26 +240,37 @@ def measure_load(
 
 
 def _probe_trial(scale: Scale, number: int, case: Case, system: str) -> Trial:
-    wire = WIRES[system]
-
-    def run(servers: Servers) -> Figures:
-        if case.name == "idle":
-            return probes.idle(servers, wire, scale.sessions)
-        if case.name == "sessions":
-            return probes.sessions(servers, wire, scale.sessions)
-        if case.name == "fanout":
-            return probes.fan_out(servers, wire, scale.sessions, scale.fan_out_rounds)
-        return probes.memory(servers, wire, scale.nodes)
-
-    return Trial(number, system, case.name, PROBE_S[case.name], run)
+    wire, keys = WIRES[system], scale.tree_keys
+    estimates_and_runs: dict[str, tuple[float, Callable[[Servers], Figures]]] = {
+        "idle": (6, lambda it: probes.idle(it, wire, scale.sessions)),
+        "sessions": (4, lambda it: probes.sessions(it, wire, scale.sessions)),
+        "fanout": (8, lambda it: probes.fan_out(it, wire, scale.sessions, scale.fan_out_rounds)),
+        "memory": (22, lambda it: probes.memory(it, wire, scale.nodes)),
+        LOCK.name: (LOCK_S + PAUSE_S, _lock),
+        "restart": (
+            keys / FILL_KEYS_PER_S + scale.restart_seconds + 4,
+            lambda it: probes.restart(it, wire, keys, scale.restart_seconds),
+        ),
+        "sustained": (
+            scale.sustained_seconds + 2,
+            lambda it: costs.sustained(it, wire, keys, scale.sustained_seconds),
+        ),
+        "light": (
+            scale.light_seconds + 1,
+            lambda it: costs.light(it, wire, keys, scale.light_seconds),
+        ),
+        "idle-cpu": (scale.idle_seconds, lambda it: costs.idle(it, scale.idle_seconds)),
+        "long-session": (8, lambda it: long_commands.session_end(it, scale.ephemerals)),
+        "long-multi": (4, lambda it: long_commands.multi(it, scale.multi_sets)),
+    }
+    return Trial(number, system, case.name, *estimates_and_runs[case.name])
 
 
 def _failover_trials(scale: Scale, number: int, case: Case, system: str) -> Iterator[Trial]:
-    wire, limit_s = WIRES[system], LIMIT_S[case.name]
     how = signal.SIGKILL if case.name == "failover-kill" else signal.SIGSTOP
 
     def run(servers: Servers) -> Figures:
-        return probes.failover(servers, wire, how, limit_s)
+        return probes.failover(servers, WIRES[system], how, scale.tree_keys)
 
     total = scale.failovers
     lasts_s = ZOOKEEPER_FAILOVER_S[case.name] if system == "zookeeper" else FAILOVER_S

@@ -6,23 +6,18 @@ were: all running, one leading, all others following.
 
 from __future__ import annotations
 
-import json
 import signal
-import subprocess
 import time
 from typing import Final
 
-from bench.servers import Servers, ServersError, anonymous_kib, wait_until
-from bench.tools import Figures, Holding, command, load, probe
+from bench.servers import Servers, anonymous_kib, wait_until
+from bench.tools import Figures, Holding, load, probe
+from bench.writers import writing
 
 CLIENTS: Final = 9
 """Writers during a failover: three on each of three nodes."""
-PROGRESS_MS: Final = 50
-WARMUP_S: Final = 1
-"""The gap before the first write, while clients connect, is none of the leader's making."""
-BEFORE_S: Final = WARMUP_S + 1.0
-CALM_S: Final = 1.0
-"""Writes have recovered when they have flowed for so long again."""
+ETCD_TIMEOUT_MS: Final = 200
+"""etcd neither fails nor repeats a write that it has forwarded to a dead leader."""
 HEALED_WITHIN_S: Final = 60.0
 SETTLE_S: Final = 3.0
 NODES_A_DIRECTORY: Final = 1_000
@@ -56,62 +51,38 @@ def memory(servers: Servers, wire: str, nodes: int) -> Figures:
     return {**figures, "anonymous_mib": anonymous_kib(servers.pids) / 1024}
 
 
-# --- the leader goes ----------------------------------------------------------------------------
+# --- a server fails -----------------------------------------------------------------------------
 
 
-def failover(servers: Servers, wire: str, how: signal.Signals, limit_s: float) -> Figures:
+def restart(servers: Servers, wire: str, keys: int, seconds: float) -> Figures:
+    """Create and set the keys, then kill a follower at once and time its return."""
+    load(wire, servers.hosts, "-o", "set", "-k", str(keys), "-t", str(seconds), "-w", "0")
+    follower = servers.follower()
+    servers.kill(follower)
+    servers.reap(follower)
+    started_s = time.monotonic()
+    servers.spawn(follower)
+    wait_until(lambda: servers.is_serving(follower), "the server has restarted")
+    # A server may accept clients before it has replayed its log, but it cannot answer a write.
+    load(wire, servers.address(follower), "-F", "-k", "1")
+    return {"restart_s": time.monotonic() - started_s}
+
+
+def failover(servers: Servers, wire: str, how: signal.Signals, keys: int) -> Figures:
     """Kill or freeze the leader under writes: the longest time without a successful one.
 
     Raises ServersError if there is no single leader, or the cluster does not heal.
     """
-    leader = servers.leader()
-    if leader is None:
-        raise ServersError("the cluster has no single leader")
-    longest_s = int(limit_s + 2 * BEFORE_S)
-    argv = command(wire, servers.hosts, "-o", "set", "-c", str(CLIENTS), "-n", "-w", str(WARMUP_S))
-    argv += ["-t", str(longest_s), "-i", str(PROGRESS_MS)]
-    with subprocess.Popen(
-        argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-    ) as writers:
+    leader = servers.require_leader()
+    timeout = ("-T", str(ETCD_TIMEOUT_MS)) if wire == "etcd" else ()
+    with writing(wire, servers.hosts, "-c", str(CLIENTS), "-k", str(keys), *timeout) as writers:
+        servers.signal(leader, how)
         try:
-            assert writers.stderr is not None
-            _watch(writers, until_s=time.monotonic() + BEFORE_S)
-            servers.signal(leader, how)
-            _await_calm(writers, limit_s)
+            figures = writers.finish(HEALED_WITHIN_S)
         finally:
-            writers.send_signal(signal.SIGTERM)
             _restore(servers, leader, how)
-        said, complaints = writers.communicate()
-    if not said:
-        raise ServersError(f"the writers failed: {complaints}")
-    figures: Figures = json.loads(said)
     wait_until(servers.is_ready, f"{servers.name} has recovered", HEALED_WITHIN_S)
     return {**figures, "leader": leader}
-
-
-def _watch(writers: subprocess.Popen[str], until_s: float) -> None:
-    """Read progress until then."""
-    assert writers.stderr is not None
-    for _ in writers.stderr:
-        if time.monotonic() >= until_s:
-            return
-    raise ServersError("the writers ended early")
-
-
-def _await_calm(writers: subprocess.Popen[str], limit_s: float) -> None:
-    """Return when writes have paused and flow again, or have never paused, or time is up."""
-    assert writers.stderr is not None
-    struck_s = time.monotonic()
-    flowing_since_s, last = struck_s, -1
-    for line in writers.stderr:
-        now_s = time.monotonic()
-        if not line.strip().isdigit():
-            continue
-        if int(line) == last:
-            flowing_since_s = now_s
-        last = int(line)
-        if now_s - flowing_since_s > CALM_S or now_s - struck_s > limit_s:
-            return
 
 
 def _restore(servers: Servers, leader: int, how: signal.Signals) -> None:

@@ -9,8 +9,9 @@ from typing import Final
 
 from bench import charts
 from bench import results as found
-from bench.cases import BUILDS, LABELS, LOADS, SYSTEMS, Metric
-from bench.plan import WARMUP_S
+from bench.cases import BUILDS, LABELS, LOADS, LOCK, ON_LARGE_TREE, SYSTEMS, Metric
+from bench.costs import LIGHT_SETS_PER_S
+from bench.plan import LOCK_S
 from bench.results import Record, Results, Row, Summary
 
 ROOT: Final = Path(__file__).resolve().parents[1]
@@ -122,7 +123,7 @@ def remarks(results: Results) -> list[str]:
     lines = [
         f"Hardware: {hardware(machine)}.",
         f"Software: {', '.join(software)}.",
-        _settings(results),
+        *_settings(results),
     ]
     if results["interrupted"]:
         lines.append(f"The run was interrupted after {len(records)} trials.")
@@ -130,9 +131,12 @@ def remarks(results: Results) -> list[str]:
         lines.append("The compiled build was made from a different revision of the sources.")
     if failures := found.failed(results):
         lines.append(f"Trials that failed and have no result: {_listed(failures)}.")
-    loads = {case.name for case in LOADS}
+    loads = {"sustained", "light", *(case.name for case in LOADS)}
     if errors := [one for one in records if one["case"] in loads and one["figures"].get("errors")]:
         lines.append(f"Trials in which some requests failed: {_listed(errors)}.")
+    light = [one for one in records if one["case"] == "light" and one["figures"]]
+    if slow := [one for one in light if one["figures"]["ops_s"] < 0.95 * LIGHT_SETS_PER_S]:
+        lines.append(f"Trials that fell behind their fixed rate: {_listed(slow)}.")
     return lines
 
 
@@ -144,20 +148,32 @@ def hardware(machine: dict[str, str]) -> str:
     )
 
 
-def _settings(results: Results) -> str:
+def _settings(results: Results) -> list[str]:
     scale, records = results["scale"], results["records"]
-    text = (
-        f"Rounds: {scale['rounds']}. Each load: {scale['warmup']:g} s unmeasured, then "
-        f"{scale['seconds']:g} s measured, on {scale['keys']:,} keys. "
-        f"Cluster warm-up: {WARMUP_S} s."
+    cases, loads = {record["case"] for record in records}, {case.name for case in LOADS}
+    lines = []
+    if cases & {case.name for case in ON_LARGE_TREE}:
+        parts = {
+            "sustained": "sustained sets for {sustained_seconds:g} s",
+            "light": "200 sets a second for {light_seconds:g} s",
+            "idle-cpu": "idle for {idle_seconds:g} s",
+            "restart": "restart after {restart_seconds:g} s of sets",
+        }
+        measured = [text for name, text in parts.items() if name in cases]
+        lines.append("; ".join(["Large tree: {tree_keys:,} znodes", *measured]) + ".")
+    if cases & loads:
+        lines.append(
+            "Short loads: {warmup:g} s unmeasured, then {seconds:g} s measured, on {keys:,} znodes."
+        )
+    counts = (
+        (cases & loads, "Rounds of the short loads: {rounds}."),
+        (LOCK.name in cases, f"Rounds of the lock, {LOCK_S:g} s each: {{rounds}}."),
+        (cases - loads - {LOCK.name}, "Rounds of the other cases: {probe_rounds}."),
+        (any(it.startswith("failover") for it in cases), "Failovers per cell: {failovers}."),
+        (any(it["system"] == "zookeeper" for it in records), "JVM warm-up: {jvm_warmup} s."),
     )
-    if any(record["system"] == "zookeeper" for record in records):
-        text += f" JVM warm-up: {scale['jvm_warmup']} s."
-    if {record["case"] for record in records} - {case.name for case in LOADS}:
-        text += f" Rounds of the cases other than loads: {scale['probe_rounds']}."
-    if any(record["case"].startswith("failover") for record in records):
-        text += f" Failovers per system and row: {scale['failovers']}."
-    return text
+    lines.append(" ".join(text for applies, text in counts if applies))
+    return [line.format_map(scale) for line in lines if line]
 
 
 def _listed(records: list[Record]) -> str:

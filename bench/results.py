@@ -60,12 +60,14 @@ def read(path: Path) -> Results:
 
 
 def write(path: Path, results: Results) -> None:
-    """Keep them, a trial a line."""
+    """Save them, one trial per line. A crash leaves the previous file intact."""
     head = {"format": FORMAT, **{key: results[key] for key in results if key != "records"}}
     parts = [f"{json.dumps(key)}: {json.dumps(value)}" for key, value in head.items()]
     trials = ",\n".join(json.dumps(record, sort_keys=True) for record in results["records"])
     parts.append(f'"records": [\n{trials}\n]')
-    path.write_text("{" + ",\n".join(parts) + "}\n", encoding="utf-8")
+    draft = path.with_name(f"{path.name}.new")
+    draft.write_text("{" + ",\n".join(parts) + "}\n", encoding="utf-8")
+    draft.replace(path)
 
 
 def summary(records: list[Record], metric: Metric, system: str) -> Summary | None:

@@ -2,7 +2,7 @@
 
 Each system runs as a local three-server cluster. The systems alternate, and every trial counts.
 
-    python -m bench.run --docs        measure everything and rewrite the performance page
+    python -m bench.run --docs        measure the published cases and rewrite the performance page
     python -m bench.run --quick       one short round, printed only
     python -m bench.run --check FILE  compare a second run, saved with --json, with the page
     python -m bench.run --system zookeeper coord --case set-64x1 get-64x1
@@ -15,6 +15,7 @@ The method is described in bench/README.md.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import dataclasses
 import math
 import resource
@@ -22,26 +23,33 @@ import shlex
 import signal
 import sys
 import tempfile
+import time
 from pathlib import Path
 from typing import Final
 
 from bench import campaign, inside, machine, report, results, tools
-from bench.cases import LOADS, NAMES, SYSTEMS
+from bench.cases import GROUPS, NAMES, PUBLISHED_SYSTEMS, SYSTEMS
 from bench.coord_servers import CompiledCoord, Coord, serve_compiled
-from bench.plan import KINDS, QUICK, WARMUP_S, Scale, estimate_s, plan, warm_up
+from bench.plan import KINDS, QUICK, WARMUP_S, Block, Scale, estimate_s, plan, warm_up
 from bench.servers import ServersError
 
 PORT: Final = 23_181
 PROFILE_S: Final = 5
 DESCRIPTORS: Final = 20_000
 RESULTS: Final = Path(__file__).resolve().parent / "results" / "performance.json"
+RUNS: Final = report.ROOT / "build" / "bench"
 SCALE_OPTIONS: Final = {
-    "rounds": "rounds of the loads",
-    "seconds": "measured seconds per load",
+    "rounds": "rounds of the short loads and the lock",
+    "seconds": "measured seconds per short load",
     "warmup": "unmeasured seconds before each load",
     "jvm_warmup": "seconds of warm-up for ZooKeeper before its first load",
-    "probe_rounds": "rounds of the cases other than loads",
-    "keys": "number of znodes to read and write",
+    "probe_rounds": "rounds of the other cases",
+    "keys": "number of znodes for the short loads",
+    "tree_keys": "number of znodes in the large tree",
+    "sustained_seconds": "seconds of sustained sets",
+    "light_seconds": "seconds at 200 sets a second",
+    "idle_seconds": "seconds over which idle CPU use is measured",
+    "restart_seconds": "seconds of sets before a server is killed and restarted",
     "failovers": "failovers per kind and system, over all rounds",
 }
 
@@ -55,8 +63,8 @@ def parse() -> argparse.Namespace:
     )
     add = parser.add_argument
     for flag, choices, note in (
-        ("--system", SYSTEMS, "default: all that are installed"),
-        ("--case", (*NAMES, "loads"), "loads: every throughput and latency case; default: all"),
+        ("--system", SYSTEMS, "default: all that are installed, except coord-native"),
+        ("--case", (*NAMES, *GROUPS), "loads: every short load; default: published"),
     ):
         text = f"any of {', '.join(choices)} ({note})"
         add(flag, action="extend", nargs="+", choices=choices, metavar="NAME", help=text)
@@ -65,7 +73,7 @@ def parse() -> argparse.Namespace:
         flag, default = f"--{name.replace('_', '-')}", getattr(Scale(), name)
         add(flag, type=type(default), metavar="N", help=f"{text} (default: {default})")
     add("--port", type=int, default=PORT, help=f"first port; 30 per system (default: {PORT})")
-    add("--json", type=Path, metavar="FILE", help="save every trial to FILE")
+    add("--json", type=Path, metavar="FILE", help="save every trial to FILE, not to build/bench")
     add("--docs", action="store_true", help="rewrite the performance page, its chart and its JSON")
     add("--write-docs", type=Path, metavar="FILE", help="like --docs, from saved results")
     add("--check", type=Path, metavar="FILE", help="check saved results against the page's ranges")
@@ -91,7 +99,7 @@ def scale_of(options: argparse.Namespace) -> Scale:
 def systems_of(requested: list[str] | None) -> list[str]:
     """The systems to measure. A missing one is an error if requested, otherwise skipped."""
     systems = []
-    for system in dict.fromkeys(requested or SYSTEMS):
+    for system in dict.fromkeys(requested or PUBLISHED_SYSTEMS):
         fix = KINDS[system].missing() or (tools.etcdload_missing() if system == "etcd" else "")
         if not fix:
             systems.append(system)
@@ -117,12 +125,26 @@ def publish(found: results.Results) -> None:
         print(f"wrote {path}", file=sys.stderr)
 
 
+def measure(blocks: list[Block], port: int, found: results.Results, path: Path) -> None:
+    """Add the trials to ``found``, and save it after each of them."""
+
+    def keep(record: results.Record) -> None:
+        found["records"].append(record)
+        results.write(path, found)
+
+    path.parent.mkdir(parents=True, exist_ok=True)
+    results.write(path, found)
+    print(f"saving each trial to {path}", file=sys.stderr)
+    with contextlib.suppress(KeyboardInterrupt):
+        campaign.run(blocks, port, keep)
+        found["interrupted"] = False
+    results.write(path, found)
+
+
 def compare(options: argparse.Namespace) -> int:
     """Measure, save and print. Returns 1 if a trial failed or the run was interrupted."""
     scale, systems = scale_of(options), systems_of(options.system)
-    names = list(options.case or NAMES)
-    if "loads" in names:
-        names += [case.name for case in LOADS]
+    names = [name for it in options.case or ["published"] for name in GROUPS.get(it, (it,))]
     blocks = plan(scale, systems, names)
     if not blocks:
         raise SystemExit("none of the selected cases applies to the selected systems")
@@ -139,18 +161,13 @@ def compare(options: argparse.Namespace) -> int:
         "versions": machine.versions(),
         "stale_build": is_stale,
         "scale": dataclasses.asdict(scale),
-        "interrupted": False,
+        "interrupted": True,  # Until the end, so that the file of a killed run says so.
         "records": [],
     }
-    try:
-        campaign.run(blocks, options.port, found["records"])
-    except KeyboardInterrupt:
-        found["interrupted"] = True
-    if options.json:
-        results.write(options.json, found)
+    measure(blocks, options.port, found, options.json or RUNS / time.strftime("%Y%m%d-%H%M%S.json"))
+    report.show(found)
     if options.docs and not found["interrupted"] and results.rows(found):
         publish(found)
-    report.show(found)
     return 1 if found["interrupted"] or results.failed(found) else 0
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import os
 import signal
 import socket
@@ -22,8 +21,8 @@ STOP_S: Final = 10.0
 POLL_S: Final = 0.05
 WORD_S: Final = 2.0
 LOG_TAIL_LINES: Final = 15
-IDLE_CPU_S: Final = 0.015
-"""Servers that use less within ``POLL_S`` are idle. The kernel counts in steps of 10 ms."""
+IDLE_CORES: Final = 0.3
+"""Servers that together use less than this have no background work."""
 
 
 class ServersError(Exception):
@@ -197,6 +196,21 @@ class Servers(ABC):
         modes = [mode_of(self.address(number)) for number in range(self.count)]
         return modes.index("leader") if modes.count("leader") == 1 else None
 
+    def require_leader(self) -> int:
+        """The number of the leader. Raises ServersError if there is not exactly one."""
+        leader = self.leader()
+        if leader is None:
+            raise ServersError(f"{self.name} has no single leader")
+        return leader
+
+    def follower(self) -> int:
+        """The number of the server after the leader. Raises ServersError."""
+        return (self.require_leader() + 1) % self.count
+
+    def is_serving(self, number: int) -> bool:
+        """Whether one server says that it accepts clients."""
+        return bool(mode_of(self.address(number)))
+
     def has_quorum_view(self) -> bool:
         """Whether one leads and all the others follow, as the word ``srvr`` tells; a single one
         has only to serve.
@@ -222,20 +236,21 @@ def cpu_s(pids: Iterable[int]) -> float:
     total_s = 0.0
     for pid in pids:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
-        total_s += sum(map(int, stat[11:15])) / os.sysconf("SC_CLK_TCK")
+        total_s += sum(map(int, stat[13:15])) / os.sysconf("SC_CLK_TCK")
+        # The clock of clock_getcpuclockid(3). The 10 ms steps of /proc are too coarse for idle use.
+        total_s += time.clock_gettime(~pid << 3 | 2)
         with contextlib.suppress(OSError):  # A thread or a child has just ended.
             for listing in Path(f"/proc/{pid}/task").glob("*/children"):
                 total_s += cpu_s(map(int, listing.read_text(encoding="ascii").split()))
     return total_s
 
 
-def wait_idle(pids: list[int]) -> None:
+def wait_idle(pids: list[int], for_s: float = POLL_S) -> None:
     """Wait until these processes have finished their background work. Raises ServersError."""
-    used_s = -math.inf
 
     def is_idle() -> bool:
-        nonlocal used_s
-        before_s, used_s = used_s, cpu_s(pids)
-        return abs(used_s - before_s) < IDLE_CPU_S
+        before_s = cpu_s(pids)
+        time.sleep(for_s)
+        return abs(cpu_s(pids) - before_s) < IDLE_CORES * for_s
 
     wait_until(is_idle, "the servers are idle")

@@ -6,6 +6,7 @@ import dataclasses
 import itertools
 import json
 import math
+import signal
 import subprocess
 import sys
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -16,7 +17,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from bench import campaign, charts, coord_servers, growth, report, results, run
-from bench.cases import METRICS, NAMES, Metric
+from bench.cases import GROUPS, METRICS, NAMES, PUBLISHED_SYSTEMS, Metric
 from bench.coord_servers import CompiledCoord, Coord
 from bench.curves import CURVES
 from bench.plan import KINDS, QUICK, WARMUP_S, Scale, Trial, estimate_s, plan
@@ -94,11 +95,43 @@ def test_the_chance_of_a_miss_is_exact(first: int, second: int) -> None:
     assert math.isclose(chance, sum(misses) / len(misses))
 
 
-def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It fails the rest of its cluster's trials. Other clusters and the next block still run."""
+@pytest.fixture
+def _no_servers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Coord, "start", lambda _: None)
     monkeypatch.setattr(Coord, "flush", lambda _: None)
+    monkeypatch.setattr(campaign, "wait_idle", lambda _: None)
     monkeypatch.setattr(campaign.os, "sync", lambda: None)
+
+
+@pytest.mark.usefixtures("_no_servers")
+def test_a_healthy_cluster_outlives_failures_and_each_trial_is_saved(tmp_path, monkeypatch):
+    """A client's error or an expired deadline costs one trial, and an interruption none."""
+    monkeypatch.setattr(Coord, "is_ready", lambda _: True)
+    path, saved = tmp_path / "run.json", []
+
+    def interrupt(_):
+        saved.append(results.read(path))
+        raise KeyboardInterrupt
+
+    steps = [
+        lambda _: {"ops_s": 1},
+        lambda _: 1 / 0,
+        lambda _: signal.raise_signal(signal.SIGALRM),
+        lambda _: {"ops_s": 2},
+        interrupt,
+    ]
+    block = [Trial(at, "coord", "set-64x1", 1, step) for at, step in enumerate(steps)]
+    run.measure([block], 0, outcome() | {"interrupted": True}, path)
+
+    assert saved == [results.read(path)]
+    assert [it["figures"].get("ops_s") for it in saved[0]["records"]] == [1, None, None, 2]
+    assert "no result within" in saved[0]["records"][2]["error"]
+
+
+@pytest.mark.usefixtures("_no_servers")
+def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A broken cluster fails the rest of its trials. Others and the next block still run."""
+    monkeypatch.setattr(Coord, "is_ready", lambda _: False)
     rates, ports = iter([1, 5, None, 6, 7]), []
 
     def measure(servers: Coord) -> dict[str, Any]:
@@ -110,12 +143,19 @@ def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyP
     order = [(None, "coord"), (0, "coord"), (1, "coord"), (1, "coord-native"), (2, "coord")]
     block = [Trial(number, system, "set-64x1", 1, measure) for number, system in order]
     records: list[results.Record] = []
-    campaign.run([block, block[-1:]], 0, records)
+    campaign.run([block, block[-1:]], 0, records.append)
 
     assert [one["figures"].get("ops_s") for one in records] == [5, None, 6, None, 7]
     assert ports == [0, 0, 0, 30, 0]
     failures = report.remarks(outcome(*records))[-1]
     assert "coord set-64x1, round 2; coord set-64x1, round 3." in failures
+
+
+def test_a_light_load_that_fell_behind_is_reported() -> None:
+    """Its CPU figure is extrapolated."""
+    found = outcome(record("coord", 199, case="light"), record("zookeeper", 80, case="light"))
+
+    assert report.remarks(found)[-1].endswith("fixed rate: zookeeper light, round 1.")
 
 
 def test_cpu_time_includes_running_children() -> None:
@@ -209,6 +249,14 @@ def test_targets_are_those_of_the_project() -> None:
     targets = {metric.key: metric.target for metric in METRICS if metric.target}
 
     assert targets == {
+        "sustained.ops_s": 1.2,
+        "sustained.device_bytes_per_set": 1.5,
+        "light.cpu_percent": 1.0,
+        "idle-cpu.cpu_percent": 3,
+        "restart.restart_s": 5,
+        "long-session.write_gap_max_ms": 2.0,
+        "long-multi.write_gap_max_ms": 2.0,
+        "lock-8.ops_s": 1.5,
         "set-64x1.ops_s": 1.5,
         "set-256x1.ops_s": 1.6,
         "set-16x16.ops_s": 2.2,
@@ -262,6 +310,16 @@ def test_memory_and_failover_get_new_clusters() -> None:
     ]
 
 
+def test_the_large_tree_has_one_system_at_a_time_and_a_warm_jvm() -> None:
+    """The systems alternate, and the JVM warms up after the restart that makes it cold."""
+    blocks = plan(Scale(probe_rounds=2), ["zookeeper", "coord"], ["sustained", "restart"])
+
+    systems = [{trial.system for trial in block} for block in blocks]
+    assert systems == [{"zookeeper"}, {"coord"}, {"coord"}, {"zookeeper"}]
+    steps = [(trial.round, trial.case) for trial in blocks[0]]
+    assert steps == [(0, "restart"), (None, "sustained"), (0, "sustained")]
+
+
 def test_failovers_are_spread_over_the_rounds() -> None:
     """All failovers asked for happen, and every round has its share."""
     blocks = plan(Scale(probe_rounds=3, failovers=31), ["coord"], ["failover-kill"])
@@ -269,10 +327,10 @@ def test_failovers_are_spread_over_the_rounds() -> None:
     assert [len(block[1:]) for block in blocks] == [11, 10, 10]
 
 
-@pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 40), (QUICK, 8)])
+@pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 28), (QUICK, 8)])
 def test_a_comparison_of_both_builds_fits_its_time(scale: Scale, limit_min: float) -> None:
     """By the estimates of its parts, with a margin of a tenth."""
-    blocks = plan(scale, ["zookeeper", "coord", "coord-compiled"], list(NAMES))
+    blocks = plan(scale, list(PUBLISHED_SYSTEMS), list(GROUPS["published"]))
 
     assert sum(map(estimate_s, blocks)) * 1.1 < limit_min * 60
 
