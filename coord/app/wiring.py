@@ -68,6 +68,7 @@ def open_store(config: Config, parts: Parts) -> MemberStore:
         reserve_bytes=storage.reserve_bytes,
         quota_bytes=storage.quota_bytes,
         map_bytes=storage.map_bytes,
+        write_buffer_bytes=storage.write_buffer_bytes,
         allow_remote_file_system=storage.allow_any_filesystem,
     )
     try:

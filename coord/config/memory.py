@@ -5,7 +5,13 @@ from __future__ import annotations
 import os
 from pathlib import Path, PurePosixPath
 
-from coord.model.limits import INPUT_BYTES_MAX, MIB, OUTPUT_BYTES_MAX, WATCH_BYTES_MAX
+from coord.model.limits import (
+    INPUT_BYTES_MAX,
+    MIB,
+    OUTPUT_BYTES_MAX,
+    WATCH_BYTES_MAX,
+    WRITE_BUFFER_BYTES,
+)
 
 
 def memory_limit(root: Path = Path("/")) -> int | None:
@@ -32,7 +38,7 @@ def memory_limit(root: Path = Path("/")) -> int | None:
 def lowered_defaults(limit: int, multi_bytes_max: int) -> dict[str, int]:
     """The settings whose usual defaults do not fit in ``limit`` bytes, with values that do.
 
-    Together they take half of the memory. The rest is for the interpreter, sessions and caches.
+    They take about half of the memory. The rest is for the interpreter, sessions and caches.
     The buffers always have room for the largest request or reply beside other traffic.
     """
     usual_and_fitting = {
@@ -42,6 +48,7 @@ def lowered_defaults(limit: int, multi_bytes_max: int) -> dict[str, int]:
             OUTPUT_BYTES_MAX,
             max(limit // 8, 64 * MIB, multi_bytes_max + 32 * MIB),
         ),
+        "storage.write_buffer_bytes": (WRITE_BUFFER_BYTES, max(limit // 16, 8 * MIB)),
     }
     return {
         key: fits // MIB * MIB for key, (usual, fits) in usual_and_fitting.items() if fits < usual

@@ -456,6 +456,14 @@ _ALL: Final = (
         parsers.show_bytes,
     ),
     Option(
+        "storage.write_buffer_bytes",
+        _size(1 * MIB, 4 * GIB),
+        limits.WRITE_BUFFER_BYTES,
+        "Memory for changes that are in the log but not yet in the tree's file. Less memory means"
+        " more disk writes.",
+        parsers.show_bytes,
+    ),
+    Option(
         "storage.reserve_bytes",
         _size(1 * MIB, 64 * GIB),
         limits.SPACE_RESERVE_BYTES,

@@ -164,6 +164,7 @@ class StorageSection:
     scrub_interval_ms: int
     direct_io: bool
     allow_any_filesystem: bool
+    write_buffer_bytes: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,12 +76,14 @@ SESSION_FOLD_ENTRIES: Final = 1_024
 """Session rows are written at multiples of this index; the journal covers what came after."""
 DIGEST_SAMPLE_ENTRIES: Final = 4_096
 """The digest is sampled at multiples of this index, at most once per ``DIGEST_SAMPLE_MS`` of log
-time, because a sample flushes the tree.
+time, so that the kept samples cover a server that lags.
 """
 DIGEST_SAMPLE_MS: Final = 10_000
 DIGEST_SAMPLE_ENTRIES_MAX: Final = 32_768
-"""The digest is always sampled at multiples of this index, which bounds replay after a crash."""
+"""The digest is always sampled at multiples of this index, so restarted servers share samples."""
 DIGEST_SAMPLES_KEPT: Final = 64
+WRITE_BUFFER_BYTES: Final = 64 * MIB
+"""The default of ``storage.write_buffer_bytes``."""
 HISTORY_ENTRIES_MAX: Final = 100_000
 HISTORY_BYTES_MAX: Final = 256 * MIB
 HISTORY_AGE_MS_MAX: Final = 7 * 24 * 3_600 * 1_000

@@ -227,7 +227,7 @@ class NodeAccess:
 
     def tree_counts(self) -> TreeCounts:
         """Numbers of znodes and bytes. Flushes the tree first."""
-        return tree_counts(self._node.store.tree, self._node.store.machine)
+        return tree_counts(self._node.store.machine)
 
     # --- backups --------------------------------------------------------------------------------
 

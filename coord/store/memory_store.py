@@ -364,4 +364,5 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
         space,
         InlineWorker,
         disk.close,
+        options.write_buffer_bytes,
     )

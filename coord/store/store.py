@@ -10,7 +10,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from coord.model.limits import MAP_BYTES, REDO_HALF_BYTES, SPACE_RESERVE_BYTES
+from coord.model.limits import (
+    MAP_BYTES,
+    MIB,
+    REDO_HALF_BYTES,
+    SPACE_RESERVE_BYTES,
+    WRITE_BUFFER_BYTES,
+)
 from coord.raft import bootstrap_entries
 from coord.raft.types import Incarnation, Index, Membership, NodeId
 from coord.store.apply.applied import ApplyLimits
@@ -24,6 +30,7 @@ from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeKeeper
 from coord.store.tables.write_behind import WriteBehind
 
+_HEADROOM_PER_BUFFER_BYTE: Final = 16
 _WORKER_WAIT_S: Final = 1.0
 """How long a clean stop waits for a snapshot being copied, before leaving it behind."""
 
@@ -46,6 +53,7 @@ class StoreOptions:
     redo_half_bytes: int = REDO_HALF_BYTES
     """Half of the log's redo file: whole blocks of 4 KiB."""
     allow_remote_file_system: bool = False
+    write_buffer_bytes: int = WRITE_BUFFER_BYTES
 
 
 class MemberStore:
@@ -59,6 +67,7 @@ class MemberStore:
         space: SpaceGuard,
         make_worker: Callable[[Callable[[Callable[[], None]], object]], Worker],
         on_close: Callable[[], None],
+        write_buffer_bytes: int,
     ) -> None:
         self.log: Final = log
         self.snapshots: Final = snapshots
@@ -68,6 +77,8 @@ class MemberStore:
         self._worker: Worker | None = None
         self._on_close = on_close
         self._closed = False
+        self._write_buffer_bytes = write_buffer_bytes
+        self.size_write_buffer()
 
     def attach(self, post: Callable[[Callable[[], None]], object], log_writer: LogWriter) -> None:
         """Connect to the running node: ``post`` runs a call on its loop, from any thread. Before
@@ -133,6 +144,12 @@ class MemberStore:
     def writes_allowed(self) -> bool:
         """User writes may be taken: there is disk space and quota. Cheap."""
         return self.space.writes_allowed()
+
+    def size_write_buffer(self) -> None:
+        """Shrink the buffer while disk space is short. A flush writes beside the pages that it
+        replaces, so larger flushes make the tree's file larger for good."""
+        fitting = max(MIB, self.space.headroom_bytes // _HEADROOM_PER_BUFFER_BYTE)
+        self.tree.buffer_bytes = min(self._write_buffer_bytes, fitting)
 
     def distrust_tree(self) -> None:
         """The tree is wrong: the next start builds it anew. Raises StorageError."""

@@ -163,8 +163,8 @@ DRIVER: Final = (
         "coord.store.tables.write_behind",
         "            self._has_failed = True\n",
         "            self._has_failed = True\n"
-        "            for table in self._tables.values():\n                table.dirty.clear()\n"
-        "                table.committed.forget()\n",
+        "            for table in self._tables.values():\n"
+        "                table.flushing = Overlay()\n",
         "failing-trees",
     ),
     Mutant(

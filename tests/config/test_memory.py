@@ -65,7 +65,8 @@ def test_the_largest_request_and_reply_still_fit(multi):
     small, usual = load({}, environment, None, MIB), load({}, environment, None)
 
     changed = {key for key, value in small.plain.items() if value != usual.plain[key]}
-    assert changed == {f"limits.{each}_bytes_max" for each in ("watch", "input", "output")}
+    limits = {f"limits.{each}_bytes_max" for each in ("watch", "input", "output")}
+    assert changed == {*limits, "storage.write_buffer_bytes"}
     assert small.limits.input_bytes_max > REQUEST_BYTES_MAX
     assert small.limits.output_bytes_max > max(REQUEST_BYTES_MAX, small.limits.multi_bytes_max)
 

@@ -110,6 +110,7 @@ class Inhabitant:
             raise WrongAnswerError(f"the tree differs at {wrong[:3]}")
         if names:
             raise AstrayError(f"gone or as they were: {names[:3]}")
+        store.machine.fold()
         if store.machine.digest != digest:
             # No client is told. A record that came back was taken for the one it replaced.
             raise AstrayError("the digest is off")

@@ -117,8 +117,8 @@ def tree_after(cluster: bytes, history: tuple[Entry, ...]) -> TreeState:
         machine.adopt_cluster(cluster, _FIRST_HISTORY)
     if history:
         machine.apply(runs_of(history))
-    digest = machine.digest
-    return TreeState(machine.applied_index, digest, contents_of(env))
+    machine.fold()
+    return TreeState(machine.applied_index, machine.digest, contents_of(env))
 
 
 def contents_of(env: Environment) -> bytes:

@@ -239,7 +239,7 @@ async def test_a_full_disk_loses_nothing_that_was_acknowledged(
 
         for number in range(10):
             await write(number)
-        await client.admin.digest()  # Flushes the tree, so that only the log needs space.
+        await client.admin.snapshot()  # Flushes the tree, so that only the log needs space.
         balloon.write_bytes(bytes(free_bytes(small_disk)))
         # The server refuses creates once it has noticed the shortage, but never deletes. These
         # fail at their first operation, so they fill the log and leave the tree alone.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.protocol.native.client import StreamPush
+from coord.store.engine.memory_kv import MemoryWriteTxn
 from tests.node.single import Peer, create
 
 ONE_STEP = 3
@@ -102,3 +103,15 @@ def use_up_slice(single):
     while single.node.scheduler.has_time():
         pass
     single.hands.step_ms = step_ms
+
+
+def flushed_sizes(monkeypatch):
+    """A list that receives the size of each record written to an engine from now on."""
+    sizes, put = [], MemoryWriteTxn.put
+
+    def counted(txn, key, value, *, db):
+        sizes.append(len(value))
+        return put(txn, key, value, db=db)
+
+    monkeypatch.setattr(MemoryWriteTxn, "put", counted)
+    return sizes

@@ -1,8 +1,6 @@
-"""The digest of a state machine at every index, without making it fold.
+"""The digest of a state machine at every index, computed independently.
 
-``StateMachine.digest`` folds what is in memory into the engine; a harness that asked for it would
-never see a node die with anything unfolded. This one is kept up to date by looking at what each
-commit changes, and computes every checksum anew: where the product has folded, the two must agree.
+It looks at what each commit changes and computes every checksum anew. The product's must agree.
 
 The journal's partial block is in no layer until somebody reads it, so it is asked for.
 """
@@ -60,14 +58,13 @@ class LiveDigest:
             self._sum = (self._sum + self._partial[1] - before) & MASK
 
     def check(self) -> None:
-        """What the product has folded must add up to the same."""
-        if not self._env.has_pending:
-            folded = self._machine._state.digest
-            require(
-                folded == self.value,
-                "digest-adds-up",
-                f"at {self._machine.applied_index}: {folded:x}, its records say {self.value:x}",
-            )
+        """The product's digest must be the same."""
+        digest = self._machine.digest
+        require(
+            digest == self.value,
+            "digest-adds-up",
+            f"at {self._machine.applied_index}: {digest:x}, its records say {self.value:x}",
+        )
 
     def _note_changes(self) -> None:
         self._catch_up()
@@ -80,8 +77,10 @@ class LiveDigest:
         for key, record in table.fresh.items():
             if key == self._partial[0] and table.name == "journal":
                 before, self._partial = self._partial[1], (b"", 0)
-            elif key in table.dirty:
-                before = _term(key, table.dirty[key])
+            elif key in table.committed.records:
+                before = _term(key, table.committed.records[key])
+            elif key in table.flushing.records:
+                before = _term(key, table.flushing.records[key])
             else:
                 before = _term(key, cast("bytes | None", engine_get(key, None, table.base)))
             self._sum = (self._sum + _term(key, record) - before) & MASK

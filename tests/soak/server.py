@@ -27,7 +27,7 @@ def store_options(*arguments, snapshots, **options):
         snapshots=replace(snapshots, delay_eighths=-4),
         limits=ApplyLimits(history_entries=256, results_after_end_ms=15_000),
         redo_half_bytes=256 * KIB,
-        **options,
+        **options | {"write_buffer_bytes": 256 * KIB},
     )
 
 
@@ -42,7 +42,6 @@ LOWERED = {
     "coord.app.wiring.RaftConfig": partial(RaftConfig, cache_bytes=64 * KIB),
     "coord.model.paths._CACHE_MAX": 512,
     "coord.store.tables.schema._PARENTS_CACHED_MAX": 512,
-    "coord.store.tables.write_behind.CLEAN_RECORDS_MAX": 512,
     "coord.server.http.monitoring.samples.KEPT": 30,
 }
 

@@ -190,8 +190,6 @@ class Admin:
                 self.accounts.show(conn, request.arguments, partial(self._finish, conn, xid))
             elif request.op == rq.ACCOUNT_CHANGE:
                 self.accounts.change(conn, request.arguments, partial(self._finish, conn, xid))
-            elif request.op == rq.DIGEST:
-                self._driver.applier.when_flushed(partial(self._answer, conn, xid, request))
             elif request.op == rq.DROP_HISTORY:
                 self._context.rounds.wait(partial(self._drop_history, conn, xid, request))
             elif request.op in REPORTS:
@@ -229,12 +227,6 @@ class Admin:
                 lambda _who: self._steps(conn, request.op, request.arguments),
             )
             self._reply(conn, xid, body)
-        except CoordError as error:
-            self._fail(conn, xid, error)
-
-    def _answer(self, conn: Connection, xid: int, request: rq.Admin) -> None:
-        try:
-            self._reply(conn, xid, self._run(conn, request.op, request.arguments))
         except CoordError as error:
             self._fail(conn, xid, error)
 

@@ -19,7 +19,6 @@ from coord.node.scheduler import Job, Priority
 from coord.raft import Index, LogSlice
 from coord.raft.unstable import cut_to_bytes, payload_bytes
 from coord.store.apply.state_machine import cut_batch
-from coord.store.query.counts import FLUSHED_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,6 +37,8 @@ APPLY_BYTES_MAX: Final = 64 * KIB
 """Commands in one batch, unless the first is larger. A batch is published in one step."""
 APPLY_CHANGES_MAX: Final = 1_000
 """A short command that ends a session can make 10,000 changes."""
+FLUSHED_BYTES_MAX: Final = 256 * KIB
+"""Flushing more in one step would delay the event loop."""
 FLUSH_POLL_MS: Final = 2
 """How often an otherwise idle loop checks on a flush that runs on a thread."""
 APPLY_RETRY_MS: Final = 200
@@ -88,7 +89,7 @@ class Applier:
             *store.tree.damage,
         )
         self._flush_waiters: deque[tuple[int, Callable[[], None]]] = deque()
-        """Each with the count of flushes that it waits for."""
+        """Each with the flushed index that it waits for."""
         self._apply_failures = 0
         self.applied_entries = 0
 
@@ -123,13 +124,13 @@ class Applier:
         if self._store.tree.unflushed_bytes <= FLUSHED_BYTES_MAX:
             then()
         else:
-            self._flush_waiters.append((machine.folds + 1 + machine.is_folding, then))
+            self._flush_waiters.append((machine.applied_index, then))
             self._wake()
 
     def _serve_flush_waiters(self) -> None:
         waiters, machine = self._flush_waiters, self._store.machine
         while waiters:
-            is_flushed = machine.folds >= waiters[0][0] or not self._store.tree.has_pending
+            is_flushed = self._store.tree.flushed_index >= waiters[0][0]
             if not is_flushed and not self._apply_failures:
                 machine.begin_fold()
                 return
@@ -148,7 +149,6 @@ class Applier:
     def discard(self) -> None:
         """Drop the queued entries, because an installed snapshot covers them."""
         self._committed.clear()
-        self._flush_waiters = deque((0, then) for _, then in self._flush_waiters)
 
     def run(self) -> None:
         """Begin to apply what is committed, unless that is in progress."""

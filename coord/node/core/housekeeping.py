@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 REAP_BATCH: Final = 128
 """The most znodes that are deleted at a time. The next batch follows two ticks later."""
+UNFLUSHED_CHECKS_MAX: Final = 60
+"""Under a light load, the tree is flushed after so many checks. There is one each second."""
 
 
 class Housekeeping:
@@ -37,8 +39,9 @@ class Housekeeping:
         self._is_settling = False
         self.has_more_to_reap = False
         """The last look found as many as it takes on: look again soon."""
-        self._folds = 0
-        """Of the machine, at the last look."""
+        self._folds = self._applied = 0
+        """Of the machine, at the last check."""
+        self._unflushed_checks = 0
         self._awaits_flush = False
         self.snapshots_taken = 0
         self.last_error: str | None = None
@@ -46,13 +49,18 @@ class Housekeeping:
         """Has the file looked at that a follower could not use."""
 
     def check(self) -> None:
-        """Fold what an idle node has left in memory; take a snapshot if the log has outgrown the
-        last one."""
+        """Flush the tree if writes have stopped or have waited long. Take a snapshot if the log
+        has outgrown the last one."""
         machine = self._store.machine
-        if machine.folds == self._folds:
+        self._store.size_write_buffer()
+        is_waiting = self._store.tree.has_pending and machine.folds == self._folds
+        self._unflushed_checks = self._unflushed_checks + 1 if is_waiting else 0
+        is_idle = machine.applied_index == self._applied and not self._driver.applier.has_work()
+        is_late = self._unflushed_checks >= UNFLUSHED_CHECKS_MAX
+        if is_late or (is_idle and self._store.tree.has_pending):
             machine.begin_fold()
             self._driver.wake()
-        self._folds = machine.folds
+        self._folds, self._applied = machine.folds, machine.applied_index
         if self._store.space.disk_is_short:
             self._store.snapshots.make_room()
         if self._store.snapshots.should_take():
@@ -83,7 +91,7 @@ class Housekeeping:
 
         self._awaits_flush = False
         # After a flush in steps, the file is copied without what has been applied meanwhile.
-        if not self._store.snapshots.take(done, flush=self._store.machine.flushed_index < index):
+        if not self._store.snapshots.take(done, flush=self._store.tree.flushed_index < index):
             on_done(StorageError("a snapshot from the leader is being installed"))
 
     def cut_log(self) -> None:

@@ -24,7 +24,7 @@ _NODES: Final = (
 def initialise(env: WriteBehind, tables: Tables) -> State:
     """Make the empty tree: root and reserved nodes with zxid 0 and time 0, the same everywhere.
 
-    The next flush computes the digest and size.
+    The state machine adds the digest and size.
     """
     with env.write() as txn:
         nodes = Records(txn, tables.nodes)

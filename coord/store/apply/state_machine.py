@@ -8,7 +8,7 @@ never becomes a result: it is raised, the batch has no effect, and the caller ma
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from itertools import islice
 from typing import Any, Final, cast
 
@@ -38,7 +38,7 @@ from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
 from coord.store.apply.retention import end_block, floor_of, last_fold
 from coord.store.apply.writes import apply_writes
-from coord.store.engine.kv import ReadTxn, WriteTxn
+from coord.store.engine.kv import ReadTxn
 from coord.store.engine.layers import Layer
 from coord.store.tables.digest import MASK
 from coord.store.tables.ended_sessions import PackedResults, decode_ended
@@ -68,7 +68,7 @@ from coord.store.tables.schema import (
 )
 from coord.store.tables.sessions import Result, SessionRow, SessionTable, session_key
 from coord.store.tables.state import State, load_state
-from coord.store.tables.write_behind import BehindTable, BehindWriter, Finish, WriteBehind
+from coord.store.tables.write_behind import BehindTable, BehindWriter, WriteBehind
 
 _SAMPLE_MASK: Final = DIGEST_SAMPLE_ENTRIES - 1
 _SAMPLE_MAX_MASK: Final = DIGEST_SAMPLE_ENTRIES_MAX - 1
@@ -87,18 +87,14 @@ class StateMachine:
         Raises CorruptionError, NewerFormatError.
         """
         self._env = env
-        env.freeze = self._freeze
+        env.before_fold = self._store_state
         self._tables = open_tables(env)
         self._limits = limits or ApplyLimits()
         self._keys = PathKeys()
         self._running: Run | None = None
-        self._frozen = 0
-        """Index after which the fold under way began."""
-        self._sampled, self._sampled_ms = 0, -DIGEST_SAMPLE_MS
-        """Index and log_ms of the last sample. A member that forgets them in a restart may sample
-        where others do not, until the next index that everyone samples."""
-        self.flushed_index = 0
-        """The applied index of the last flush since this object was made."""
+        self._sampled_ms = -DIGEST_SAMPLE_MS
+        """Log time of the last sample. A member that forgets it in a restart may sample where
+        others do not, until the next index that everyone samples."""
         self.sessions = SessionTable()
         self.digests: deque[tuple[int, int]] = deque(maxlen=DIGEST_SAMPLES_KEPT)
         self.cluster_id = b""
@@ -109,7 +105,7 @@ class StateMachine:
         with env.read() as txn:
             state = load_state(txn, self._tables)
         self._state = state or initialise(env, self._tables)
-        env.head = self._state
+        env.head, env.flushed_index = self._state, self._state.applied
         if state is None:
             self.fold()
         with env.read() as txn:
@@ -140,13 +136,12 @@ class StateMachine:
 
     @property
     def digest(self) -> int:
-        """Digest of the replicated records. Folds, and raises as ``fold`` does."""
-        self.fold()
+        """Digest of the replicated records."""
         return self._state.digest
 
     @property
     def replicated_bytes(self) -> int:
-        """Key and record bytes of everything the digest covers, as of the last fold."""
+        """Key and record bytes of everything the digest covers."""
         return self._state.size
 
     @property
@@ -255,7 +250,6 @@ class StateMachine:
         much history, and before a long one, so that earlier results do not wait for it.
         """
         assert self._running is None, "batches are applied one after the other"
-        assert not self._is_sample_due, "the fold that samples the digest here has begun"
         try:
             with self._env.write() as txn:
                 run, term = self._new_run(txn, self._tables), slices[0].term
@@ -270,12 +264,9 @@ class StateMachine:
                 run.journal.write()
                 assert cut_batch(slices)[1] == [], "a sampled index ends its batch"
                 facts = dict(cast("BehindTable", self._tables.facts).fresh)
-                if len(run.tree.changes) > STEP_OPERATIONS:
-                    yield from self._env.prepare_commit()
-                # After the last pause: a flush between two steps changes the digest and the size.
-                state = run.state(self._state, term)
+                yield from self._env.prepare_commit()
                 txn.commit()
-            return self._adopt(run, state, facts)
+            return self._adopt(run, run.state(self._state, term), facts)
         finally:
             self._running = None
 
@@ -283,9 +274,9 @@ class StateMachine:
 
     @property
     def must_fold(self) -> bool:
-        """No more may be applied before a fold begins: much has gathered, or a digest is sampled
-        here. After one that failed: before one succeeds."""
-        return self._env.is_fold_due() or self._is_sample_due
+        """No more may be applied before a fold begins, because much has gathered. After one that
+        failed: before one succeeds."""
+        return self._env.is_fold_due()
 
     @property
     def is_folding(self) -> bool:
@@ -294,29 +285,19 @@ class StateMachine:
 
     def has_fold_work(self) -> bool:
         """``is_folding or must_fold``, in fewer calls: the driver asks on every flush."""
-        if self._env.is_folding or self._env.is_fold_due():
-            return True
-        return self._state.applied == self._sampled and self._is_sample_due
+        return self._env.is_folding or self._env.is_fold_due()
 
     @property
     def folds(self) -> int:
         """Folds so far."""
         return self._env.folds
 
-    @property
-    def _is_sample_due(self) -> bool:
-        applied = self._state.applied
-        if applied != self._sampled or (self._env.is_folding and self._frozen == applied):
-            return False
-        return applied > (self.digests[-1][0] if self.digests else 0)
-
     def fold(self) -> None:
         """Write what was applied to the engine, at once.
 
         Raises StorageError: then what is there is as it was.
         """
-        if self._env.has_pending or self._is_sample_due:
-            self._env.fold()
+        self._env.fold()
 
     def fold_step(self) -> None:
         """Begin a fold, or take a step of the one under way. Raises as ``fold`` does."""
@@ -330,7 +311,7 @@ class StateMachine:
             self._env.begin_fold()
 
     def drop_fold(self) -> None:
-        """End the fold under way, if there is one, as if it had not begun."""
+        """Stop the fold under way, if there is one. The next one repeats it."""
         self._env.drop_fold()
 
     def fold_steps(self) -> Steps[None]:
@@ -340,30 +321,20 @@ class StateMachine:
             yield
             self.fold_step()
 
-    def _freeze(self) -> Finish:
-        """The state record, and a sample where one is due, go into the fold's transaction: they
-        are those of the entry after which it began."""
-        frozen, is_sample_due = self._state, self._is_sample_due
-        self._frozen = frozen.applied
-        meta = cast("BehindTable", self._tables.meta).base
+    def _store_state(self) -> None:
+        """Add the state record and the samples to the flush that begins."""
+        self._move_to(self._state)  # Setting up a tree commits records outside any batch.
+        self._env.amend(self._tables.meta, STATE, self._state.encode())
+        if self.digests:
+            packed: bytes = msgpack.packb(list(self.digests))
+            self._env.amend(self._tables.meta, SAMPLES, seal(SAMPLES, packed))
 
-        def finish(txn: WriteTxn, digest: int, size: int) -> Callable[[], None]:
-            state = _with(frozen, digest, size)
-            samples = list(self.digests)
-            if is_sample_due:
-                samples.append((state.applied, state.digest))
-                packed: bytes = msgpack.packb(samples[-DIGEST_SAMPLES_KEPT:])
-                txn.put(SAMPLES, seal(SAMPLES, packed), db=meta)
-            txn.put(STATE, state.encode(), db=meta)
-
-            def adopt() -> None:
-                self.flushed_index = frozen.applied
-                self._env.head = self._state = _with(self._state, digest, size)
-                self.digests = deque(samples, maxlen=DIGEST_SAMPLES_KEPT)
-
-            return adopt
-
-        return finish
+    def _move_to(self, state: State) -> None:
+        """Make ``state`` current, with what commits have added to its digest and size."""
+        totals = self._env.totals
+        digest, size = (state.digest + totals.digest) & MASK, state.size + totals.size
+        totals.digest = totals.size = 0
+        self._state = self._env.head = state._replace(digest=digest, size=size)
 
     def _new_run(self, txn: BehindWriter, tables: Tables) -> Run:
         """Working state for entries that follow the applied ones. Only ``txn`` is changed."""
@@ -428,9 +399,10 @@ class StateMachine:
 
     def _adopt(self, run: Run, state: State, facts: Layer) -> AppliedBatch:
         """The transaction is committed: its state is the state."""
-        self._state = self._env.head = state
+        self._move_to(state)
         if self._is_sampled(state):
-            self._sampled, self._sampled_ms = state.applied, state.log_ms
+            self._sampled_ms = state.log_ms
+            self.digests.append((state.applied, self._state.digest))
         self._tail = run.journal.tail
         self.sessions.publish(run.sessions)
         if facts:
@@ -520,11 +492,6 @@ class StateMachine:
                 result = (row.code, row.revision, body)
                 rows[row.session] = session.finish(row.seq, row.acked, result)
                 unfolded[row.session] = None
-
-
-def _with(state: State, digest: int, size: int) -> State:
-    """With what a fold adds."""
-    return state._replace(digest=(state.digest + digest) & MASK, size=state.size + size)
 
 
 def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:

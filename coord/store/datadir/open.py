@@ -122,6 +122,7 @@ def open_member_store(
         space,
         ThreadWorker,
         lambda: _run_backwards(closers),
+        options.write_buffer_bytes,
     )
 
 

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
-from operator import itemgetter
 
 Layer = dict[bytes, bytes | None]
 """Key to record; None: deleted."""
-Gaps = list[tuple[bytes, bytes]]
-"""Disjoint ranges of keys, start <= key < stop, in order."""
-Ranges = list[tuple[bytes, bytes | None]]
-"""The same, but the last may have no end."""
 
 
 class SortedLayer:
@@ -22,19 +17,11 @@ class SortedLayer:
     Invariant: ``_keys`` are the oldest of the layer. Whoever deletes any calls ``forget``.
     """
 
-    __slots__ = ("_keys", "gaps", "records")
+    __slots__ = ("_keys", "records")
 
     def __init__(self, records: Layer) -> None:
         self.records = records
-        self.gaps: Gaps = []
-        """Ranges that have no record when the layer is laid over the engine; see ``gaps``."""
         self._keys: list[bytes] = []
-
-    def copy(self) -> SortedLayer:
-        """A layer that later writes to this one do not change."""
-        copied = SortedLayer(self.records.copy())
-        copied._keys, copied.gaps = self._keys.copy(), self.gaps.copy()
-        return copied
 
     def forget(self) -> None:
         """Keys have gone."""
@@ -48,20 +35,6 @@ class SortedLayer:
             self._sort_in(list(islice(reversed(self.records), added)))
         low = bisect_left(keys, start)
         return keys[low : len(keys) if stop is None else bisect_left(keys, stop, low)]
-
-    def around_gaps(self, start: bytes, stop: bytes | None) -> Ranges:
-        """The parts of a range that can have records."""
-        ranges: Ranges = []
-        for at in range(bisect_right(self.gaps, start, key=itemgetter(1)), len(self.gaps)):
-            low, high = self.gaps[at]
-            if stop is not None and low >= stop:
-                break
-            if start < low:
-                ranges.append((start, low))
-            start = high
-        if stop is None or start < stop:
-            ranges.append((start, stop))
-        return ranges
 
     def _sort_in(self, added: list[bytes]) -> None:
         keys = self._keys

@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from coord.model.errors import StorageError
-from coord.model.limits import KIB
 from coord.store.apply.state_machine import StateMachine
-from coord.store.tables.write_behind import WriteBehind
-
-FLUSHED_BYTES_MAX: Final = 256 * KIB
-"""Flushing more in one step would delay the event loop."""
 
 
 class TreeCounts(NamedTuple):
@@ -22,9 +15,6 @@ class TreeCounts(NamedTuple):
     data_bytes: int
 
 
-def tree_counts(env: WriteBehind, machine: StateMachine) -> TreeCounts:
-    """Counts as of the last commit. While the server is busy, bytes are as of the last flush."""
-    if env.unflushed_bytes <= FLUSHED_BYTES_MAX:
-        with suppress(StorageError):
-            env.folded()
+def tree_counts(machine: StateMachine) -> TreeCounts:
+    """Counts as of the last commit."""
     return TreeCounts(machine.node_count, machine.ephemeral_count, machine.data_bytes)

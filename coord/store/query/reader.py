@@ -161,14 +161,13 @@ class TreeReader:
         if len(name) > SHORT_NAME_BYTES_MAX:
             name = name_key(name)
         key = (self._prefixes.get(parent) or self._keys.prefix(parent)) + name
-        recent = self._recent.dirty
-        record = recent.get(key)
-        is_recent = record is not None
+        recent = self._recent.committed.records
+        if key not in recent:
+            recent = self._recent.flushing.records
+        is_recent = key in recent
+        record = recent[key] if is_recent else self._source.engine_get(key, None, self._base)
         if record is None:
-            if key not in recent:
-                record = self._source.engine_get(key, None, self._base)
-            if record is None:
-                return None
+            return None
         crc, flags, acl_length, length = _head_of(record)
         if not is_recent and crc32(record[CRC_BYTES:], crc32(key)) != crc:
             verify("nodes", key, record)
@@ -408,10 +407,10 @@ class TreeReader:
         return self._blob(key, self._get(key, None, self._tables.blobs))
 
     def _unflushed_blob(self, key: bytes) -> bytes | None:
-        """Such a record has no checksum yet, and computing one would verify nothing."""
+        """Such a record has not been on the disk, so its checksum need not be verified."""
         if type(self._txn) is not LiveView:
             return None
-        return cast("BehindTable", self._tables.blobs).dirty.get(key)
+        return cast("BehindTable", self._tables.blobs).committed.records.get(key)
 
     def flushed_blob(self, key: bytes) -> bytes:
         """A value that the batch just applied left out. History may have dropped it already, but
@@ -454,7 +453,9 @@ class TreeReader:
     def _find(self, path: str) -> bytes | None:
         raw = path.encode()
         key = self._keys.key(raw)
-        recent = self._recent.dirty
+        recent = self._recent.committed.records
+        if key not in recent:
+            recent = self._recent.flushing.records
         record = recent.get(key)
         if record is None:
             if key not in recent:

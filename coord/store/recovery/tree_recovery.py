@@ -201,6 +201,7 @@ class TreeKeeper:
         assert self._next is not None, "build comes first"
         old, built, self._next = self.env, self._next, None
         self._use(*built)
+        self.env.buffer_bytes = old.buffer_bytes
         return old
 
     def forget_old(self) -> None:

@@ -1,8 +1,8 @@
 """Reads and writes one table within the current apply batch.
 
-The batch's changes are in the table's ``fresh`` layer until it commits, then in ``dirty`` until
-they are flushed. Records in both layers start with the placeholder ``NO_CRC``. Their offsets thus
-match the stored form, and a record that changes often is checksummed once per flush.
+The batch's changes are in the table's ``fresh`` layer until it commits. Records there start with a
+placeholder such as ``NO_CRC``. Their offsets thus match the stored form, and a record that changes
+often is checksummed once per batch.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ class Records:
     ``undo``: where to note what each store replaced, for a transaction that may fail.
     """
 
-    __slots__ = ("_clean", "_dirty", "_env", "_fresh", "_table", "undo")
+    __slots__ = ("_env", "_fresh", "_table", "undo")
 
     def __init__(self, txn: BehindWriter, handle: Table) -> None:
         self._table = table = cast("BehindTable", handle)
-        self._fresh, self._dirty, self._clean = table.fresh, table.dirty, table.clean
+        self._fresh = table.fresh
         self._env = txn.env
         self.undo: Undo | None = None
 
@@ -39,13 +39,14 @@ class Records:
         """The record as this transaction sees it. Raises CorruptionError."""
         if key in self._fresh:
             return self._fresh[key]
-        if key in self._dirty:
-            return self._dirty[key]
-        record = self._clean.get(key)
-        if record is None:
-            record = self._env.engine_get(key, None, self._table.base)
-            if record is not None:
-                verify(self._table.name, key, record)
+        table = self._table
+        if key in table.committed.records:
+            return table.committed.records[key]
+        if key in table.flushing.records:
+            return table.flushing.records[key]
+        record: bytes | None = self._env.engine_get(key, None, table.base)
+        if record is not None:
+            verify(table.name, key, record)
         return record
 
     def store(self, key: bytes, record: bytes | None) -> None:

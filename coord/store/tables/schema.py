@@ -32,7 +32,7 @@ NEWEST_FORMAT: Final = 3
 
 CRC_BYTES: Final = 4
 NO_CRC: Final = bytes(CRC_BYTES)
-"""Stands in front of a record that has been changed and not been written yet."""
+"""Stands in front of a record that has been changed and not been committed yet."""
 
 U64: Final = struct.Struct(">Q")
 _CRC: Final = struct.Struct(">I")
@@ -75,10 +75,7 @@ class Tables(NamedTuple):
 COPIED_BYTES_MAX: Final = 4_096
 """Below this size, copying a record is cheaper than making a view of it."""
 SEALED_BY_WRITER: Final = frozenset(("journal", "meta"))
-"""Tables whose records get their checksum from whoever puts them, not from the fold."""
-REMEMBERED: Final = frozenset(("nodes", "blobs", "gone"))
-"""Tables whose records are looked up when a node changes; sessions and history have their own
-memory, or need none."""
+"""Tables whose records get their checksum from whoever puts them, not from the commit."""
 DIGESTED: Final = tuple(name for name in Tables._fields if name != "meta")
 
 

@@ -1,17 +1,13 @@
 """Buffers the tree's commits in memory and flushes them to the engine together (``fold``).
 
 The file may lag because the log can replay the missing entries after a crash. One engine
-transaction thus covers thousands of entries, and a record that changes often is checksummed and
-written once. A flush includes the applied index, so the file always holds the state after some
-entry. A failed flush changes nothing and may be retried.
+transaction thus covers thousands of entries, and a page that changes often is written once. A flush
+includes the applied index, so the file always holds the state after some entry.
 
-A flush writes the changes committed when it began. It works in steps, and a new commit waits for at
-most one step.
-
-A table's layers, newest first, are ``fresh`` (the open write transaction), ``dirty`` (committed but
-not flushed) and the engine, with recently flushed records cached in ``clean``. Most records have a
-placeholder checksum until they are flushed. ``get`` and ``scan`` return real checksums; hot paths
-read the layers directly.
+A table's layers, newest first, are ``fresh`` (the open write transaction), ``committed``,
+``flushing`` (what was committed when the current flush began) and the engine. A failed flush keeps
+its layer and is retried. A commit computes the records' checksums and their share of the digest, so
+a flush only copies records, and nothing that readers see depends on it.
 
 The buffer is not thread-safe, and its views always show the latest commit. ``pinned`` returns a
 stable view. For access from another thread, use the engine that ``folded`` returns.
@@ -19,28 +15,24 @@ stable view. For access from another thread, use the engine that ``folded`` retu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from operator import countOf
 from struct import Struct
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, cast
 from zlib import crc32
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.model.limits import KIB, MIB
-from coord.model.sorting import sorted_in_steps
+from coord.model.limits import KIB, MIB, WRITE_BUFFER_BYTES
 from coord.model.steps import Steps, to_end
-from coord.store.engine.gaps import find_gaps, scan_ranges, split_gaps
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer, SortedLayer, merged
-from coord.store.engine.scatter import rewritten_bytes
-from coord.store.tables.digest import FACTOR
+from coord.store.engine.overlay import Overlay, Rows, Scan
+from coord.store.tables.digest import FACTOR, Totals
 from coord.store.tables.schema import (
     COPIED_BYTES_MAX,
     CRC_BYTES,
-    REMEMBERED,
     SEALED_BY_WRITER,
     resealed,
 )
@@ -48,69 +40,65 @@ from coord.store.tables.schema import (
 if TYPE_CHECKING:
     from coord.store.tables.state import State
 
-FOLD_CHANGES: Final = 12_288
-"""Changed records, counted anew by each commit, that make a fold due. Fewer would write more: a
-fold rewrites every page it touches, and a thousand random records touch most pages of a small tree.
-More would take memory."""
-FOLD_BYTES: Final = 8 * MIB
-"""The same for their bytes, which the engine's commit writes in one step.
-As much again may gather while a fold is under way."""
+FOLD_CHANGES: Final = 98_304
+"""A flush is due after so many entries or changes, because a restart has to replay them."""
+HIDDEN_MAX: Final = 4_096
+"""A flush is due when scans of a table may have to pass so many deleted records."""
+_SCANNED: Final = ("nodes", "reap")
+"""The tables in which the same ranges are scanned again and again."""
+PAGE_BYTES: Final = 4 * KIB
 EARLY_FOLD_BYTES: Final = 2 * MIB
-"""A fold is also due at this size plus a KiB per changed record. Large values share no pages, so
-gathering them would only lengthen the commit."""
+"""A flush is due at this size plus a page per change. Large values share no pages, so gathering
+them would only lengthen the commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A fold that writes more is written by a thread if the engine can."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
 """The same for a fold of large values. It spends its time in the kernel, which can take 15 ms per
 MiB to find new pages, and hardly needs the interpreter's lock."""
-WAITING_CHANGES_MAX: Final = FOLD_CHANGES // 8
-"""A flush stops waiting for writeback after so many new changes. It must end before the next one is
-due, or apply would stop."""
+WAITING_CHANGES_MAX: Final = 1_536
+"""A flush stops waiting for writeback after so many new changes. It must end before the buffer is
+full, or apply would stop."""
 RECORD_BYTES: Final = 128
-"""What a changed record adds to that size: its key and the engine's overhead."""
-_BY_PATH: Final = frozenset({"nodes", "gone", "ephemerals"})
-"""The tables in which clients decide where the changed records lie."""
+"""Memory that a buffered record takes besides its key and its bytes."""
 
-CLEAN_RECORDS_MAX: Final = 16_384
-"""Folded records that a table remembers; past it all are forgotten."""
-CLEAN_BYTES_MAX: Final = 16 * MIB
-STEP_RECORDS: Final = 128
-"""Records written in one step of a fold, in half a millisecond."""
-SETTLED_RECORDS: Final = 2_048
-"""Written records that one step removes from ``dirty``."""
+STEP_RECORDS: Final = 384
+"""Records that one step of a commit or a flush handles."""
 STEP_BYTES: Final = 1 * MIB
 """A step also ends once it has written or replaced this many bytes."""
-DENSE_BYTES: Final = 4 * KIB
-"""With this much per changed record, a fold writes mostly pages that will not be changed again."""
+MERGED_RECORDS: Final = 2_048
+"""A commit that changes more records of a table is merged into a copy of its layer, in steps."""
 LARGE_RECORD_BYTES: Final = 128 * KIB
 """From this size, a record's checksum and length are kept in memory (``BehindTable.large``)."""
-
-Changed = list[tuple[bytes, bytes | None]]
-Large = dict[bytes, tuple[int, int]]
-"""Checksum and length of records, by key."""
-Finish = Callable[[WriteTxn, int, int], Callable[[], None]]
-"""Called at the end of a fold with what it adds to digest and size of the replicated records;
-returns what to do once the fold is committed."""
-Frozen = list[tuple["BehindTable", list[bytes], list[bytes | None]]]
-"""What a fold writes: keys and their records. Pairing them all at once would take too long."""
 
 _CRC: Final = Struct(">I")
 _crc_of: Final = _CRC.unpack_from
 _pack_crc: Final = _CRC.pack
 
 
+class Part:
+    """Some changes of a commit to one table, with their checksums."""
+
+    __slots__ = ("added", "created", "deleted", "digest", "large", "records", "removed", "table")
+
+    def __init__(self, table: BehindTable) -> None:
+        self.table = table
+        self.records: Layer = {}
+        self.created: list[bytes] = []
+        self.deleted: list[bytes] = []
+        self.large: dict[bytes, tuple[int, int]] = {}
+        self.digest = self.added = self.removed = 0
+        """The change of the digest, and the bytes of the new and the old records."""
+
+
 class BehindTable:
-    """Handle of one table. A commit can replace the objects ``dirty`` and ``committed``."""
+    """Handle of one table. Commits and flushes can replace ``committed`` and ``flushing``."""
 
     __slots__ = (
         "base",
-        "clean",
-        "clean_bytes",
         "committed",
-        "dirty",
+        "flushing",
         "fresh",
         "is_lazy",
-        "is_remembered",
         "large",
         "late",
         "merged",
@@ -122,33 +110,26 @@ class BehindTable:
         self.name = name
         self.base = base
         self.is_lazy = name not in SEALED_BY_WRITER
-        self.is_remembered = name in REMEMBERED
-        self.dirty: Layer = {}
         self.fresh: Layer = {}
-        self.committed, self.written = SortedLayer(self.dirty), SortedLayer(self.fresh)
-        """The same two, for scans."""
-        self.merged: tuple[SortedLayer, int] | None = None
-        """From ``merge_ahead``: the next ``committed``, and the bytes of ``fresh``."""
-        self.clean: dict[bytes, bytes] = {}
-        """Invariant: unless ``dirty`` hides it, a record is the engine's, but for the checksum."""
-        self.clean_bytes = 0
-        """Of the records in ``clean``."""
-        self.large: Large = {}
-        """Large records that this process has written to the engine. Replacing or deleting one
-        needs its checksum, and the engine would read all of it, a page at a time, from disk."""
+        self.written = SortedLayer(self.fresh)
+        """The same, for scans."""
+        self.committed = Overlay()
+        self.flushing = Overlay()
+        """Invariant: it is replaced but never changed, so threads and views can share it."""
+        self.merged: Overlay | None = None
+        """From ``merge_ahead``: the next ``committed``."""
+        self.large: dict[bytes, tuple[int, int]] = {}
+        """Checksum and length of the large records that this process has written. Replacing or
+        deleting one needs them, and the engine would read all of it from disk."""
         self.late: Callable[[], tuple[bytes, bytes] | None] | None = None
         """Gives a committed record that its owner puts together only when somebody reads the table
         or folds it, or None if there is nothing new."""
 
-    def complete(self) -> None:
-        """Called before ``dirty`` is read of a table that has ``late`` records."""
-        found = None if self.late is None else self.late()
-        if found is not None:
-            self.dirty[found[0]] = found[1]
-
     def is_flushed(self, key: bytes) -> bool:
         """Whether only the engine holds the record."""
-        return key not in self.fresh and key not in self.dirty
+        return not (
+            key in self.fresh or key in self.committed.records or key in self.flushing.records
+        )
 
     def restore(self, records: Layer) -> None:
         """Put ``fresh`` back to an earlier copy."""
@@ -156,52 +137,76 @@ class BehindTable:
         self.fresh.update(records)
         self.written.forget()
 
-    def merge_ahead(self, engine: Callable[[], ReadTxn]) -> Steps[None]:
-        """Prepare ``dirty`` as it will be after the commit. ``fresh`` must not change any more.
-        A record that is settled meanwhile only becomes dirty again."""
-        merged: Layer = {}
-        size = 0
-        for layer in (self.dirty.copy(), self.fresh):
-            records, size = iter(layer.items()), 0
-            while some := dict(islice(records, SETTLED_RECORDS)):
-                merged.update(some)
-                size += sum(map(len, filter(None, some.values())))
+    def seal(self, keys: list[bytes], engine_get: Any) -> tuple[Part, int]:
+        """Seal these records of ``fresh``, up to STEP_BYTES. Also returns how many are done."""
+        part, fresh, large = Part(self), self.fresh, self.large
+        committed, flushing, records = self.committed.records, self.flushing.records, part.records
+        done = added = removed = sums = squares = 0
+        for key in keys:
+            done += 1
+            record = fresh[key]
+            if large and key in large:
+                crc, length = large.pop(key)
+            else:
+                if key in committed:
+                    old = committed[key]
+                elif key in flushing:
+                    old = flushing[key]
+                else:
+                    old = engine_get(key, None, self.base)
+                if old is None and record is None:
+                    continue
+                crc, length = (0, 0) if old is None else (_crc_of(old)[0], len(old) + len(key))
+            if length:
+                sums, squares, removed = sums - crc, squares - crc * crc, removed + length
+            else:
+                part.created.append(key)
+            if record is None:
+                part.deleted.append(key)
+            else:
+                length = len(record) + len(key)
+                if self.is_lazy:
+                    is_small = length < COPIED_BYTES_MAX
+                    body = record[CRC_BYTES:] if is_small else memoryview(record)[CRC_BYTES:]
+                    crc = crc32(body, crc32(key))
+                    fresh[key] = record = _pack_crc(crc) + body
+                sums, squares, added = sums + crc, squares + crc * crc, added + length
+                if length >= LARGE_RECORD_BYTES:
+                    part.large[key] = crc, length
+            records[key] = record
+            if added + removed >= STEP_BYTES:
+                break
+        # This is the sum of ``mix64``, with one wide multiplication instead of one per record.
+        part.digest, part.added, part.removed = squares + FACTOR * sums, added, removed
+        return part, done
+
+    def merge_ahead(self, parts: list[Part], below: Scan) -> Steps[None]:
+        """Prepare ``committed`` as it will be after the commit. A flush that begins meanwhile
+        discards the result."""
+        yield
+        merged = self.merged = self.committed.copy()
+        for part in parts:
+            if part.table is self:
                 yield
-        committed = SortedLayer(merged)
-        if _deletes_many(merged):
-            committed = SortedLayer((yield from _in_key_order(merged)))
-            committed.gaps = yield from find_gaps(engine, self.base, committed)
-        self.merged = (committed, size)
-
-    def settle(self, folded: Changed) -> None:
-        """These records are in the engine now; what has changed since stays dirty."""
-        clean, dirty = self.clean, self.dirty
-        for key, record in folded:
-            if dirty[key] is record:
-                del dirty[key]
-        self.committed.forget()
-        if self.is_remembered:
-            for key, record in folded:
-                self.clean_bytes -= len(clean.pop(key, b""))
-                if record is not None:
-                    clean[key] = record
-                    self.clean_bytes += len(record)
-            if len(clean) > CLEAN_RECORDS_MAX or self.clean_bytes > CLEAN_BYTES_MAX:
-                clean.clear()
-                self.clean_bytes = 0
-
-    def shown(self, key: bytes, record: bytes | None) -> bytes | None:
-        """A record of a layer as readers get it: sealed."""
-        return None if record is None else self.sealed(key, record)
+                merged.add(part.records, part.created, part.deleted)
+        if len(merged.hidden) > MERGED_RECORDS:
+            yield from merged.find_gaps(below)
 
     def sealed(self, key: bytes, record: bytes) -> bytes:
-        """A record of a layer with its real checksum."""
+        """A record of ``fresh`` with its real checksum."""
         return resealed(key, record) if self.is_lazy else record
 
-    def changed(self, start: bytes, stop: bytes | None, layers: tuple[SortedLayer, ...]) -> Layer:
-        """The layers' unsealed records in a range. A later layer hides an earlier one."""
-        self.complete()
-        return {key: layer.records[key] for layer in layers for key in layer.within(start, stop)}
+
+class _Flush(NamedTuple):
+    """Describes the ``flushing`` layers."""
+
+    applied: int
+    size: int
+    """Bytes of the keys and records."""
+    written: int
+    """About the bytes that the engine will write."""
+    is_dense: bool
+    """It consists mostly of large values."""
 
 
 class WriteBehind:
@@ -212,28 +217,36 @@ class WriteBehind:
         self.failures = engine.failures
         self.damage = engine.damage
         self.witness: int | None = None
+        self.buffer_bytes = WRITE_BUFFER_BYTES
+        """Bounds the memory of unflushed changes, except that a commit is never divided."""
         self.head: State | None = None
         """What the newest commit stands at; None before the first."""
-        self.freeze: Callable[[], Finish] = lambda: _nothing
-        """The state machine's part of a fold: called as one begins, and what it returns at its
-        end."""
+        self.totals = Totals(0, 0)
+        """What commits have added to the digest and size. The state machine moves it to ``head``,
+        and accounts for the tables that it seals itself."""
+        self.before_fold: Callable[[], None] = _nothing
+        """Lets the state machine add its state record."""
         self.folds = 0
+        self.flushed_index = 0
+        """The applied index in the engine."""
         self._engine = engine
         self._tables: dict[str, BehindTable] = {}
+        self._parts: list[Part] | None = None
+        """From ``prepare_commit``."""
         self._changes = 0
-        self._bytes = 0
+        """Records written by the commits in ``committed``, counted anew by each."""
+        self._records = self._bytes = 0
+        """Number and size of the records in ``committed``."""
         self._txn = engine.read()
         self.engine_get: Any = self._txn.get
         self._is_closed = False
+        self._flush: _Flush | None = None
+        """Set from the start of a flush until it has succeeded."""
         self._steps: Steps[None] | None = None
-        """The fold under way."""
-        self._adopt: Callable[[], None] | None = None
-        """Set once its transaction is committed."""
-        self._frozen_changes = 0
-        self._frozen_bytes = 0
-        """What it writes, by the measures of ``is_fold_due``."""
+        """The attempt under way."""
+        self._is_due = False
         self._has_failed = False
-        """The last fold has."""
+        """The last attempt has."""
         self._is_urgent = False
         """The caller is blocked until the fold ends."""
         self.is_waiting = False
@@ -262,8 +275,8 @@ class WriteBehind:
         """A view that later commits do not change. It does not flush. Close it soon, because the
         engine cannot reuse pages meanwhile."""
         for table in self._tables.values():
-            table.complete()
-        layers = {table.name: table.committed.copy() for table in self._tables.values()}
+            self.complete(table)
+        layers = {it.name: (it.flushing, it.committed.copy()) for it in self._tables.values()}
         return PinnedView(self, self._engine.read(), layers)
 
     def refresh(self, txn: Any) -> LiveView:
@@ -293,7 +306,7 @@ class WriteBehind:
             self._txn.close()
             self._engine.close()
             # These refer to the state machine. The cycles would keep it until a full collection.
-            self.freeze = lambda: _nothing
+            self.before_fold = _nothing
             for table in self._tables.values():
                 table.late = None
 
@@ -302,12 +315,12 @@ class WriteBehind:
     @property
     def has_pending(self) -> bool:
         """Something was committed and is not folded."""
-        return self._changes > 0 or self._steps is not None
+        return self._changes > 0 or self._flush is not None
 
     @property
     def unflushed_bytes(self) -> int:
         """Bytes of committed records that have not reached the file."""
-        return self._bytes + (self._frozen_bytes if self._steps is not None else 0)
+        return self._bytes + (0 if self._flush is None else self._flush.size)
 
     @property
     def is_folding(self) -> bool:
@@ -317,19 +330,50 @@ class WriteBehind:
     def is_fold_due(self) -> bool:
         """Enough has gathered, and nothing may be committed before a fold of it has begun; or the
         last fold has failed, and nothing before one has succeeded."""
-        if self._bytes >= EARLY_FOLD_BYTES + KIB * self._changes:
+        return self._is_due or self._has_failed
+
+    def _has_enough(self) -> bool:
+        """A quarter of the buffer is left for the commits that arrive during a flush."""
+        quarters = 3 if self._flush is None else 1
+        if self._bytes + RECORD_BYTES * self._records >= self.buffer_bytes // 4 * quarters:
             return True
-        return self._changes >= FOLD_CHANGES or self._bytes >= FOLD_BYTES or self._has_failed
+        if self._bytes >= EARLY_FOLD_BYTES + PAGE_BYTES * self._changes:
+            return True
+        since = self.flushed_index if self._flush is None else self._flush.applied
+        if self._changes >= FOLD_CHANGES or self._applied() - since >= FOLD_CHANGES:
+            return True
+        for name in _SCANNED:
+            if name in self._tables and len(self._tables[name].committed.hidden) >= HIDDEN_MAX:
+                return True
+        return self._page_bytes() >= self.buffer_bytes
+
+    def _page_bytes(self) -> int:
+        """The most that a flush rewrites of the stored znodes, whose pages are at least half full.
+        The engine holds those pages in memory until its commit."""
+        if self.head is None:
+            return 0
+        changed = len(self._tables["nodes"].committed.records)
+        return min(PAGE_BYTES * changed, 2 * (self.head.size - self.head.history_size))
+
+    def _applied(self) -> int:
+        return 0 if self.head is None else self.head.applied
 
     def begin_fold(self) -> None:
-        """Begin to write what was committed until now."""
+        """Begin to write what was committed until now, or repeat a flush that did not end."""
         assert self._steps is None, "one fold at a time"
-        for table in self._tables.values():
-            table.complete()
-        frozen = [(it, list(it.dirty), list(it.dirty.values())) for it in self._tables.values()]
-        self._frozen_changes, self._changes = self._changes, 0
-        self._frozen_bytes, self._bytes = self._bytes, 0
-        self._steps = self._fold(frozen, self.freeze())
+        if self._flush is None:
+            self.before_fold()
+            for table in self._tables.values():
+                self.complete(table)
+            size = self._bytes
+            written = size + RECORD_BYTES * self._records + self._page_bytes()
+            self._flush = _Flush(self._applied(), size, written, size >= PAGE_BYTES * self._changes)
+            for table in self._tables.values():
+                if table.committed.records:
+                    table.flushing, table.committed, table.merged = table.committed, Overlay(), None
+            self._changes = self._records = self._bytes = 0
+            self._is_due = False
+        self._steps = self._fold(self._flush)
 
     def fold_step(self) -> None:
         """One step of the fold under way. After the last nothing of it is pending.
@@ -351,18 +395,17 @@ class WriteBehind:
             raise
 
     def drop_fold(self) -> None:
-        """End the fold under way, if there is one, as if it had not begun."""
+        """Stop the fold under way, if there is one. The next one repeats it."""
         if self._steps is not None:
             self._steps.close()
             self._steps = None
-            self._changes += self._frozen_changes
-            self._bytes += self._frozen_bytes
 
     def fold(self) -> None:
         """Write everything that was committed, at once. Raises as ``fold_step`` does."""
         self._end_fold()
-        self.begin_fold()
-        self._end_fold()
+        while self.has_pending:
+            self.begin_fold()
+            self._end_fold()
 
     def _end_fold(self) -> None:
         self._is_urgent = True
@@ -372,38 +415,20 @@ class WriteBehind:
         finally:
             self._is_urgent = False
 
-    def _fold(self, frozen: Frozen, finish: Finish) -> Steps[None]:
-        if self._frozen_changes > 2 * FOLD_CHANGES:
-            yield  # Listing so many records has taken a step by itself.
-        steps = self._write(frozen, finish)
-        is_dense = self._frozen_bytes >= DENSE_BYTES * self._frozen_changes
+    def _fold(self, flush: _Flush) -> Steps[None]:
+        steps = self._write([(it.base, it.flushing.records) for it in self._tables.values()])
         if hasattr(self._engine, "in_thread"):
-            size = self._commit_bytes(frozen)
-            is_large = size >= THREAD_BYTES
-            if (is_large or is_dense) and hasattr(self._engine, "expect_commit"):
-                self._engine.expect_commit(size)
-            if is_large or (is_dense and self._frozen_bytes >= DENSE_THREAD_BYTES):
+            is_large = flush.written >= THREAD_BYTES
+            if (is_large or flush.is_dense) and hasattr(self._engine, "expect_commit"):
+                self._engine.expect_commit(flush.written)
+            if is_large or (flush.is_dense and flush.size >= DENSE_THREAD_BYTES):
                 steps = self._on_thread(steps, after_writeback=is_large)
-        try:
-            yield from steps
-        finally:
-            # A thread completes its commit even if the fold is dropped.
-            adopt, self._adopt = self._adopt, None
-            if adopt is not None:
-                self._renew()
-                adopt()
-        # Until a record is settled, ``dirty`` repeats the engine and hides what ``clean`` has.
-        settled = self._frozen_changes  # A large commit has taken a step by itself.
-        for table, keys, records in frozen:
-            for at in range(0, len(keys), SETTLED_RECORDS):
-                if settled >= SETTLED_RECORDS:
-                    settled = 0
-                    yield
-                changed = _pairs(keys, records, at, SETTLED_RECORDS)
-                table.settle(changed)
-                settled += len(changed)
-            if table.committed.gaps and not _deletes_many(table.dirty):
-                table.committed.gaps = []
+        yield from steps
+        self._renew()
+        for table in self._tables.values():
+            table.flushing = Overlay()
+        self._flush, self.flushed_index = None, flush.applied
+        self._is_due = self._has_enough()
         self.folds += 1
 
     def _on_thread(self, steps: Steps[None], *, after_writeback: bool) -> Steps[None]:
@@ -419,41 +444,18 @@ class WriteBehind:
         finally:
             self.is_waiting = False
 
-    def _commit_bytes(self, frozen: Frozen) -> int:
-        """About what the engine will write. Its pages are half full, and scattered ones take a
-        system call each, so those count three times."""
-        size = self._frozen_bytes + RECORD_BYTES * self._frozen_changes
-        for table, keys, _ in frozen:
-            if table.name in _BY_PATH:
-                size += 3 * rewritten_bytes(self._txn, table.base, keys)
-        return size
-
-    def _write(self, frozen: Frozen, finish: Finish) -> Steps[None]:
-        digest = size = 0
-        large: dict[BehindTable, Large] = {table: {} for table, _, _ in frozen}
+    def _write(self, layers: list[tuple[Table, Layer]]) -> Steps[None]:
         with self._engine.write() as txn:
-            for table, keys, records in frozen:
-                at = 0
-                while at < len(keys):
-                    changed = _pairs(keys, records, at, STEP_RECORDS)
-                    if table.is_lazy:
-                        terms = _fold_sealing(txn, table, changed, large[table])
-                    else:
-                        terms = _fold_as_is(txn, table.base, changed)
-                    at += terms[0]
-                    digest += terms[1]
-                    size += terms[2]
+            for base, records in layers:
+                changes, left = iter(records.items()), len(records)
+                while left:
+                    left -= _write_some(txn, base, changes)
                     yield
-            adopt = finish(txn, digest, size)
             txn.commit()
-        for table, written in large.items():
-            table.large.update(written)
-        self._adopt = adopt
 
     def folded(self) -> Environment:
         """The engine, holding everything that was committed. Raises as ``fold`` does."""
-        if self.has_pending:
-            self.fold()
+        self.fold()
         return self._engine
 
     def _renew(self) -> None:
@@ -466,11 +468,31 @@ class WriteBehind:
         """The committed record, sealed."""
         table = cast("BehindTable", db)
         if table.late is not None:
-            table.complete()
-        if key in table.dirty:
-            return table.shown(key, table.dirty[key])
+            self.complete(table)
+        if key in table.committed.records:
+            return table.committed.records[key]
+        if key in table.flushing.records:
+            return table.flushing.records[key]
         record: bytes | None = self.engine_get(key, None, table.base)
         return record
+
+    def complete(self, table: BehindTable) -> None:
+        """Add the table's ``late`` record, if there is a new one."""
+        found = None if table.late is None else table.late()
+        if found is not None:
+            self.amend(cast("Table", table), found[0], found[1])
+
+    def amend(self, db: Table, key: bytes, record: bytes) -> None:
+        """Add a sealed record to the last commit."""
+        table = cast("BehindTable", db)
+        created = [key] if self.get(key, None, db) is None else []
+        self._count(table, -1)
+        table.committed.add({key: record}, created, [])
+        self._count(table, 1)
+
+    def _count(self, table: BehindTable, sign: int) -> None:
+        self._records += sign * len(table.committed.records)
+        self._bytes += sign * table.committed.size
 
     @property
     def engine(self) -> Environment:
@@ -483,32 +505,53 @@ class WriteBehind:
         return self._txn
 
     def prepare_commit(self) -> Steps[None]:
-        """Do most of a large commit's work in steps. Only ``commit`` or ``abort`` may follow."""
-        for table in self._tables.values():
-            if len(table.fresh) > SETTLED_RECORDS and table.late is None:
-                yield from table.merge_ahead(lambda: self._txn)
+        """Do most of a commit's work, in steps if it is large. Only ``commit`` or ``abort`` may
+        follow."""
+        parts: list[Part] = []
+        changed = [table for table in self._tables.values() if table.fresh]
+        records = size = 0
+        for table in changed:
+            self.complete(table)  # Otherwise a read between two steps could create a key.
+            keys, at = list(table.fresh), 0
+            while at < len(keys):
+                if records >= STEP_RECORDS or size >= STEP_BYTES:
+                    records = size = 0
+                    yield
+                part, done = table.seal(keys[at : at + STEP_RECORDS], self.engine_get)
+                parts.append(part)
+                at, records, size = at + done, records + done, size + part.added + part.removed
+        while left := [it for it in changed if len(it.fresh) > MERGED_RECORDS and not it.merged]:
+            yield from left[0].merge_ahead(parts, partial(self._scan_below, left[0]))
+        self._parts = parts
+
+    def _scan_below(self, table: BehindTable, start: bytes, stop: bytes | None) -> Rows:
+        return _scan(self._txn, table.base, (table.flushing,), start, stop)
 
     def commit(self) -> None:
-        """What the writer left in ``fresh`` is committed, and ``head`` with it."""
+        """Commit what the writer left in ``fresh``."""
+        if self._parts is None:
+            to_end(self.prepare_commit())
         self._changes += 1
-        for table in self._tables.values():
-            fresh = table.fresh
-            if fresh:
-                self._changes += len(fresh)
-                if table.merged is None:
-                    self._bytes += sum(map(len, filter(None, fresh.values())))
-                    table.dirty.update(fresh)
-                    if table.committed.gaps:
-                        split_gaps(table.committed.gaps, fresh)
-                else:
-                    table.committed, size = table.merged
-                    table.dirty, table.merged = table.committed.records, None
-                    self._bytes += size
-                fresh.clear()
-                table.written.forget()
+        for part in self._parts or ():
+            table = part.table
+            self._changes += len(part.records)
+            self._count(table, -1)
+            if table.merged is None:
+                table.committed.add(part.records, part.created, part.deleted)
+            else:
+                table.committed = table.merged
+            self._count(table, 1)
+            if part.large:
+                table.large.update(part.large)
+            if table.is_lazy:
+                self.totals.digest += part.digest
+                self.totals.size += part.added - part.removed
+        self.abort()
+        self._is_due = self._has_enough()
 
     def abort(self) -> None:
         """Drop what is in ``fresh``."""
+        self._parts = None
         for table in self._tables.values():
             if table.fresh:
                 table.merged = None
@@ -516,33 +559,15 @@ class WriteBehind:
                 table.written.forget()
 
 
-def _in_key_order(layer: Layer) -> Generator[None, None, Layer]:
-    """Scans sort the layer's keys again after each step of settling, which is then quick."""
-    keys = yield from sorted_in_steps(list(layer))
-    ordered: Layer = {}
-    for at in range(0, len(keys), SETTLED_RECORDS):
-        yield
-        ordered.update({key: layer.pop(key) for key in keys[at : at + SETTLED_RECORDS]})
-    return ordered
-
-
-def _deletes_many(layer: Layer) -> bool:
-    return countOf(layer.values(), None) > SETTLED_RECORDS
-
-
-def _pairs(keys: list[bytes], records: list[bytes | None], at: int, count: int) -> Changed:
-    return list(zip(keys[at : at + count], records[at : at + count], strict=True))
-
-
-def _nothing(_txn: WriteTxn, _digest: int, _size: int) -> Callable[[], None]:
+def _nothing() -> None:
     """Before there is a state machine."""
-    return lambda: None
 
 
-def _fold_as_is(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int, int]:
+def _write_some(txn: WriteTxn, base: Table, changes: Iterator[tuple[bytes, bytes | None]]) -> int:
+    """Write the changes of one step, and return their number."""
     put, delete = txn.put, txn.delete
     done = moved = 0
-    for key, record in changed:
+    for key, record in islice(changes, STEP_RECORDS):
         if record is None:
             delete(key, db=base)
         else:
@@ -551,42 +576,23 @@ def _fold_as_is(txn: WriteTxn, base: Table, changed: Changed) -> tuple[int, int,
         done += 1
         if moved >= STEP_BYTES:
             break
-    return done, 0, 0
+    return done
 
 
-def _fold_sealing(
-    txn: WriteTxn, table: BehindTable, changed: Changed, written: Large
-) -> tuple[int, int, int]:
-    """Seal and write up to STEP_BYTES. Returns the number of records done, and what they add to
-    the digest (any integer, mod 2⁶⁴) and to the size. Large records are noted in ``written``."""
-    base, large = table.base, table.large
-    put, delete, get = txn.put, txn.delete, txn.get
-    done = digest = removed = added = 0
-    for key, record in changed:
-        if key in large:
-            crc, length = large.pop(key)
-        else:
-            old = get(key, None, base)
-            crc, length = (0, 0) if old is None else (_crc_of(old)[0], len(old))
-        if length:
-            digest -= (crc + FACTOR) * crc
-            removed += length + len(key)
-            if record is None:
-                delete(key, db=base)
-        if record is not None:
-            is_small = len(record) < COPIED_BYTES_MAX
-            body = record[CRC_BYTES:] if is_small else memoryview(record)[CRC_BYTES:]
-            crc = crc32(body, crc32(key))
-            head, is_large = _pack_crc(crc), len(record) >= LARGE_RECORD_BYTES
-            put(key, head + body, db=base)
-            digest += (crc + FACTOR) * crc
-            added += len(record) + len(key)
-            if is_large:
-                written[key] = crc, len(record)
-        done += 1
-        if added + removed >= STEP_BYTES:
-            break
-    return done, digest, added - removed
+def _scan(
+    txn: ReadTxn,
+    base: Table,
+    layers: tuple[Overlay, ...],
+    start: bytes,
+    stop: bytes | None,
+    *,
+    descending: bool = False,
+) -> Rows:
+    scan: Scan = partial(txn.scan_back if descending else txn.scan, base)
+    for layer in layers:
+        if layer.records:
+            scan = partial(layer.scan_back if descending else layer.scan, scan)
+    return scan(start, stop)
 
 
 class LiveView:
@@ -605,51 +611,35 @@ class LiveView:
         """The engine under the layers."""
         return self.env.engine_txn
 
-    def layers(self, table: BehindTable) -> tuple[SortedLayer, ...]:
+    def layers(self, table: BehindTable) -> tuple[Overlay, ...]:
         """What lies over the engine here, oldest first."""
-        return (table.committed,)
+        self.env.complete(table)
+        return (table.flushing, table.committed)
 
-    def scan(
-        self, db: Table, start: bytes, stop: bytes | None = None
-    ) -> Iterator[tuple[bytes, bytes]]:
+    def scan(self, db: Table, start: bytes, stop: bytes | None = None) -> Rows:
         """Records with start <= key < stop, ascending."""
-        table = cast("BehindTable", db)
-        layers = self.layers(table)
-        if layers[0].gaps:
-            ranges = layers[0].around_gaps(start, stop)
-            base = scan_ranges(self.base(), table.base, ranges)
-            changed = {
-                key: layers[0].records[key] for it in ranges for key in layers[0].within(*it)
-            }
-            changed.update(table.changed(start, stop, layers[1:]))
-        else:
-            changed = table.changed(start, stop, layers)
-            base = self.base().scan(table.base, start, stop)
-        if not changed:
-            return base
-        return merged(base, sorted(changed.items()), descending=False, finish=table.sealed)
+        return self._rows(cast("BehindTable", db), start, stop, descending=False)
 
-    def scan_back(
-        self, db: Table, start: bytes, stop: bytes | None = None
-    ) -> Iterator[tuple[bytes, bytes]]:
+    def scan_back(self, db: Table, start: bytes, stop: bytes | None = None) -> Rows:
         """The same, descending."""
-        table = cast("BehindTable", db)
-        changed = sorted(table.changed(start, stop, self.layers(table)).items(), reverse=True)
-        base = self.base().scan_back(table.base, start, stop)
-        return merged(base, changed, descending=True, finish=table.sealed)
+        return self._rows(cast("BehindTable", db), start, stop, descending=True)
+
+    def _rows(
+        self, table: BehindTable, start: bytes, stop: bytes | None, *, descending: bool
+    ) -> Rows:
+        layers = self.layers(table)
+        return _scan(self.base(), table.base, layers, start, stop, descending=descending)
 
     def scan_keys(self, db: Table, start: bytes, stop: bytes | None = None) -> Iterator[bytes]:
         """Keys of the same records as ``scan``."""
         return (key for key, _ in self.scan(db, start, stop))
 
     def count(self, db: Table) -> int:
-        """Number of records in the table."""
+        """Number of records in the table. It needs a scan unless all of them are flushed."""
         table = cast("BehindTable", db)
-        base = self.base()
-        total, get = base.count(table.base), base.get
-        for key, record in table.changed(b"", None, self.layers(table)).items():
-            total += (record is not None) - (get(key, None, table.base) is not None)
-        return total
+        if table.fresh or any(layer.records for layer in self.layers(table)):
+            return sum(1 for _ in self.scan(db, b""))
+        return self.base().count(table.base)
 
     def close(self) -> None:
         """Nothing is pinned."""
@@ -671,7 +661,9 @@ class PinnedView(LiveView):
 
     __slots__ = ("_layers", "_txn", "head")
 
-    def __init__(self, env: WriteBehind, txn: ReadTxn, layers: dict[str, SortedLayer]) -> None:
+    def __init__(
+        self, env: WriteBehind, txn: ReadTxn, layers: dict[str, tuple[Overlay, Overlay]]
+    ) -> None:
         super().__init__(env)
         self.head = env.head
         self._txn = txn
@@ -682,16 +674,18 @@ class PinnedView(LiveView):
         """The engine as it was."""
         return self._txn
 
-    def layers(self, table: BehindTable) -> tuple[SortedLayer, ...]:
+    def layers(self, table: BehindTable) -> tuple[Overlay, ...]:
         """What was not flushed then."""
-        return (self._layers[table.name],)
+        return self._layers[table.name]
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
         """The record as it was, sealed."""
         table = cast("BehindTable", db)
-        records = self._layers[table.name].records
-        if key in records:
-            return table.shown(key, records[key])
+        flushing, committed = self._layers[table.name]
+        if key in committed.records:
+            return committed.records[key]
+        if key in flushing.records:
+            return flushing.records[key]
         return self._txn.get(key, default, table.base)
 
     def close(self) -> None:
@@ -706,20 +700,27 @@ class BehindWriter(LiveView):
 
     __slots__ = ()
 
-    def layers(self, table: BehindTable) -> tuple[SortedLayer, ...]:
-        """Its own changes on top."""
-        return (table.committed, table.written)
+    def _rows(
+        self, table: BehindTable, start: bytes, stop: bytes | None, *, descending: bool
+    ) -> Rows:
+        rows = super()._rows(table, start, stop, descending=descending)
+        keys = table.written.within(start, stop)
+        if not keys:
+            return rows
+        changed = [(key, table.fresh[key]) for key in (keys[::-1] if descending else keys)]
+        return merged(rows, changed, descending=descending, finish=table.sealed)
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
         """The record as this transaction sees it, sealed."""
         table = cast("BehindTable", db)
         if key in table.fresh:
-            return table.shown(key, table.fresh[key])
+            record = table.fresh[key]
+            return None if record is None else table.sealed(key, record)
         return self.env.get(key, default, db)
 
     def put(self, key: bytes, value: bytes, *, db: Table) -> object:
         """Store ``value`` under ``key``; its first bytes are room for the checksum where the
-        table's records are sealed by the fold."""
+        table's records are sealed by the commit."""
         cast("BehindTable", db).fresh[key] = value
         return True
 

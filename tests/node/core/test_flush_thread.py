@@ -46,8 +46,9 @@ def test_writes_are_applied_at_once_meanwhile():
 
 
 def test_apply_resumes_after_it_had_to_wait_for_the_thread():
-    """It stops when the next flush is due before this one has ended."""
+    """It stops when the buffer is full before the flush has ended."""
     single, peer, may_end = waiting_server()
+    single.store.tree.buffer_bytes = 8 * MIB
     xids = peer.send(*[put("/0", bytes(15_000))] * 250)
     assert not all(iterate(single) for _ in range(1_000)), "the loop spins"
     assert single.store.machine.must_fold

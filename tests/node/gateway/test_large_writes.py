@@ -11,10 +11,9 @@ from coord.model.errors import CorruptionError
 from coord.model.limits import VALUE_BYTES_MAX
 from coord.model.znode import Stat
 from coord.store.apply import long_commands
-from coord.store.tables import write_behind
 from tests.node import zookeeper as zk
 from tests.node.single import Single, create, get
-from tests.node.stepping import ONE_STEP, growth, until, write
+from tests.node.stepping import ONE_STEP, flushed_sizes, growth, until, write
 from tests.node.zookeeper import CLOSE, VALUE, roomy_client
 
 pytestmark = pytest.mark.uncompiled
@@ -127,13 +126,12 @@ def test_a_snapshot_on_request_flushes_in_steps(monkeypatch):
     peer = single.client()
     write(peer, *(create(f"/{n}", bytes(500)) for n in range(1_000)))
     index, taken = single.store.machine.applied_index, []
-    sealed, crc32 = [], write_behind.crc32
-    monkeypatch.setattr(write_behind, "crc32", lambda *it: (sealed.append(1), crc32(*it))[1])
+    written = flushed_sizes(monkeypatch)
 
     assert single.node.housekeeping.take_snapshot(taken.append)
     assert not single.node.housekeeping.take_snapshot(taken.append)
-    assert not sealed
-    steps = growth(single, lambda: len(sealed) // 2)
+    assert not written
+    steps = growth(single, lambda: len(written))
 
     assert 0 < max(steps) < sum(steps) // 2
     assert [it.index for it in taken] == [index]

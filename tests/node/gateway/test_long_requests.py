@@ -228,8 +228,8 @@ def test_long_acls_in_a_multi_are_encoded_and_decoded_in_steps():
 def test_a_large_commit_is_merged_in_steps(tmp_path, monkeypatch):
     """Publishing the end of a session with 50,000 ephemeral znodes took 55 ms."""
     found = []
-    for records in (100, write_behind.SETTLED_RECORDS):
-        monkeypatch.setattr(write_behind, "SETTLED_RECORDS", records)
+    for records in (100, write_behind.MERGED_RECORDS):
+        monkeypatch.setattr(write_behind, "MERGED_RECORDS", records)
         merges = count_calls(monkeypatch, write_behind.BehindTable, "merge_ahead")
         log = Log(make_memory(tmp_path))
         log.create("/old", b"1")
@@ -301,7 +301,7 @@ def test_streams_receive_large_values():
 @pytest.mark.parametrize("disturbance", ["flush", "begin flush", "pin", "abort"])
 def test_nothing_between_two_steps_changes_a_large_commit(tmp_path, monkeypatch, disturbance):
     """A flush during the last steps, as for ``mntr``, left a wrong digest."""
-    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 100)
+    monkeypatch.setattr(write_behind, "MERGED_RECORDS", 100)
 
     def prepared():
         log = Log(make_memory(tmp_path))

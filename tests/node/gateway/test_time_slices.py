@@ -22,6 +22,7 @@ from tests.node.stepping import (
     ONE_STEP,
     changes,
     fill,
+    flushed_sizes,
     growth,
     iterate,
     large_values,
@@ -268,10 +269,7 @@ def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
     writer = single.client()
     for number in range(5):
         writer.call(create(f"/{number}", MEGABYTE))
-    summed, crc32 = [0], write_behind.crc32
-    monkeypatch.setattr(
-        write_behind, "crc32", lambda *it: (summed.append(len(it[0])), crc32(*it))[1]
-    )
+    summed = flushed_sizes(monkeypatch)
     single.store.machine.begin_fold()
     single.node.driver.wake()
 

@@ -35,6 +35,7 @@ from coord.store.apply.batch import STEP_OPERATIONS
 from coord.store.apply.state_machine import StateMachine
 from coord.store.engine.kv import Environment
 from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.tables.digest import digest_of
 from coord.store.tables.schema import NEWEST_FORMAT, STATE, open_tables, seal
 from coord.store.tables.write_behind import STEP_RECORDS, BehindTable, WriteBehind
 from tests.store.tree_fixtures import (
@@ -86,9 +87,10 @@ def steps_of(log: Log, *payloads: bytes) -> int:
 
 
 def test_a_long_batch_pauses_every_five_hundred_operations(log: Log) -> None:
-    """Pauses while applying, and in the fold while writing out."""
+    """Pauses while applying and committing, and in the fold while writing out."""
     assert steps_of(log, *creating(STEP_OPERATIONS)) == 0
-    assert steps_of(log, *creating(4 * STEP_OPERATIONS, "/m")) == 3
+    committing = 4 * STEP_OPERATIONS // STEP_RECORDS
+    assert steps_of(log, *creating(4 * STEP_OPERATIONS, "/m")) == 3 + committing
     paused, engine = 0, contents(log.engine)
     for _ in log.machine.fold_steps():
         paused += 1
@@ -144,13 +146,16 @@ def test_entries_are_applied_between_the_steps_of_a_fold(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_a_digest_is_sampled_where_its_fold_began(log: Log) -> None:
-    """Though entries are applied before it ends; after a failed one no more before the next."""
+def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
+    """It equals that of the records. After a failed flush, apply waits until one succeeds."""
     log.apply_all(*creating(DIGEST_SAMPLE_ENTRIES - log.machine.applied_index))
     sampled = log.machine.applied_index
+    with log.env.read() as txn:
+        assert list(log.machine.digests) == [(sampled, digest_of(log.env, txn)[0])]
+    assert StateMachine(WriteBehind(log.engine)).applied_index == 0
     assert isinstance(log.engine, FailingEnvironment)
     must_fold = [log.machine.must_fold]
-    log.engine.left = 200
+    log.engine.left = STEP_RECORDS + 1
     next(log.machine.fold_steps())
     must_fold.append(log.machine.must_fold)
     with pytest.raises(StorageError, match="disk failed"):
@@ -163,7 +168,7 @@ def test_a_digest_is_sampled_where_its_fold_began(log: Log) -> None:
     for _ in steps:
         pass
     must_fold.append(log.machine.must_fold)
-    assert must_fold == [True, False, True, True, False]
+    assert must_fold == [False, False, True, True, False]
     log.apply_all(*creating(1, "/m"))
     whole = Log(MemoryEnvironment())
     whole.apply_all(*creating(DIGEST_SAMPLE_ENTRIES))

@@ -39,15 +39,12 @@ def test_a_failed_long_transaction_keeps_the_earlier_writes_of_its_batch(tmp_pat
     check_structure(log.env)
 
 
-def test_a_flush_may_be_dropped_while_it_settles(tmp_path, monkeypatch):
-    """Its records are in the file by then. Writing them again changes neither them nor digest."""
-    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 100)
+def test_a_dropped_flush_is_completed_by_the_next(tmp_path):
+    """A record that has changed since keeps its newer value."""
     logs = [Log(make_memory(tmp_path)) for _ in range(2)]
     for log in logs:
         log.multi(*CREATES)
     machine = logs[0].machine
-    while machine.flushed_index < machine.applied_index:
-        machine.fold_step()
     machine.fold_step()
     assert machine.is_folding
 
@@ -163,6 +160,7 @@ def test_a_large_flush_is_written_by_a_thread(tmp_path, monkeypatch, is_dropped)
     if is_dropped:
         logs[0].machine.drop_fold()
 
+    logs[0].machine.fold()
     assert logs[0].machine.digest == logs[1].machine.digest
     assert threads[0] == "tree-writer"
     assert contents(logs[0].env) == contents(logs[1].env)

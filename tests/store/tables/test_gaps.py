@@ -8,7 +8,7 @@ import pytest
 
 from coord.model.acl import OPEN
 from coord.model.requests import Create, Delete
-from coord.store.engine import gaps
+from coord.store.engine import overlay
 from coord.store.engine.lmdb_kv import LmdbReadTxn
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.query import counts
@@ -35,9 +35,9 @@ def advance_flush(env, draw):
 @pytest.mark.parametrize("seed", range(10))
 def test_scans_match_a_model_beside_flushes(seed, monkeypatch):
     """Records are also written into gaps, and flushes run while gaps are being found."""
-    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 4)
+    monkeypatch.setattr(write_behind, "MERGED_RECORDS", 4)
     monkeypatch.setattr(write_behind, "STEP_RECORDS", 4)
-    monkeypatch.setattr(gaps, "STEP_KEYS", 6)
+    monkeypatch.setattr(overlay, "STEP_KEYS", 6)
     draw, env = random.Random(seed), write_behind.WriteBehind(MemoryEnvironment())
     table, model, with_gaps = env.table("journal"), {}, 0
 
@@ -45,9 +45,10 @@ def test_scans_match_a_model_beside_flushes(seed, monkeypatch):
         start, stop = sorted(draw.sample(KEYS, 2))
         records = sorted(expected.items())
         assert list(view.scan(table, b"")) == records
+        assert list(view.scan_back(table, b"")) == records[::-1]
         assert list(view.scan(table, start, stop)) == [r for r in records if start <= r[0] < stop]
 
-    for number in range(400):
+    for number in range(1_000):
         pin, txn, before = env.pinned(), env.write(), dict(model)
         is_delete, at = draw.random() < 0.5, draw.randrange(len(KEYS))
         for key in KEYS[at : at + draw.choice((1, 1, 3, 10, 25))]:
@@ -55,7 +56,7 @@ def test_scans_match_a_model_beside_flushes(seed, monkeypatch):
                 txn.discard(key, db=table)
                 model.pop(key, None)
             elif not is_delete:
-                model[key] = b"%d" % number
+                model[key] = b"%04d" % number
                 txn.put(key, model[key], db=table)
         check(txn, model)
         for _ in env.prepare_commit():
@@ -66,14 +67,14 @@ def test_scans_match_a_model_beside_flushes(seed, monkeypatch):
         check(env.read(), model)
         check(pin, before)
         pin.close()
-        with_gaps += bool(table.committed.gaps)
+        with_gaps += bool(table.committed.gaps or table.flushing.gaps)
     assert with_gaps > 50
 
 
 @pytest.fixture
 def emptied(tmp_path, monkeypatch):
     """A tree whose file still has the deleted children of /d."""
-    monkeypatch.setattr(write_behind, "SETTLED_RECORDS", 100)
+    monkeypatch.setattr(write_behind, "MERGED_RECORDS", 100)
     log = Log(make_lmdb(tmp_path / "env"))
     log.create("/d")
     log.multi(*(Create(f"/d/{it}", b"", OPEN, 0, 0) for it in NAMES))
@@ -94,7 +95,6 @@ def test_a_listing_skips_the_deleted_children(emptied, monkeypatch):
 
 def test_counts_are_exact_without_a_flush_or_a_scan(emptied, monkeypatch):
     """Also after a failed transaction, the end of a session and a restart."""
-    monkeypatch.setattr(counts, "FLUSHED_BYTES_MAX", 0)
     ending, staying = emptied.open_session(), emptied.open_session()
     for session in (ending, staying):
         owned = [Create(f"/{session}-{n}", b"", OPEN, 1, 0) for n in range(3)]
@@ -105,9 +105,9 @@ def test_counts_are_exact_without_a_flush_or_a_scan(emptied, monkeypatch):
 
     with monkeypatch.context() as patch:
         patch.setattr(write_behind.LiveView, "count", None)
-        assert counts.tree_counts(emptied.env, emptied.machine)[:2] == expected
+        assert counts.tree_counts(emptied.machine)[:2] == expected
     assert emptied.env.has_pending
 
     emptied.machine.fold()
     emptied.reopen()
-    assert counts.tree_counts(emptied.env, emptied.machine)[:2] == expected
+    assert counts.tree_counts(emptied.machine)[:2] == expected

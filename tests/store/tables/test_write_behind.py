@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import count
 from typing import Any, cast
 
 import pytest
@@ -21,7 +22,7 @@ from tests.store.tree_fixtures import FailingEnvironment
 KEYS = st.sampled_from([b"a", b"ab", b"b", b"c", b"d"])
 STEPS = st.lists(
     st.one_of(
-        st.tuples(st.just("put"), KEYS, st.binary(max_size=3)),
+        st.tuples(st.just("put"), KEYS, st.binary(min_size=4, max_size=7)),
         st.tuples(st.just("delete"), KEYS),
         st.tuples(st.sampled_from(["commit", "abort", "fold", "step", "step", "drop"])),
     ),
@@ -64,7 +65,7 @@ def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> 
     room = NO_CRC if is_lazy else b""
     committed: dict[bytes, bytes] = {}
     writing: dict[bytes, bytes] = {}
-    begun: dict[bytes, bytes] = {}
+    begun: dict[bytes, bytes] | None = None
     folded: dict[bytes, bytes] = {}
     txn = env.write()
     for what, *arguments in steps:
@@ -85,14 +86,14 @@ def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> 
         elif what == "step":
             if not env.is_folding:
                 env.begin_fold()
-                begun = committed
+                begun = committed if begun is None else begun  # A dropped flush is repeated.
             env.fold_step()
             if not env.is_folding:
-                folded = begun
+                folded, begun = begun, None
         else:
             env.fold()
             assert not env.has_pending
-            folded = committed
+            folded, begun = committed, None
         with engine.read() as stable:
             assert shown(stable, engine.table(name), is_lazy=is_lazy) == folded
         with env.read() as view:
@@ -166,56 +167,14 @@ def test_a_fold_that_fails_may_be_tried_again() -> None:
         assert len(list(stable.scan(engine.inner.table("nodes"), b""))) == 3
 
 
-@pytest.mark.uncompiled
-def test_a_fold_becomes_due(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By changes, each time a record changes, or by bytes."""
-    monkeypatch.setattr(write_behind, "FOLD_CHANGES", 10)
-    monkeypatch.setattr(write_behind, "FOLD_BYTES", 1_000)
-    env = WriteBehind(MemoryEnvironment())
-    table = env.table("nodes")
-    for size, most in ((1, 5), (600, 2)):
-        committed = 0
-        while not env.is_fold_due():
-            with env.write() as txn:
-                txn.put(b"a", bytes(size), db=table)
-                txn.commit()
-            committed += 1
-        assert committed == most
-        env.fold()
-
-
-@pytest.mark.uncompiled
-def test_what_it_remembers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Past the bound it forgets, and reads from the engine."""
-    monkeypatch.setattr(write_behind, "CLEAN_RECORDS_MAX", 2)
-    env = WriteBehind(MemoryEnvironment())
-    table = env.table("nodes")
-    sizes = []
-    for key in (b"a", b"b", b"c", b"d"):
-        with env.write() as txn:
-            txn.put(key, NO_CRC + key, db=table)
-            txn.commit()
-        env.fold()
-        sizes.append(len(cast("BehindTable", table).clean))
-    assert sizes == [1, 2, 0, 1]
-    with env.write() as txn:
-        txn.put(b"d", NO_CRC + b"longer", db=table)
-        txn.commit()
-    env.fold()
-    remembered = cast("BehindTable", table)
-    assert remembered.clean_bytes == sum(map(len, remembered.clean.values())) == 10
-    with env.read() as view:
-        assert len(shown(view, table, is_lazy=True)) == 4
-
-
 def test_large_records_make_a_fold_due_sooner() -> None:
     """The commit of 8 MiB blocked the event loops of all servers at the same moment."""
     for size, least, most in ((1 << 20, 2 << 20, 3 << 20), (1_000, 5 << 20, 8 << 20)):
         env = WriteBehind(MemoryEnvironment())
-        table = env.table("blobs")
+        env.buffer_bytes, table, keys = 8 << 20, env.table("blobs"), count()
         while not env.is_fold_due():
             with env.write() as txn:
-                txn.put(b"a", bytes(size), db=table)
+                txn.put(b"%d" % next(keys), bytes(size - 16), db=table)
                 txn.commit()
         assert least <= env.unflushed_bytes <= most
 
@@ -224,9 +183,8 @@ def test_large_records_make_a_fold_due_sooner() -> None:
 @pytest.mark.parametrize("is_dropped_once", [False, True])
 def test_a_large_record_is_removed_without_reading_it(replacement, is_dropped_once) -> None:
     """Once its pages had left the cache, that took the event loop 10 to 100 ms per MiB."""
-    engine, totals = MemoryEnvironment(), []
+    engine = MemoryEnvironment()
     env = WriteBehind(engine)
-    env.freeze = lambda: lambda _txn, *terms: lambda: totals.append(terms)
     table = cast("BehindTable", env.table("blobs"))
 
     def store(record):
@@ -253,5 +211,5 @@ def test_a_large_record_is_removed_without_reading_it(replacement, is_dropped_on
     store(None)
     env.fold()
 
-    assert [sum(terms) for terms in zip(*totals, strict=True)] == [0, 0]
+    assert (env.totals.digest, env.totals.size) == (0, 0)
     assert not table.large

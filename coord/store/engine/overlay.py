@@ -1,0 +1,163 @@
+"""Committed changes that lie over the records of a table until they are flushed.
+
+A scan costs about as much as the records that it returns, however large the overlay is. Replaced
+records are looked up as the scan meets them, so only new keys have to be kept in order.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterator
+from operator import itemgetter
+from typing import Final
+
+from coord.model.sorting import sorted_in_steps
+from coord.model.steps import Steps
+from coord.store.engine.layers import Layer
+
+Rows = Iterator[tuple[bytes, bytes]]
+Scan = Callable[[bytes, bytes | None], Rows]
+"""Yields the records with start <= key < stop."""
+
+GAP_KEYS_MIN: Final = 4
+"""Reading fewer records is as fast as a seek."""
+STEP_KEYS: Final = 512
+
+
+class Overlay:
+    """The changes to one table. "Below" means the table without them."""
+
+    __slots__ = ("created", "gaps", "hidden", "records", "size")
+
+    def __init__(self) -> None:
+        self.records: Layer = {}
+        self.size = 0
+        """Bytes of the keys and records."""
+        self.hidden: set[bytes] = set()
+        """Keys below that were deleted. They may have been created again since."""
+        self.created: list[bytes] = []
+        """In order, the keys that have a record here and are missing or hidden below."""
+        self.gaps: list[tuple[bytes, bytes]] = []
+        """In order, some ranges in which every key below is hidden. Scans skip them."""
+
+    def copy(self) -> Overlay:
+        """An overlay that later changes to this one do not affect."""
+        copied = Overlay()
+        copied.records, copied.size, copied.gaps = self.records.copy(), self.size, self.gaps
+        copied.hidden, copied.created = self.hidden.copy(), self.created.copy()
+        return copied
+
+    def add(self, changes: Layer, created: list[bytes], deleted: list[bytes]) -> None:
+        """Take over ``changes``, which create and delete those keys and replace the others."""
+        records, size = self.records, self.size
+        for key, record in changes.items():
+            if key in records:
+                size += len(record or b"") - len(records[key] or b"")
+            else:
+                size += len(record or b"") + len(key)
+        records.update(changes)
+        if created:
+            _insert(self.created, sorted(created))
+        if deleted:
+            # Locks and queues would otherwise fill their parent's range with deletions.
+            transient = _remove(self.created, sorted(deleted)) - self.hidden
+            for key in transient:
+                del records[key]
+                size -= len(key)
+            self.hidden.update(set(deleted) - transient)
+        self.size = size
+
+    def scan(self, below: Scan, start: bytes, stop: bytes | None) -> Rows:
+        """Records with start <= key < stop, ascending. Invalid after the next ``add``."""
+        rows = self._around_gaps(below, start, stop) if self.gaps else below(start, stop)
+        low, high = self._created_within(start, stop)
+        return self._merge(rows, low, high, 1)
+
+    def scan_back(self, below: Scan, start: bytes, stop: bytes | None) -> Rows:
+        """The same, descending. ``below`` must descend too."""
+        low, high = self._created_within(start, stop)
+        return self._merge(below(start, stop), high - 1, low - 1, -1)
+
+    def find_gaps(self, below: Scan) -> Steps[None]:
+        """Without gaps, each listing of an emptied directory reads all its former children."""
+        keys: list[bytes] = yield from sorted_in_steps(
+            [key for key, record in self.records.items() if record is None]
+        )
+        gaps: list[tuple[bytes, bytes]] = []
+        at, work = 0, STEP_KEYS
+        while at < len(keys):
+            if work >= STEP_KEYS:
+                work = 0
+                yield
+            end = _end_of_run(below(keys[at], None), keys, at)
+            if end - at >= GAP_KEYS_MIN:
+                gaps.append((keys[at], keys[end - 1] + b"\0"))
+            work += end - at + GAP_KEYS_MIN
+            at = max(end, at + 1)
+        self.gaps = gaps
+
+    def _created_within(self, start: bytes, stop: bytes | None) -> tuple[int, int]:
+        keys = self.created
+        low = bisect_left(keys, start)
+        return low, len(keys) if stop is None else bisect_left(keys, stop, low)
+
+    def _around_gaps(self, below: Scan, start: bytes, stop: bytes | None) -> Rows:
+        for at in range(bisect_right(self.gaps, start, key=itemgetter(1)), len(self.gaps)):
+            low, high = self.gaps[at]
+            if stop is not None and low >= stop:
+                break
+            if start < low:
+                yield from below(start, low)
+            start = high
+        if stop is None or start < stop:
+            yield from below(start, stop)
+
+    def _merge(self, rows: Rows, at: int, end: int, step: int) -> Rows:
+        records, created = self.records, self.created
+        for key, stored in rows:
+            while at != end and (created[at] <= key if step > 0 else created[at] >= key):
+                if created[at] != key:
+                    yield created[at], records[created[at]] or b""
+                at += step
+            record = records.get(key, stored)
+            if record is not None:
+                yield key, record
+        while at != end:
+            yield created[at], records[created[at]] or b""
+            at += step
+
+
+def _end_of_run(rows: Rows, keys: list[bytes], at: int) -> int:
+    """The first position from ``at`` on where ``keys`` differ from the rows, or a step's end."""
+    limit = min(len(keys), at + STEP_KEYS)
+    for key, _ in rows:
+        if at == limit or key != keys[at]:
+            break
+        at += 1
+    return at
+
+
+def _insert(keys: list[bytes], new: list[bytes]) -> None:
+    """Both lists are sorted. Adjacent keys, which are common, move the rest only once."""
+    at = bisect_left(keys, new[0])
+    if at == len(keys) or new[-1] < keys[at]:
+        keys[at:at] = new
+    else:
+        for key in new:
+            insort(keys, key, at)
+
+
+def _remove(keys: list[bytes], old: list[bytes]) -> set[bytes]:
+    """Both lists are sorted. Returns the keys that were found."""
+    at = bisect_left(keys, old[0])
+    if keys[at : at + len(old)] == old:
+        del keys[at : at + len(old)]
+        return set(old)
+    found = set()
+    for key in old:
+        at = bisect_left(keys, key, at)
+        if at == len(keys):
+            break
+        if keys[at] == key:
+            found.add(keys.pop(at))
+    return found

@@ -1,0 +1,108 @@
+"""When the tree is flushed, and what its buffer holds until then."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model.acl import OPEN
+from coord.model.limits import KIB, MIB
+from coord.model.requests import Create, Delete, Set
+from coord.store.engine.memory_kv import MemoryEnvironment
+from coord.store.tables import write_behind
+from coord.store.tables.write_behind import WriteBehind
+from tests.node.single import Single, create, put
+from tests.store.tree_fixtures import Log
+
+
+def commit(env, key, record):
+    """Store or delete one record."""
+    with env.write() as txn:
+        if record is None:
+            txn.discard(key, db=env.table("nodes"))
+        else:
+            txn.put(key, record, db=env.table("nodes"))
+        txn.commit()
+
+
+def flushed_tree(count, data=b""):
+    """A tree with so many znodes, all in the file."""
+    log = Log(MemoryEnvironment())
+    assert log.multi(*(Create(f"/{n}", data, OPEN, 0, 0) for n in range(count))).code == 0
+    log.machine.fold()
+    return log
+
+
+def test_only_the_current_records_take_room():
+    """One that changes often counts once, and one that was deleted again not at all."""
+    env = WriteBehind(MemoryEnvironment())
+    env.buffer_bytes = 16 * KIB
+    for number in range(1_000):
+        commit(env, b"a", bytes(999))
+        commit(env, b"lock-%d" % number, bytes(100))
+        commit(env, b"lock-%d" % number, None)
+
+    assert (env.unflushed_bytes, env.is_fold_due()) == (1_000, False)
+
+
+def test_the_buffer_also_bounds_what_arrives_during_a_flush():
+    """Apply continues for a while, and then waits until the flush has ended."""
+    env, keys = WriteBehind(MemoryEnvironment()), iter(range(10_000))
+    env.buffer_bytes = MIB
+
+    def fill():
+        while not env.is_fold_due():
+            commit(env, b"%d" % next(keys), bytes(1_000))
+        return env.unflushed_bytes
+
+    first = fill()
+    env.begin_fold()
+    assert MIB // 2 < first < fill() <= MIB
+    while env.is_folding:
+        env.fold_step()
+    assert not env.is_fold_due()
+
+
+@pytest.mark.parametrize(("znodes", "is_due"), [(300, False), (1_000, True)])
+def test_the_same_changes_are_flushed_sooner_in_a_larger_tree(znodes, is_due):
+    """There they can touch a page each, and the flush holds those pages in memory."""
+    log = flushed_tree(znodes, bytes(1_000))
+    log.env.buffer_bytes = MIB
+    log.multi(*(Set(f"/{n}", b"", -1) for n in range(300)))
+
+    assert log.machine.must_fold == is_due
+
+
+@pytest.mark.uncompiled
+def test_a_restart_replays_a_bounded_number_of_entries(monkeypatch):
+    """That includes entries which change no record."""
+    monkeypatch.setattr(write_behind, "FOLD_CHANGES", 1_000)
+    log = flushed_tree(1)
+    for index in range(100, 5_001, 100):
+        log.skip_to(index)
+        assert index - log.env.flushed_index <= 1_200
+
+
+@pytest.mark.uncompiled
+def test_deleted_znodes_do_not_pile_up_in_front_of_a_listing(monkeypatch):
+    """A consumer of a long queue would read all the items that it has taken."""
+    monkeypatch.setattr(write_behind, "HIDDEN_MAX", 50)
+    log = flushed_tree(100)
+    log.multi(*(Delete(f"/{n}", -1) for n in range(50)))
+
+    assert log.machine.must_fold
+
+
+def test_a_light_load_is_flushed_rarely_and_once_more_when_it_stops():
+    """The size that the quota counts does not wait for a flush."""
+    single = Single()
+    peer, store = single.client(), single.store
+    peer.call(create("/a"))
+    folds, size = store.machine.folds, store.machine.data_bytes
+    for number in range(200):
+        assert peer.call(put("/a", bytes(number))).code == 0
+        assert store.machine.data_bytes == size + number
+        single.pass_ms(500)
+    assert 1 <= store.machine.folds - folds <= 3
+
+    single.pass_ms(3_000)
+    assert store.tree.flushed_index == store.machine.applied_index
