@@ -29,7 +29,7 @@ THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("command_bytes", "coord.node.gateway.writes.window:WINDOW_BYTES", 1),  # At most one entry.
     ("command_bytes", "coord.node.gateway.writes.window:SMALL_BYTES_MAX", 1),  # The same.
     ("step_operations", "coord.store.apply.batch:STEP_OPERATIONS", 2),
-    ("step_operations", "coord.store.apply.long_commands:DECODED_AT_ONCE", 1),
+    ("step_operations", "coord.store.apply.long_commands:DECODED_BYTES", 50),
     ("step_operations", "coord.store.apply.long_commands:LONG_COMMAND_BYTES", 100),
     ("step_operations", "coord.store.tables.journal:SPILL_BYTES", 400),
     ("step_operations", "coord.store.tables.write_behind:MERGED_RECORDS", 2),

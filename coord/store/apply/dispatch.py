@@ -15,7 +15,7 @@ from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
 from coord.store.apply.batch import Run, obstacle
 from coord.store.apply.long_acls import may_have_long_acl, split_off_acl, with_acl_loaded
-from coord.store.apply.long_commands import decode_in_steps
+from coord.store.apply.long_commands import LONG_COMMAND_BYTES, decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
 from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
 from coord.store.apply.reaping import apply_reap
@@ -35,12 +35,13 @@ from coord.store.tables.schema import ACCOUNTS_FORMAT, CRC_BYTES, FEATURE_LEVEL,
 def apply_command(run: Run, index: int, payload: bytes) -> Steps[None]:
     """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
     a newer member may have known it, so that skipping it would make the members differ."""
-    payload, packed_acl = (
-        (yield from split_off_acl(payload, run.tree.bounds))
-        if may_have_long_acl(payload)
-        else (payload, b"")
-    )
-    wall_ms, log_ms, fields = yield from decode_in_steps(payload)
+    packed_acl = b""
+    if len(payload) <= LONG_COMMAND_BYTES:
+        wall_ms, log_ms, fields = commands.decode(payload)
+    else:
+        if may_have_long_acl(payload):
+            payload, packed_acl = yield from split_off_acl(payload, run.tree.bounds)
+        wall_ms, log_ms, fields = yield from decode_in_steps(payload)
     kind, session, generation, seq, acked, who, *arguments = fields
     run.enter(index, wall_ms, log_ms, session, who)
     match kind:

@@ -9,6 +9,7 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.errors import CorruptionError
 from coord.model.limits import VALUE_BYTES_MAX
+from coord.model.steps import to_end
 from coord.model.znode import Stat
 from coord.store.apply import long_commands
 from tests.node import zookeeper as zk
@@ -139,17 +140,15 @@ def test_a_snapshot_on_request_flushes_in_steps(monkeypatch):
 
 def test_a_long_transaction_is_decoded_in_steps():
     """A truncated one is corruption, not a shorter transaction."""
-    count = 3 * long_commands.DECODED_AT_ONCE + 1
+    count = 6_001
     request = rq.Multi(tuple(create(f"/{n}", b"abc") for n in range(count)))
     payload = commands.STAMP.pack(1, 2) + commands.encode_write(request, 7, 1, 2, 1, None)
     steps = long_commands.decode_in_steps(payload)
 
     for _ in range(4):
         next(steps)
-    with pytest.raises(StopIteration) as end:
-        next(steps)
 
-    assert end.value.value == commands.decode(payload)
+    assert to_end(steps) == commands.decode(payload)
     with pytest.raises(CorruptionError):
         list(long_commands.decode_in_steps(payload[:-5]))
 
