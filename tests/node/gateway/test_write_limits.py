@@ -236,3 +236,25 @@ def test_a_name_above_uffff_is_invalid_unless_it_is_stored(level):
     assert native.call(rq.Get(f"{path}/a", False, 1)).body[0] == b"y"
     assert peer.call(put(f"{path}/b", b"")).err == -101
     assert hits(single) == {}
+
+
+@pytest.mark.parametrize(
+    ("last", "code"),
+    [
+        (put("/\U0001f600", b""), -8),
+        (put("no-slash", b""), -8),
+        (create("/b", flags=EPHEMERAL), -127),
+        (create("/b", acl=[(31, "auth", "")]), -114),
+        (create(f"{QUOTA}/zookeeper_limits"), -102),
+    ],
+)
+def test_an_operation_behind_ordinary_ones_is_still_checked(last, code):
+    """Only the gateway makes these checks, and it skips them for a multi that needs none."""
+    peer = zoo(Single(feature_level=2, ephemerals_per_session_max=1))
+    peer.ok(create("/a", flags=EPHEMERAL))
+    peer.ok(create("/d", acl=[(1, "world", "anyone")]))
+    peer.ok(create(QUOTA))
+
+    body = peer.call(multi(put("/a", b"new"), create("/c"), last)).body
+
+    assert [it[0] for it in struct.iter_unpack(">9xi", body[:-9])] == [0, 0, code]

@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import OPEN
+from coord.model.authorization import QUOTA_PREFIX
 from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.inheritance import inherits_from, with_inherited_acl
 from coord.model.limits import COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.model.steps import Steps, to_end
+from coord.model.znode import CreateMode
 from coord.node.core.lock_paths import is_old_contender, keep_lock_path
 from coord.node.gateway.auth.acls import has_only_open_acls, with_acls_resolved
 from coord.node.gateway.writes.limits import WriteLimits
@@ -29,6 +31,7 @@ _BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
 """They carry no ACL."""
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
 """A transaction of these is accepted when space is short. Releasing a lock is one."""
+_PERSISTENT: Final = int(CreateMode.PERSISTENT)
 _STAT_BYTES: Final = 100
 
 
@@ -76,6 +79,32 @@ class WriteEncoder:
         request = self._limits.checked(conn, request)
         if type(request) not in _BARE_WRITES and not has_only_open_acls(request):
             request = to_end(with_acls_resolved(request, conn))
+        return self.encode_as_is(conn, request, seq, acked)
+
+    def is_plain_multi(self, request: Any) -> bool:
+        """Whether a write is a short multi that no check would defer, alter or refuse.
+
+        Most are, and this one pass over the operations replaces one pass for each check.
+        """
+        if type(request) is not rq.Multi:
+            return False
+        operations: tuple[Any, ...] = request.operations
+        if len(operations) > TXN_OPERATIONS_MAX or not self._limits.allows_multi(len(operations)):
+            return False
+        size = 0
+        for it in operations:
+            kind = type(it)
+            if kind is rq.Set or (kind is rq.Create and it.acl is OPEN and it.mode == _PERSISTENT):
+                size += len(it.data)
+            elif kind is rq.Refuse or kind not in _WRITES_NOTHING:
+                return False
+            path: str = it.path
+            if not path.isascii() or path.startswith(QUOTA_PREFIX):
+                return False
+        return size <= COMMAND_BYTES_MAX
+
+    def encode_as_is(self, conn: Connection, request: Any, seq: int, acked: int) -> Command:
+        """Encode a write that has passed its checks or needs none."""
         payload = commands.encode_write(
             request, conn.session, conn.generation, seq, acked, conn.identities
         )

@@ -18,6 +18,7 @@ from coord.model.errors import BadArgumentsError, CoordError, LimitError, TooLar
 from coord.model.features import HOW_TO_RAISE, LEVEL_1, LEVEL_2, LIMITS_LEVEL
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
+    MULTI_OPERATION_BYTES,
     VALUE_BYTES_MAX,
     WRITE_BYTES_MAX,
 )
@@ -49,6 +50,12 @@ class WriteLimits:
         self._hits = context.traffic.limits
         self._multi_bytes_max = context.settings.multi_bytes_max
         self._ephemerals_max = context.settings.ephemerals_per_session_max
+
+    def allows_multi(self, count: int) -> bool:
+        """Whether ``checked`` leaves any ``count`` operations alone that have ASCII paths and
+        create no ephemeral znode."""
+        is_old = self._store.machine.feature_level < LIMITS_LEVEL
+        return not is_old and count * MULTI_OPERATION_BYTES <= self._multi_bytes_max
 
     def depends_on_tree(self, conn: Connection, request: Any) -> bool:
         """Whether ``checked`` could refuse or alter a write only because this server lags."""

@@ -78,16 +78,25 @@ class Writer:
             self._launch(conn, xid, seq, close, 0)
         elif conn.needs_login:
             self._refuse_in_order(conn, xid, NoAuthError(LOGIN_REQUIRED))
-        elif self._must_defer(conn, request):
-            write = DeferredWrite(request, seq, acked)
-            conn.wait_first(Waiting(xid, write, 0, 0, self._rounds.join_reader(conn)))
         else:
-            try:
-                command = self._encoder.encode(conn, request, seq, acked)
-            except TooLargeError as error:
-                self._refuse_in_order(conn, xid, error.with_traceback(None))
+            self._encode_or_defer(conn, xid, request, seq, acked)
+
+    def _encode_or_defer(
+        self, conn: Connection, xid: int, request: Any, seq: int, acked: int
+    ) -> None:
+        try:
+            if self._encoder.is_plain_multi(request):
+                command = self._encoder.encode_as_is(conn, request, seq, acked)
+            elif self._must_defer(conn, request):
+                write = DeferredWrite(request, seq, acked)
+                conn.wait_first(Waiting(xid, write, 0, 0, self._rounds.join_reader(conn)))
+                return
             else:
-                self.propose(conn, xid, command, False)
+                command = self._encoder.encode(conn, request, seq, acked)
+        except TooLargeError as error:
+            self._refuse_in_order(conn, xid, error.with_traceback(None))
+        else:
+            self.propose(conn, xid, command, False)
 
     def _must_defer(self, conn: Connection, request: Any) -> bool:
         if is_long(request) and (not conn.is_lost or has_long_acls(request)):
