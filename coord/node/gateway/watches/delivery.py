@@ -72,7 +72,8 @@ class Delivery:
             self._streams.update_listings(batch.changes[at : at + LISTED_CHANGES_AT_ONCE])
         matching = Matching(self._registry)
         self._heard = matching.heard
-        yield from matching.steps(batch.changes)
+        if self._registry.total():
+            yield from matching.steps(batch.changes)
         if len(matching.heard) > MANY_RECIPIENTS:
             self._peers.hurry()  # Watchers on other servers need not wait for these.
         if matching.heard:
