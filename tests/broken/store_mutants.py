@@ -95,8 +95,8 @@ TREES: Final = (
         (0,),
         "a deletion changes its parent's counters",
         _TREE,
-        "wrap32(cversion + count), aversion, owner, length, children - count, self.index",
-        "cversion, aversion, owner, length, children - count, self.index",
+        "wrap32(cversion + abs(added)), aversion, owner, length, children + added, self.index",
+        "wrap32(cversion + max(added, 0)), aversion, owner, length, children + added, self.index",
     ),
     one(
         "failed-transaction-stays",

@@ -31,6 +31,7 @@ STEP_OPERATIONS: Final = 250
 """Operations between two yields: a few milliseconds."""
 STEP_ACL_BYTES: Final = 256 * 1_024
 """``Tree.acl_bytes`` that take about as long."""
+_new: Final = tuple.__new__
 
 Outcome = tuple[int, Any, tuple[Any, ...]]
 """(code, detail for the journal row, reply body)."""
@@ -139,7 +140,9 @@ class Run:
         self, kind: int, session: int, generation: int, seq: int, code: int, body: tuple[Any, ...]
     ) -> None:
         """Report the current entry's outcome."""
-        self.batch.results.append(Applied(self.index, kind, session, generation, seq, code, body))
+        self.batch.results.append(
+            _new(Applied, (self.index, kind, session, generation, seq, code, body))
+        )
 
     def refuse(
         self, kind: int, session: int, generation: int, seq: int, error: RequestError

@@ -34,11 +34,11 @@ from coord.store.tables.write_behind import BehindTable
 NOT_TRIED: Final = -2
 """ZooKeeper's RuntimeInconsistency: the result of operations behind the one that failed."""
 _CREATE: Final = requests.CREATE
+_DELETE: Final = requests.DELETE
+_DONE: Final[tuple[Any, ...]] = (OK,)
 _SET: Final = requests.SET
 _COMPARE: Final = requests.COMPARE
 _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
-    requests.CREATE: Tree.create,
-    requests.DELETE: Tree.delete,
     requests.SET_ACL: Tree.set_acl,
     requests.CHECK: check,
     requests.COMPARE: compare,
@@ -77,26 +77,29 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         _watch(tree, undo)
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
-    row, kept, count, unloaded = tree.row, 0, len(operations), b""
+    row, kept, count, unloaded, kind = tree.row, 0, len(operations), b"", _SET
     kept_max = history_bytes or tree.bounds.txn_history_bytes
     while len(results) < count:
         operation = operations[len(results)]
-        kind = operation[0]
-        if unloaded or (kind in _ACL_AT and _takes_steps(operation)):
+        if operation[0] != kind:
+            kind = operation[0]
+            tree.write_parent()
+        if unloaded or (kind != _SET and kind in _ACL_AT and _takes_steps(operation)):
             yield from _prepare(run, operation, unloaded)
             unloaded = b""
         try:
             if tree.who is not None:
                 tree.require_role(kind, operation[1:])
-            result: tuple[Any, ...]
             if kind == _SET:
-                result = (OK, tree.set(operation[1], operation[2], operation[3])[0])
+                result: tuple[Any, ...] = (
+                    OK,
+                    tree.set(operation[1], operation[2], operation[3])[0],
+                )
                 kept += len(row[-1])
             else:
                 changed = len(row)
-                result = (OK, *(_FUNCTIONS.get(kind) or _unknown)(tree, *operation[1:]))
-                if changed < len(row):
-                    kept += len(row[-1])
+                result = _apply(tree, kind, operation)
+                kept += len(row[-1]) if changed < len(row) else 0
             if kept > kept_max:
                 raise _too_much_history(kept, kept_max)
             results.append(result)
@@ -112,6 +115,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if is_heavy or not len(results) % STEP_OPERATIONS:
             tree.acl_bytes = 0
             yield
+    tree.write_parent()
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
     if failure is None:
@@ -125,6 +129,18 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     return _failed(failure, len(results), len(operations), tree.bounds)
 
 
+def _apply(tree: Tree, kind: int, operation: list[Any]) -> tuple[Any, ...]:
+    """Any operation but a set. The frequent ones are called directly, which compiles to C calls."""
+    if kind == _CREATE:
+        _, path, data, acl, mode, ttl_ms = operation
+        created, stat = tree.create(path, data, acl, mode, ttl_ms)
+        return OK, created, stat
+    if kind == _DELETE:
+        tree.delete(operation[1], operation[2])
+        return _DONE
+    return (OK, *(_FUNCTIONS.get(kind) or _unknown)(tree, *operation[1:]))
+
+
 def _takes_steps(operation: list[Any]) -> bool:
     """Whether a create or setACL needs ``_prepare``."""
     acl = operation[_ACL_AT[operation[0]]]
@@ -135,6 +151,7 @@ def _prepare(run: Run, operation: list[Any], unloaded: bytes) -> Generator[None,
     """The long parts of an operation. ``unloaded``: the ACL that has stopped its first attempt."""
     kind, tree = operation[0], run.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
+        tree.write_parent()  # The count skips the children of a znode that claims to have none.
         yield from measure_ahead(tree, operation[1])
         yield
     acl = operation[_ACL_AT[kind]] if kind in _ACL_AT else None

@@ -54,6 +54,8 @@ from coord.store.tables.znode_record import (
     INITIAL,
     INT32_MAX,
     NULL,
+    OWNER_AT,
+    OWNER_END,
     PATH_AT,
     REMOVED,
     REWRITTEN,
@@ -84,6 +86,7 @@ _unpack_written: Final = WRITTEN.unpack_from
 _pack_rewritten: Final = REWRITTEN.pack
 _pack_change_head: Final = CHANGE_HEAD.pack
 _pack_initial: Final = INITIAL.pack
+_NO_OWNER: Final = bytes(8)
 _NO_REVISION: Final = bytes(8)
 _unpack_children: Final = CHILDREN.unpack_from
 _unpack_deletable: Final = DELETABLE.unpack_from
@@ -130,9 +133,11 @@ class Tree:
     """
 
     __slots__ = (
+        "_added_children",
         "_blob",
         "_last_parent",
         "_last_parent_key",
+        "_last_parent_record",
         "_old_bytes",
         "_prefixes",
         "accounts",
@@ -203,7 +208,10 @@ class Tree:
         self.gone = Records(txn, tables.gone)
         self.graves = Records(txn, tables.graves)
         self._prefixes = keys.cache
-        self._last_parent = self._last_parent_key = b""
+        self._last_parent = self._last_parent_key = self._last_parent_record = b""
+        self._added_children = 0
+        """The creates, or if negative the deletes, that the record of ``_last_parent`` lacks.
+        Invariant: 0 between entries."""
         self.index = 0
         self.index_packed = bytes(8)
         self.wall_ms = 0
@@ -222,6 +230,7 @@ class Tree:
         self.buried = 0
         """Bytes of blobs that this batch has left to history, less those it has deleted."""
         self.counted: list[tuple[int, int]] | None = None
+        """During a transaction, its changes to the sessions' numbers of ephemerals."""
 
     # -- operations, as coord.model.requests has their arguments and results ------------------
 
@@ -238,7 +247,7 @@ class Tree:
         czxid, ctime, current, kept, counts, changed, flags, acl_length, path_length = (
             _unpack_written(record)
         )
-        end = PATH_AT + path_length
+        end: int = PATH_AT + path_length
         if record[PATH_AT:end] != raw and not is_at(record, raw):  # They differ if it is WIDE.
             raise NoNodeError(path)
         acl = b""
@@ -253,7 +262,7 @@ class Tree:
             raise BadVersionError(f"{path} has version {current}, not {version}")
         current = current + 1 if current < INT32_MAX else -INT32_MAX - 1
         packed = self.index_packed
-        stamped = _pack_rewritten(
+        stamped: bytes = _pack_rewritten(
             czxid, packed, ctime, self.wall_packed, current, kept, length, counts, packed
         )
         if flags or data is None or length > INLINE_DATA_BYTES_MAX:
@@ -289,24 +298,23 @@ class Tree:
             raise NodeExistsError(path)
         raw = path.encode()
         parent, _, name = raw.rpartition(b"/")
-        parent_key, parent_record = self._parent(parent, CREATE, path)
-        cversion, aversion, owner, parent_length, children, _ = _unpack_children(
-            parent_record, CHILDREN_AT
-        )
+        parent_record = self._parent(parent, CREATE, path)
         if form.sequential:
+            cversion, _, _, _, children, _ = _unpack_children(parent_record, CHILDREN_AT)
+            cversion, children = cversion + self._added_children, children + self._added_children
             path += sequence_suffix(children_created(cversion, children))
             raw = path.encode()
             name = raw[len(parent) + 1 :]
         key = self._free_key(parent, name, raw, path)
-        if owner:
+        if parent_record[OWNER_AT:OWNER_END] != _NO_OWNER:
             raise NoChildrenForEphemeralsError(f"{path}: its parent is ephemeral")
         if self.limited:
             quotas.check_room(self, raw, 1, length)
         session = self._claim(key, raw) if form.ephemeral else 0
-        counts = _pack_children(
-            wrap32(cversion + 1), aversion, owner, parent_length, children + 1, self.index
-        )
-        self._store_parent(parent_key, parent_record, counts, children, children + 1)
+        self._added_children += 1
+        # A new quota counts its subtree, which can include this parent.
+        if self.counted is None or raw.startswith(_QUOTAS):
+            self.write_parent()
         index, now = self.index_packed, self.wall_packed
         stamped = _pack_initial(index, index, now, now, session, length, index, index)
         return path, self._insert(key, path, raw, stamped, flags, acl_packed, ttl_ms, data)
@@ -316,14 +324,16 @@ class Tree:
         if path in _UNDELETABLE:
             raise BadArgumentsError(f"{path} cannot be deleted")
         raw = path.encode()
-        parent_key, parent_record = self._parent(raw.rpartition(b"/")[0], DELETE, path)
+        self._parent(raw.rpartition(b"/")[0], DELETE, path)
         key, record = self.find(path)
         found, owner, children = _unpack_deletable(record)
         if version not in (-1, found):
             raise BadVersionError(f"{path} has version {found}, not {version}")
         if children:
             raise NotEmptyError(f"{path} has {children} children")
-        self._lose_children(parent_key, parent_record, 1)
+        self._added_children -= 1
+        if self.counted is None:
+            self.write_parent()
         self._remove(path, raw, key, record)
         if owner:
             self._release(owner, key)
@@ -376,15 +386,16 @@ class Tree:
         node = Node.of(record)
         assert node.children == 0, f"{path} has children"
         raw = path.encode()
-        self._shrink(raw.rpartition(b"/")[0], 1)
+        self._select_parent(raw.rpartition(b"/")[0])
+        self._added_children -= 1
+        self.write_parent()
         self._remove(path, raw, key, record)
         if node.owner:
             self._release(node.owner, key)
 
     def remove_ephemerals(self, session: int, paths: list[str]) -> None:
-        """``remove`` for ephemerals of one session. It and each parent are updated only once."""
+        """``remove`` for ephemerals of one session. Sorted paths need the fewest writes."""
         owner = session.to_bytes(8, "big")
-        lost: dict[bytes, int] = {}
         for path in paths:
             raw = path.encode()
             parent, _, name = raw.rpartition(b"/")
@@ -392,27 +403,34 @@ class Tree:
             record = self.nodes.load(key)
             if record is None:
                 raise missing("nodes", key, f"the ephemeral node {path}")
-            lost[parent] = lost.get(parent, 0) + 1
+            self._select_parent(parent)
+            self._added_children -= 1
             self._remove(path, raw, key, record)
             self.ephemerals.store(owner + key, None)
-        for parent, count in lost.items():
-            self._shrink(parent, count)
+        self.write_parent()
         self._count(session, -len(paths))
 
-    def _shrink(self, parent: bytes, count: int) -> None:
-        """``_lose_children`` by path."""
-        key = self.keys.key(parent or _PROTECTED_ROOT)
+    def write_parent(self) -> None:
+        """End a series of creates, or of deletes, under one parent by updating its counters.
+
+        A transaction must call this before an operation of another kind, and at its end.
+        """
+        added, key = self._added_children, self._last_parent_key
+        if not added:
+            return
+        self._added_children = 0
         record = self.nodes.load(key)
         if record is None:
-            raise missing("nodes", key, f"the parent of znodes in {parent.decode()}/")
-        self._lose_children(key, record, count)
-
-    def _lose_children(self, key: bytes, record: bytes, count: int) -> None:
+            raise missing("nodes", key, f"{self._last_parent.decode()}, which has children")
         cversion, aversion, owner, length, children, _ = _unpack_children(record, CHILDREN_AT)
-        counts = _pack_children(
-            wrap32(cversion + count), aversion, owner, length, children - count, self.index
+        counts: bytes = _pack_children(
+            wrap32(cversion + abs(added)), aversion, owner, length, children + added, self.index
         )
-        self._store_parent(key, record, counts, children, children - count)
+        new = record[:CHILDREN_AT] + counts + record[STAT_END:]
+        self.nodes.store(key, new)
+        if record[FLAGS_AT] & (TTL | CONTAINER) and not (children and children + added):
+            self._unlist(key, record, Node.of(record))
+            self._list(key, new)
 
     def _remove(self, path: str, raw: bytes, key: bytes, record: bytes) -> None:
         """Every deletion ends here. The caller updates the parent and the owner."""
@@ -515,18 +533,23 @@ class Tree:
                 return None
         return self.data_of(record, node)
 
-    def _parent(self, parent: bytes, wanted: int, path: str) -> tuple[bytes, bytes]:
-        """(key, record) of the parent of ``path``, if the caller has the permission there."""
+    def _select_parent(self, parent: bytes) -> None:
         parent = parent or _PROTECTED_ROOT
         if parent != self._last_parent:
+            self.write_parent()
             self._last_parent, self._last_parent_key = parent, self.keys.key(parent)
-        key = self._last_parent_key
-        record = self.nodes.load(key)
-        if record is None or not is_at(record, parent):
-            raise NoNodeError(f"the parent of {path} does not exist")
-        if record[FLAGS_AT + 1] or record[FLAGS_AT + 2]:
-            self.require(parent.decode(), record, wanted)
-        return key, record
+
+    def _parent(self, parent: bytes, wanted: int, path: str) -> bytes:
+        """The record of the parent of ``path``, if the caller has the permission there."""
+        self._select_parent(parent)
+        if not self._added_children:  # Otherwise the previous operation has passed these checks.
+            record = self.nodes.load(self._last_parent_key)
+            if record is None or not is_at(record, self._last_parent):
+                raise NoNodeError(f"the parent of {path} does not exist")
+            if record[FLAGS_AT + 1] or record[FLAGS_AT + 2]:
+                self.require(self._last_parent.decode(), record, wanted)
+            self._last_parent_record = record
+        return self._last_parent_record
 
     def _key(self, parent: bytes, name: bytes) -> bytes:
         prefix = self._prefixes.get(parent) or self.keys.prefix(parent)
@@ -544,16 +567,6 @@ class Tree:
                 raise NodeExistsError(path)
             raise BadArgumentsError(f"{path} cannot be stored: its key collides with another's")
         return key
-
-    def _store_parent(
-        self, key: bytes, record: bytes, counts: bytes, before: int, after: int
-    ) -> None:
-        new = record[:CHILDREN_AT] + counts + record[STAT_END:]
-        self.nodes.store(key, new)
-        if record[FLAGS_AT] & (TTL | CONTAINER) and not (before and after):
-            node = Node.of(record)
-            self._unlist(key, record, node)
-            self._list(key, new)
 
     def _insert(
         self,

@@ -61,6 +61,8 @@ STAT_END: Final = 72
 FLAGS_AT: Final = 80
 PATH_AT: Final = 85
 CHILDREN_AT: Final = 40
+OWNER_AT: Final = 48
+OWNER_END: Final = 56
 assert NODE.size == WRITTEN.size == REMOVED.size == PATH_AT
 assert STAMPED.size == INITIAL.size == REWRITTEN.size == FLAGS_AT
 assert CHILDREN_AT + CHILDREN.size == STAT_END
