@@ -3,6 +3,7 @@
     python -m bench.apply                              100-byte sets on 1,000 znodes
     python -m bench.apply --what create --batch 200    creates, 200 per batch
     python -m bench.apply --what multi                 multis of ten sets
+    python -m bench.apply --what long --keys 20000     long multis and the end of a session
 
 Equal digests show that two builds produced the same tree.
 """
@@ -14,13 +15,16 @@ import gc
 import random
 import resource
 import tempfile
+import time
 from pathlib import Path
 from typing import Final
 
 from coord.app.collector import THRESHOLDS
 from coord.model import commands, requests
 from coord.model.acl import OPEN
+from coord.model.features import LIMITS_LEVEL
 from coord.model.limits import MIB
+from coord.model.znode import CreateMode
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.state_machine import StateMachine
 from coord.store.engine.lmdb_kv import create_environment, open_environment
@@ -76,10 +80,37 @@ class Bench:
             self.machine.fold()
 
 
+def measure_long(bench: Bench, count: int) -> None:
+    """Print the time of commands that change ``count`` flushed znodes, without their flush."""
+    gc.set_threshold(*THRESHOLDS)
+    machine, paths = bench.machine, [f"/b/k{key}" for key in range(count)]
+    bench.apply([STAMP + commands.raise_feature_level(LIMITS_LEVEL)])
+
+    def measure(name: str, payload: bytes) -> int:
+        entry = LogSlice(Index(machine.applied_index + 1), Term(1), EntryKind.NORMAL, [payload])
+        began_s = time.process_time()
+        (result,) = machine.apply([entry]).results
+        took_ms = (time.process_time() - began_s) * 1_000
+        assert not result.code, result.body[0]
+        machine.fold()
+        print(f"{name}, {count} znodes: {took_ms:.0f} ms, digest {machine.digest:016x}")
+        return result.session
+
+    def multi(name: str, operations: list[requests.Operation]) -> int:
+        return measure(f"multi of {name}", bench.command(requests.Multi(tuple(operations))))
+
+    multi("creates", [requests.Create(path, DATA, OPEN, 0, 0) for path in paths])
+    multi("sets", [requests.Set(path, DATA, -1) for path in paths])
+    multi("deletes", [requests.Delete(path, -1) for path in paths])
+    mode = CreateMode.EPHEMERAL
+    owner = multi("ephemerals", [requests.Create(path, DATA, OPEN, mode, 0) for path in paths])
+    measure("session end", STAMP + commands.expire_session(owner, 1, {}))
+
+
 def main() -> None:
     """Parse, prepare, measure, print."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--what", choices=("set", "multi", "create"), default="set")
+    parser.add_argument("--what", choices=("set", "multi", "create", "long"), default="set")
     parser.add_argument("--batch", type=int, default=36)
     parser.add_argument("--batches", type=int, default=500)
     parser.add_argument("--keys", type=int, default=1_000)
@@ -87,6 +118,9 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="coord-apply-") as folder:
         bench = Bench(Path(folder) / "tree")
         bench.apply([bench.command(requests.Create("/b", b"", OPEN, 0, 0))])
+        if options.what == "long":
+            measure_long(bench, options.keys)
+            return
         for key in range(options.keys):
             bench.apply([bench.command(requests.Create(f"/b/k{key}", DATA, OPEN, 0, 0))])
         batches = [bench.batch(options, number) for number in range(options.batches)]
