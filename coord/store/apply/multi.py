@@ -71,10 +71,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             return TooLargeError.code, too_large, (too_large,)
     undo: Undo = defaultdict(dict)
     changes, before = len(tree.changes), (tree.limited, tree.buried, tree.added_nodes)
-    tree.counted = []
-    copies = _copies(tree, len(operations)) if len(operations) >= _COPIED_FROM else []
-    if not copies:
-        _watch(tree, undo)
+    copies = _begin(tree, undo, len(operations))
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
     row, kept, count, unloaded, kind = tree.row, 0, len(operations), b"", _SET
@@ -115,9 +112,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if is_heavy or not len(results) % STEP_OPERATIONS:
             tree.acl_bytes = 0
             yield
-    tree.write_parent()
-    _watch(tree, None)
-    counted, tree.counted = tree.counted, None
+    counted = _end(tree)
     if failure is None:
         if kept > SPILL_BYTES:
             yield from run.spill_ahead()
@@ -127,6 +122,24 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     tree.limited, tree.buried, tree.added_nodes = before
     tree.row = []
     return _failed(failure, len(results), len(operations), tree.bounds)
+
+
+def _begin(tree: Tree, undo: Undo, operations: int) -> list[tuple[BehindTable, Layer]]:
+    """Prepare for a rollback, from the returned copies or else from ``undo``."""
+    tree.counted = []
+    copies = _copies(tree, operations) if operations >= _COPIED_FROM else []
+    if not copies:
+        _watch(tree, undo)
+    return copies
+
+
+def _end(tree: Tree) -> list[tuple[int, int]]:
+    """Complete the transaction's writes, and return its ``Tree.counted``."""
+    tree.write_parent()
+    _watch(tree, None)
+    counted, tree.counted = tree.counted, None
+    assert counted is not None, "the transaction has begun"
+    return counted
 
 
 def _apply(tree: Tree, kind: int, operation: list[Any]) -> tuple[Any, ...]:
