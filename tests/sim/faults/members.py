@@ -145,7 +145,7 @@ def _count(strike: Strike) -> None:
     """Somebody asks one node how much its tree holds, as `mntr` does."""
     member = strike.whom()
     if member.store is not None and member.node is not None and not member.process.paused:
-        counts = tree_counts(member.store.tree, member.store.machine)
+        counts = tree_counts(member.store.machine)
         revision = member.store.machine.applied_index
         counted = Counted(member.id, revision, counts.nodes, counts.ephemerals)
         strike.cluster.history.counts.append(counted)
