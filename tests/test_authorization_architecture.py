@@ -13,7 +13,14 @@ RESERVED = {
     # commands.redacted, which hides account records from the log, has the same name.
     "redacted": {"admin/requests.py"},
     # These grant the identity, or keep it out of imported ACLs; they decide no access with it.
-    "SUPER": {"accounts.py", "identity.py", "load.py", "lock_paths.py", "published_members.py"},
+    "SUPER": {
+        "accounts.py",
+        "identity.py",
+        "load.py",
+        "lock_grants.py",
+        "lock_paths.py",
+        "published_members.py",
+    },
     # These build, parse or print ACLs.
     "perms": {
         "identity.py",

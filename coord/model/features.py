@@ -20,6 +20,8 @@ BACKUP_GRANT_LEVEL: Final = 3
 """A role that may only take backups."""
 KERBEROS_USER_LEVEL: Final = 3
 """Kerberos logins of a principal that is also a user, and so has roles."""
+LOCK_WAITER_LEVEL: Final = 3
+"""The create mode with which a lock passes to its next waiter in the entry that releases it."""
 HOW_TO_RAISE: Final = (
     "upgrade and start every member, and run `coord upgrade finalize` if upgrade.hold is set"
 )
@@ -31,6 +33,7 @@ _ADDED: Final = {
         "dropping history on full disks",
         "the backup grant",
         "roles for Kerberos principals",
+        "faster contended locks",
     ),
 }
 

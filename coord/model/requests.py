@@ -67,6 +67,9 @@ CONNECT: Final = 300
 
 SEQUENTIAL_CONTAINER: Final = 7
 """A create mode that no client can name: ZooKeeper's createContainer with a sequential flag."""
+LOCK_WAITER: Final = 8
+"""A native create mode: an ephemeral sequential contender to which apply may grant its lock.
+Apply gives it the parent's ACL, which saves the read round that the scheme ``inherit`` needs."""
 INVALID_NAME: Final = "\0" + "x" * 480
 """Stands in for an invalid name. Apply refuses it at every feature level, but only after it has
 checked the parent, which is ZooKeeper's order of errors."""

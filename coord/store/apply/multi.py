@@ -23,6 +23,7 @@ from coord.store.apply.batch import (
     Run,
 )
 from coord.store.apply.conditions import check, compare, guard, refuse
+from coord.store.apply.lock_grants import grant_released_locks
 from coord.store.apply.long_acls import ENTRIES_AT_ONCE, pack_in_steps
 from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
 from coord.store.apply.tree import Tree
@@ -114,6 +115,8 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             yield
     counted = _end(tree)
     if failure is None:
+        if counted:
+            grant_released_locks(tree)
         if kept > SPILL_BYTES:
             yield from run.spill_ahead()
         return OK, bytes([operation[0] for operation in operations]), tuple(results)

@@ -15,6 +15,7 @@ from coord.model.features import LEVEL_1
 from coord.model.sorting import sorted_in_steps
 from coord.model.steps import Steps
 from coord.store.apply.batch import STEP_OPERATIONS, Run, obstacle
+from coord.store.apply.lock_grants import grant_released_locks
 from coord.store.apply.retention import in_pages
 from coord.store.apply.write_parts import drop_parts
 from coord.store.tables.journal_rows import ADDRESS_CHARS_MAX
@@ -83,6 +84,7 @@ def close_session(run: Run, session: int, generation: int, seq: int, acked: int)
     row = row.finish(seq, acked, (OK, run.index, ()))
     reason = {"kind": "closed"}
     yield from _end(run, row, reason)
+    grant_released_locks(run.tree)
     yield from run.spill_ahead()
     run.keep(commands.CLOSE_SESSION, session, seq, acked, (OK, reason, ()))
     _forget(run, row)
@@ -101,6 +103,7 @@ def expire_session(run: Run, session: int, generation: int, reason: dict[str, An
         return
     told = {"kind": "expired", **reason}
     yield from _end(run, row, told)
+    grant_released_locks(run.tree)
     yield from run.spill_ahead()
     run.keep(kind, session, 0, 0, (OK, told, ()))
     _forget(run, row)

@@ -63,6 +63,7 @@ from coord.store.tables.znode_record import (
     STAT_END,
     TTL,
     TTL_FIELDS,
+    WAITER,
     WRITTEN,
     Node,
     children_created,
@@ -107,7 +108,10 @@ _MODES: Final = {
         TTL if mode.has_ttl else CONTAINER if mode is CreateMode.CONTAINER else 0,
     )
     for mode in CreateMode
-} | {requests.SEQUENTIAL_CONTAINER: _Mode(ephemeral=False, sequential=True, flags=CONTAINER)}
+} | {
+    requests.SEQUENTIAL_CONTAINER: _Mode(ephemeral=False, sequential=True, flags=CONTAINER),
+    requests.LOCK_WAITER: _Mode(ephemeral=True, sequential=True, flags=WAITER),
+}
 
 OLD_VALUE_BYTES: Final = 256 * KIB
 """Replaced and deleted blobs that one batch reads before it knows whether anyone watches them."""
@@ -281,7 +285,7 @@ class Tree:
         return (stat,)
 
     def create(
-        self, path: str, data: bytes | None, acl: Any, mode: int, ttl_ms: int
+        self, path: str, data: bytes | None, acl: Any, mode: int, ttl_ms: int, pzxid: bytes = b""
     ) -> tuple[str, bytes]:
         """−8, ACL −114, parent −101, CREATE on it −102, final path −8, −110, −108, −125, limit."""
         form = _MODES.get(mode)
@@ -299,6 +303,9 @@ class Tree:
         raw = path.encode()
         parent, _, name = raw.rpartition(b"/")
         parent_record = self._parent(parent, CREATE, path)
+        if flags & WAITER:
+            acl_packed = packed_acl_of(parent_record)
+            self.acl_bytes += len(acl_packed)
         if form.sequential:
             cversion, _, _, _, children, _ = _unpack_children(parent_record, CHILDREN_AT)
             cversion, children = cversion + self._added_children, children + self._added_children
@@ -316,7 +323,7 @@ class Tree:
         if self.counted is None or raw.startswith(_QUOTAS):
             self.write_parent()
         index, now = self.index_packed, self.wall_packed
-        stamped = _pack_initial(index, index, now, now, session, length, index, index)
+        stamped = _pack_initial(index, index, now, now, session, length, pzxid or index, index)
         return path, self._insert(key, path, raw, stamped, flags, acl_packed, ttl_ms, data)
 
     def delete(self, path: str, version: int) -> tuple[Any, ...]:

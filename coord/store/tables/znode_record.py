@@ -4,7 +4,7 @@ offset  bytes
 0       4      CRC-32 of key ‖ the remaining bytes
 4       68     Stat, as every reply carries it
 72      8      revision of the last change that history recorded (data or ACL)
-80      1      flags: BLOB, TTL, CONTAINER, NULL, WIDE
+80      1      flags: BLOB, TTL, CONTAINER, NULL, WIDE, WAITER
 81      2      length of the ACL
 83      2      length of the path
 85             with WIDE: the two lengths as u32, in place of those above, which are 65,535,
@@ -32,6 +32,8 @@ NULL: Final = 8
 """The data is empty, and null to ZooKeeper clients."""
 WIDE: Final = 16
 """The path or the ACL is longer than 65,535 bytes."""
+WAITER: Final = 32
+"""A contender that accepts a grant from ``coord.store.apply.lock_grants``."""
 
 NODE: Final = struct.Struct(">IqqqqiiiQiiqQBHH")
 """crc, the eleven fields of Stat, changed, flags, ACL length, path length."""

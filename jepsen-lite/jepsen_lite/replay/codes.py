@@ -25,7 +25,8 @@ NOTHING, MAY_READ, MAY_WRITE, MAY_CREATE, MAY_DELETE, MAY_ADMIN = 0, 1, 2, 4, 8,
 NOT_TRIED: Final = -2
 """In a failed transaction: an operation after the one that failed."""
 
-EPHEMERAL_MODES: Final = (1, 3)
-SEQUENTIAL_MODES: Final = (2, 3, 6)
+WAITER_MODE: Final = 8
+EPHEMERAL_MODES: Final = (1, 3, WAITER_MODE)
+SEQUENTIAL_MODES: Final = (2, 3, 6, WAITER_MODE)
 NORMAL_ENTRY: Final = 0
 MEMBERSHIP_ENTRY: Final = 2

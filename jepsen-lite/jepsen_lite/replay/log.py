@@ -123,6 +123,7 @@ class Model:
             del row.results[old]
         if kind == CLOSE_SESSION:
             self._end_session(session)
+            self.tree.pass_locks_on()
             return answer(OK, executed=True)
         code, body = self.tree.attempt(kind, session, args)
         row.results[seq] = (self.index, code, body)
@@ -143,6 +144,7 @@ class Model:
             executed = row is not None and row.generation == generation
             if executed:
                 self._end_session(session)
+                self.tree.pass_locks_on()
         elif kind == REAP_NODE:
             executed = self.tree.reap(*args)
         elif kind == END_ALL_SESSIONS:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -39,6 +40,7 @@ from jepsen_lite.replay.codes import (
     SET,
     SET_ACL,
     TRANSACTION,
+    WAITER_MODE,
 )
 from jepsen_lite.replay.reserved import (
     CONFIG,
@@ -58,6 +60,8 @@ from jepsen_lite.replay.znode import (
     permits,
     reserved,
 )
+
+_CONTENDER = re.compile(r"c-[0-9]{10}")
 
 
 class _RefusedError(Exception):
@@ -173,7 +177,25 @@ class Tree:
                 undo.created(body[0])
             results.append((OK, *body))
         self._undo = None
+        self.pass_locks_on()
         return OK, tuple(results)
+
+    def pass_locks_on(self) -> None:
+        """Grant the locks that this entry has released. No workload reaches coord's size limits."""
+        deleted = sorted(change.path for change in self.changes if change.kind == DELETED)
+        for path in deleted:
+            lock, holder = self.nodes.get(parent_path(path)), f"{parent_path(path)}/holder"
+            if lock is None or not _CONTENDER.fullmatch(name_of(path)) or holder not in deleted:
+                continue
+            queue = sorted(lock.names)
+            if not queue or queue[0] <= name_of(path) or not all(map(_CONTENDER.fullmatch, queue)):
+                continue
+            first = self.nodes[f"{parent_path(path)}/{queue[0]}"]
+            fits = not is_refused(self, holder, 1, len(first.data))
+            if first.is_waiter and first.acl == lock.acl and fits:
+                index, now = self._index, self._wall_ms
+                node = ModelNode(first.data, first.acl, index, index, now, now)
+                self._insert(holder, replace(node, owner=first.owner, pzxid=first.czxid), lock)
 
     def _existing(self, path: str, wanted: int, version: int = -1) -> ModelNode:
         node = self.nodes.get(path)
@@ -200,16 +222,21 @@ class Tree:
         owner = session if mode in EPHEMERAL_MODES else 0
         index, now = self._index, self._wall_ms
         node = ModelNode(data, acl, index, index, now, now, owner=owner, pzxid=index)
+        if mode == WAITER_MODE:
+            node.is_waiter, node.acl = True, parent.acl
+        return path, self._insert(path, node, parent)
+
+    def _insert(self, path: str, node: ModelNode, parent: ModelNode) -> bytes:
         self.nodes[path] = node
         parent.created += 1
         parent.names.add(name_of(path))
-        parent.pzxid = index
-        if owner:
-            self.owned[session][path] = None
+        parent.pzxid = self._index
+        if node.owner:
+            self.owned[node.owner][path] = None
         self._changed(CREATED, path, node, None, None)
         stat = node.stat()
-        charge(self, path, 1, len(data))
-        return path, stat
+        charge(self, path, 1, len(node.data))
+        return stat
 
     def _delete(self, _session: int, path: str, version: int) -> tuple[Any, ...]:
         self._existing(parent_path(path), MAY_DELETE)

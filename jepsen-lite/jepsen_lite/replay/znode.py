@@ -33,6 +33,7 @@ class ModelNode:
     owner: int = 0
     pzxid: int = 0
     names: set[str] = field(default_factory=set)
+    is_waiter: bool = False
 
     @property
     def children(self) -> int:

@@ -1,0 +1,86 @@
+"""Grants a lock to the next waiter in the entry that releases it.
+
+This only saves the waiter a write. It still watches its predecessor, and creates ``holder`` itself
+if it finds no grant, so every unusual or expensive case is left to it. The limits below decide the
+effect of log entries, and can change only with the feature level.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import Final
+
+from coord.model.acl import OPEN, SUPER
+from coord.model.errors import QuotaExceededError
+from coord.model.limits import KIB
+from coord.model.paths import ROOT, sequence_suffix
+from coord.model.recipes import CONTENDER, HOLDER
+from coord.model.znode import CreateMode
+from coord.store.apply.tree import DELETED, Tree
+from coord.store.tables.znode_record import WAITER, Node, children_created, is_at, packed_acl_of
+
+_CHANGES_MAX: Final = 64
+_LOOKUPS_MAX: Final = 512
+_BYTES_MAX: Final = 8 * KIB
+_CONTENDER: Final = re.compile(rf"{CONTENDER}([0-9]{{10}})")
+
+
+def grant_released_locks(tree: Tree) -> None:
+    """Pass on each lock whose holder and contender the current entry has deleted.
+
+    Call it after the entry's own changes, which the journal matches to its results by position.
+    """
+    if not 2 <= len(tree.row) <= _CHANGES_MAX:
+        return
+    deleted = [it.path for it in tree.changes[-len(tree.row) :] if it.kind == DELETED]
+    first_numbers: dict[str, int] = {}
+    for path in sorted(deleted):
+        lock, _, name = path.rpartition("/")
+        if (match := _CONTENDER.fullmatch(name)) and f"{lock}/{HOLDER}" in deleted:
+            first_numbers.setdefault(lock, int(match[1]))
+    for lock, number in first_numbers.items():
+        if waiter := _next_waiter(tree, lock, number):
+            _grant(tree, lock, waiter)
+
+
+def _next_waiter(tree: Tree, lock: str, released: int) -> bytes | None:
+    """The record of the first contender, if it can be granted the lock.
+
+    Names are looked up, because a scan would visit every contender deleted since the last flush.
+    """
+    parent = _record(tree, lock or ROOT)
+    if parent is None or not (node := Node.of(parent)).children:
+        return None
+    numbers = range(released + 1, children_created(node.cversion, node.children))
+    if len(numbers) > _LOOKUPS_MAX:
+        return None
+    queue: list[bytes] = []
+    for number in numbers:
+        if record := _record(tree, f"{lock}/{CONTENDER}{sequence_suffix(number)}"):
+            if len(record) > _BYTES_MAX:
+                return None
+            queue.append(record)
+    if len(queue) != node.children:
+        return None  # The other child could be an earlier contender, or another library's.
+    first = Node.of(queue[0])
+    if not first.flags & WAITER or first.data_length > _BYTES_MAX:
+        return None
+    # The waiter's identities are not known here, but it has passed the ACL that it inherited.
+    return queue[0] if packed_acl_of(queue[0]) == packed_acl_of(parent) else None
+
+
+def _record(tree: Tree, path: str) -> bytes | None:
+    raw = path.encode()
+    record = tree.nodes.load(tree.keys.key(raw))
+    return record if record is not None and is_at(record, raw) else None
+
+
+def _grant(tree: Tree, lock: str, waiter: bytes) -> None:
+    """The holder's pzxid names the contender, because a session can have several."""
+    node, caller = Node.of(waiter), (tree.session, tree.who)
+    data, mode = tree.data_of(waiter, node), int(CreateMode.EPHEMERAL)
+    tree.session, tree.who, tree.packed_acl = node.owner, [SUPER], packed_acl_of(waiter)
+    with contextlib.suppress(QuotaExceededError):
+        tree.create(f"{lock}/{HOLDER}", data, OPEN, mode, 0, node.czxid.to_bytes(8))
+    (tree.session, tree.who), tree.packed_acl = caller, b""
