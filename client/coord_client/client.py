@@ -640,9 +640,17 @@ class Client:
         """The inverse of :meth:`server_path`."""
         return self._strip(path)
 
-    async def submit(self, request: rq.Request, kind: Kind) -> Reply:
+    async def submit(self, request: rq.Request, kind: Kind, *, bounded: bool = True) -> Reply:
         """Send a request whose paths include the chroot, and wait without a time limit."""
-        return await self._call(request, kind, math.inf)
+        return await self._call(request, kind, math.inf, bounded=bounded)
+
+    @property
+    def cluster_grants_locks(self) -> bool:
+        """Whether the cluster supported the create mode ``LOCK_WAITER`` at the last connect.
+
+        :meta private:
+        """
+        return bool(self._session.info.get("grants_locks"))
 
     def returning(self) -> Transaction:
         """Build a transaction that releases a resource. It bypasses the client's queue limit."""

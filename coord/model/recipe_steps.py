@@ -3,7 +3,8 @@
 Contenders are ephemeral sequential znodes, ``c-0000000007``, and each waits for the one before it.
 The first creates the ephemeral znode ``holder`` in a transaction that checks its own contender.
 That znode alone decides who owns the lock, and its revision is the fencing token. A free lock
-is taken by one transaction that creates both znodes.
+is taken by one transaction that creates both znodes. The cluster may also create ``holder`` for a
+contender of mode ``LOCK_WAITER``, in the entry that releases the lock.
 
 Read-write locks and semaphores use the same queue without ``holder``: the contender is the grant.
 
@@ -19,7 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from coord.model import inherit_rules
 from coord.model import requests as rq
-from coord.model.acl import READ, WRITE, Acl
+from coord.model.acl import OPEN, READ, WRITE, Acl
 from coord.model.errors import (
     OK,
     BadArgumentsError,
@@ -211,13 +212,19 @@ class RecipeSteps:
         *,
         take_if_free: bool = True,
         prefix: str = CONTENDER,
+        accepts_grant: bool = False,
     ) -> Contender:
-        """Join the end of the queue. ``claim`` is called if the path is not ready for that."""
+        """Join the end of the queue. ``claim`` is called if the path is not ready for that.
+
+        With ``accepts_grant``, the caller must look for a grant whenever the queue has moved, and
+        after it has deleted its contender.
+        """
         take_if_free = take_if_free and len(data) <= _COMBINED_DATA_BYTES_MAX
         is_claimed = False
         while True:
             conditions = [rq.Compare(self.path, "value", "=", self._mark)]
-            znodes = [(prefix, CreateMode.EPHEMERAL_SEQUENTIAL)]
+            is_waiter = accepts_grant and not take_if_free
+            znodes = [(prefix, rq.LOCK_WAITER if is_waiter else CreateMode.EPHEMERAL_SEQUENTIAL)]
             if take_if_free:
                 conditions.append(rq.Compare(self.path, "children", "=", 0))
                 znodes.append((HOLDER, CreateMode.EPHEMERAL))
@@ -319,7 +326,7 @@ class RecipeSteps:
         return Stat.unpack(stat)
 
     async def _create_if(
-        self, conditions: Sequence[rq.Operation], znodes: list[tuple[str, CreateMode]], data: bytes
+        self, conditions: Sequence[rq.Operation], znodes: list[tuple[str, int]], data: bytes
     ) -> list[tuple[str, Stat]]:
         """Create children of the path in one transaction; their names and stats."""
 
@@ -332,7 +339,10 @@ class RecipeSteps:
             return await self.channel.write(rq.Multi(tuple(operations)))
 
         results = None
-        if self._acl is None and self._server_inherits:
+        if znodes[0][1] == rq.LOCK_WAITER:
+            assert self._acl is None, "a waiter gets the ACL of the path"
+            results = await send(OPEN)
+        elif self._acl is None and self._server_inherits:
             try:
                 results = await send((_LOCK_ACL,))
             except (InvalidAclError, TransactionError) as error:

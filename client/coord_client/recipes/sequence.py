@@ -17,6 +17,7 @@ from coord.model.errors import (
     NoAuthError,
     NoNodeError,
     SessionExpiredError,
+    TransactionError,
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
@@ -163,6 +164,8 @@ class Place:
         self._claim: Callable[[], Awaitable[None]] = lambda: claim(client, parent, kind, acl)
         self._creating: asyncio.Task[Contender] | None = None
         self._granting: asyncio.Task[Stat | None] | None = None
+        # A candidate that is down or cut off must not appear as an election's leader.
+        self._accepts_grant = kind == "lock" and acl is None
         self._name = ""
         self._session_id = 0
         self._strays: set[str] = set()
@@ -173,7 +176,8 @@ class Place:
         Raises PlaceLostError, ForeignPathError.
         """
         is_contended = _last_contended.get(self._client) == self._parent
-        stat = (await self._join(take_if_free=not is_contended)).grant
+        self._accepts_grant &= wait
+        _, own, stat = await self._join(take_if_free=not is_contended)
         if stat is not None:
             return self._hold(stat)
         _last_contended.pop(self._client, None)
@@ -185,7 +189,11 @@ class Place:
                     if await self._find_strays([blocker]):
                         continue
                     return None
+                if blocker == HOLDER and (stat := await self._grant_to(own)):
+                    return self._hold(stat)
                 await self._wait(self._gone(blocker))
+                if stat := await self._grant_to(own):
+                    return self._hold(stat)  # The cluster has checked for foreign contenders.
             if len(ahead) <= _AHEAD_CHECKED_MAX:
                 # The predecessor has either released the lock or given up. The grant tells which.
                 stat = await self._try_grant(ahead)
@@ -195,8 +203,13 @@ class Place:
     async def _join(self, *, take_if_free: bool, prefix: str = CONTENDER) -> Contender:
         if self._client.state is not ConnectionState.CONNECTED:
             await self._claim()  # Wait in a step that a timeout can withdraw.
+        self._accepts_grant &= self._client.cluster_grants_locks
         work = self._steps.enqueue(
-            self._data, self._claim, take_if_free=take_if_free, prefix=prefix
+            self._data,
+            self._claim,
+            take_if_free=take_if_free,
+            prefix=prefix,
+            accepts_grant=self._accepts_grant,
         )
         self._creating = self._client.spawn(work, "coord-join-line")
         contender = await outcome_of(self._creating)
@@ -239,6 +252,20 @@ class Place:
         if self._client.session_id != self._session_id:
             raise PlaceLostError
 
+    async def _grant_to(self, contender: Stat) -> Stat | None:
+        """The holder znode, if the cluster has created it for this contender."""
+        if not self._accepts_grant:
+            return None
+        request = rq.Exists(join(self._steps.path, HOLDER), False, ReadLevel.SESSION)
+        try:
+            # Cleanup depends on this read, so the client's queue limit must not refuse it.
+            reply = await self._client.submit(request, Kind.READ, bounded=False)
+        except (NoNodeError, NoAuthError):
+            return None
+        stat = Stat.unpack(reply.body[0])
+        is_ours = (stat.ephemeral_owner, stat.pzxid) == (contender.ephemeral_owner, contender.czxid)
+        return stat if is_ours else None
+
     async def _try_grant(self, ahead: list[str]) -> Stat | None:
         if self._client.session_id != self._session_id:
             raise PlaceLostError  # After a restore, our contender's name may be another client's.
@@ -264,13 +291,15 @@ class Place:
                     granted = await self._granting
             if stat.ephemeral_owner != self._client.session_id:
                 return
-            if granted is not None:
-                await self._hold(granted).release(math.inf)
-            else:
+            if granted is None:
                 contender = join(self._parent, self._name)
                 # If the path was deleted and created again, the name may be another client's.
                 txn = self._client.returning().compare(contender, "czxid", "=", stat.czxid)
-                await txn.delete(contender).commit(math.inf)
+                with contextlib.suppress(TransactionError):
+                    await txn.delete(contender).commit(math.inf)
+                granted = await self._grant_to(stat)  # None can arrive after the deletion.
+            if granted is not None:
+                await self._hold(granted).release(math.inf)
 
 
 async def acquire(new_place: Callable[[], Place], *, wait: bool) -> Hold | None:

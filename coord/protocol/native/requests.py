@@ -177,10 +177,14 @@ def _create(arguments: Arguments) -> requests.Create:
     path, data, acl, mode, ttl_ms = _fill(
         arguments, ("path", "data", "acl", "mode", "ttl_ms"), b"", None, 0, 0
     )
-    _int(mode, "mode", 0, _MODE_MAX)
+    is_waiter = type(mode) is int and mode == requests.LOCK_WAITER
+    if not is_waiter:
+        _int(mode, "mode", 0, _MODE_MAX)
+    elif acl is not None:
+        raise BadArgumentsError("a lock waiter gets the ACL of its parent, so acl must be nil")
     if type(path) is not str:
         raise BadArgumentsError("path must be a string")
-    is_sequential = mode in _SEQUENTIAL
+    is_sequential = is_waiter or mode in _SEQUENTIAL
     check_path(path, sequential=is_sequential)
     if is_sequential:
         longest = NAME_BYTES_MAX - SEQUENCE_SUFFIX_BYTES_MAX

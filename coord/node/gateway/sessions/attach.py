@@ -29,7 +29,7 @@ from coord.model.errors import (
     SessionExpiredError,
     SessionMovedError,
 )
-from coord.model.features import LEVEL_1_SESSION_TIMEOUT_MS_MAX, LIMITS_LEVEL
+from coord.model.features import LEVEL_1_SESSION_TIMEOUT_MS_MAX, LIMITS_LEVEL, LOCK_WAITER_LEVEL
 from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS
 from coord.model.types import NO_SESSION, SessionId
 from coord.node.gateway.base import read_only
@@ -226,6 +226,7 @@ class Attachments:
             "history_id": self._store.machine.history_id,
             "leader": int(self._raft.leader),
             "drift_ppm": self._settings.drift_ppm,
+            "grants_locks": self._store.machine.feature_level >= LOCK_WAITER_LEVEL,
         }
 
     def _now(self) -> int:

@@ -15,7 +15,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL
 from coord.model.authorization import role_allows
 from coord.model.errors import BadArgumentsError, CoordError, LimitError, TooLargeError
-from coord.model.features import HOW_TO_RAISE, LEVEL_1, LEVEL_2, LIMITS_LEVEL
+from coord.model.features import HOW_TO_RAISE, LEVEL_1, LEVEL_2, LIMITS_LEVEL, LOCK_WAITER_LEVEL
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
     MULTI_OPERATION_BYTES,
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
 
-_EPHEMERAL: Final = frozenset(int(mode) for mode in CreateMode if mode.is_ephemeral)
+_EPHEMERAL: Final = frozenset(int(it) for it in CreateMode if it.is_ephemeral) | {rq.LOCK_WAITER}
 _PATH_CHECKED: Final = (rq.Set, rq.SetAcl, rq.Check)
 """Besides creates, the operations whose path ZooKeeper validates."""
 _UPGRADE: Final = f"requires feature level {LIMITS_LEVEL}: {HOW_TO_RAISE}"
@@ -112,6 +112,7 @@ class WriteLimits:
                 if _creates_ephemeral(operation):
                     room -= 1
                     self._check_room(room)
+                    self._check_mode(operation.mode)
                 elif type(operation) in _PATH_CHECKED and not operation.path.isascii():
                     self._check_names(conn, operation.path)
             except (BadArgumentsError, LimitError) as error:
@@ -141,6 +142,12 @@ class WriteLimits:
         is_visible = bool(prefix) and role_allows(prefix, ALL, conn.identities_here)
         if is_visible and self._tree.reader.stat(prefix) is None:
             raise BadArgumentsError(f"path {path!r} has a character that is not allowed")
+
+    def _check_mode(self, mode: int) -> None:
+        """A client learns of the mode when it attaches, so this server cannot lag behind that."""
+        if mode == rq.LOCK_WAITER and self._store.machine.feature_level < LOCK_WAITER_LEVEL:
+            text = f"mode {mode} requires feature level {LOCK_WAITER_LEVEL}: {HOW_TO_RAISE}"
+            raise BadArgumentsError(text).at_limit("feature_level")
 
     def _check_room(self, room: int) -> None:
         if room < 0:
