@@ -18,6 +18,7 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import coord
@@ -28,7 +29,7 @@ from coord.app.leaders_file import remember_leaders
 from coord.app.loop_watchdog import LoopWatchdog
 from coord.app.parts import Parts
 from coord.app.scrub import Scrubber
-from coord.app.state_log import CHECK_S, StateLog
+from coord.app.state_log import StateLog
 from coord.app.supervision import Notifier, parent_has_ended
 from coord.app.takeover import Takeover
 from coord.app.waiting import WaitingResponder
@@ -242,7 +243,7 @@ class Application:
         self._watch_readiness(loop, node)
         watchdog = LoopWatchdog(http, self._make_responder, self._notifier)
         watchdog.start()
-        self._observe(loop, state_log, watchdog)
+        node.after_timer = partial(self._observe, state_log, watchdog)
         scrubber = self._make_scrubber(node, store)
         scrubber.start()
         await self._stop_asked.wait()
@@ -422,14 +423,12 @@ class Application:
 
     # --- while it runs ----------------------------------------------------------------------------
 
-    def _observe(
-        self, loop: asyncio.AbstractEventLoop, state_log: StateLog, watchdog: LoopWatchdog
-    ) -> None:
+    def _observe(self, state_log: StateLog, watchdog: LoopWatchdog) -> None:
         if self._stop_asked.is_set():
             return
         watchdog.beat()
-        state_log.check()
-        loop.call_later(CHECK_S, self._observe, loop, state_log, watchdog)
+        Collector.check_young()
+        state_log.check_if_due()
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._stop_asked.is_set():

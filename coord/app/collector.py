@@ -15,7 +15,6 @@ from typing import Final
 
 THRESHOLDS: Final = (2_000, 1, 2**31 - 1)
 """A young collection visits about 6,000 objects at most. A full one never starts by itself."""
-YOUNG_CHECK_S: Final = 0.04
 CHECK_S: Final = 60.0
 CHEAP_OBJECTS_MAX: Final = 20_000
 """Objects in the oldest generation that a collection visits in about 15 ms. They are seldom in
@@ -42,14 +41,13 @@ class Collector:
         gc.freeze()
         gc.set_threshold(*THRESHOLDS)
         self._call_later(CHECK_S, self.check)
-        self.check_young()
 
-    def check_young(self) -> None:
+    @staticmethod
+    def check_young() -> None:
         """Python subtracts freed objects from its count of new ones. While old objects are
         replaced, as when clients reconnect, the youngest generation would grow without a bound."""
         if len(gc.get_objects(0)) > THRESHOLDS[0]:
             gc.collect(1)
-        self._call_later(YOUNG_CHECK_S, self.check_young)
 
     def check(self) -> None:
         """Collect everything if that is cheap, or if a leak has become likely."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model.commands import EXPIRE_SESSION
 from coord.model.limits import TICK_MS
 from coord.node.core import leaders
+from coord.node.periodic import UPKEEP_MS
 from coord.raft.types import NO_NODE
 from coord.store.log.log_writer import MeasuredLogWriter
 
@@ -23,7 +24,8 @@ if TYPE_CHECKING:
     from coord.raft.node import ProgressStatistics
     from coord.raft.types import Membership, NodeId
 
-CHECK_S: Final = 0.1
+CHECK_MS_MIN: Final = UPKEEP_MS - TICK_MS // 2
+"""Leaves room for jitter, so that an idle server checks each time that it wakes."""
 PATIENCE_MS: Final = 1_000
 """An election, or a follower's silence, is no problem until it has lasted this long."""
 STARTUP_MS: Final = 5_000
@@ -82,7 +84,7 @@ class _Peer:
 
 
 class StateLog:
-    """Call ``check`` every CHECK_S on the node's loop."""
+    """Call ``check_if_due`` from the node's timer."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -93,10 +95,15 @@ class StateLog:
         self._storage = _StorageLog(node)
         self._sessions = _SessionLog(node)
 
+    def check_if_due(self) -> None:
+        """``check``, about every UPKEEP_MS."""
+        if self._node.clock.monotonic_ms() - self._now_ms >= CHECK_MS_MIN:
+            self.check()
+
     def check(self) -> None:
         """Log what has changed since the previous call."""
         node, before_ms = self._node, self._now_ms
-        node.ticker.check()  # After a pause, this call may come before the next tick.
+        node.ticker.check()  # A pause may have ended since the last tick.
         self._now_ms = now_ms = node.clock.monotonic_ms()
         if node.ticker.stalls != self._stalls:
             self._stalls = node.ticker.stalls

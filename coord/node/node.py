@@ -31,7 +31,7 @@ from coord.node.gateway.base.sampler import ADJUST_MS
 from coord.node.gateway.context import Context
 from coord.node.gateway.gateway import Gateway
 from coord.node.peer_router import PeerRouter
-from coord.node.periodic import PeriodicTasks
+from coord.node.periodic import UPKEEP_MS, PeriodicTasks
 from coord.node.scheduler import Scheduler
 from coord.node.ticker import Ticker
 from coord.raft import NO_NODE, Index, MemberRole, RaftNode
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
     from coord.store.store import MemberStore
 
-UPKEEP_MS: Final = 100
 HOUSEKEEPING_MS: Final = 1_000
 MAKE_ROOM_MS: Final = 3_000
 """Longer than an idle server takes to flush, which is when dropped history frees its pages."""
@@ -106,8 +105,8 @@ class Node:
         self.leaders = LeaderBook(self.id, clock, self.is_linked)
         self.forwarder = Forwarder(driver, loop, self._unapplied)
         self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
-        self.keeper = MembershipKeeper(driver, self.id)
-        self.features = FeatureKeeper(
+        self.keeper = keeper = MembershipKeeper(driver, self.id)
+        self.features = features = FeatureKeeper(
             driver, store, self.id, settings.feature_level, self.is_linked, holds=settings.hold
         )
         self.housekeeping = Housekeeping(driver, store, log_writer)
@@ -128,12 +127,16 @@ class Node:
             context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit
         )
         self.liveness = self.gateway.liveness
-        self.ticker = Ticker(clock, loop, self._tick, self.woke_after_stall, settings.stall_ms)
+        self.ticker = ticker = Ticker(
+            clock, loop, self._on_ticks, self._on_timer, self.woke_after_stall, settings.stall_ms
+        )
+        self.after_timer: Callable[[], None] = lambda: None
+        """Runs at least every UPKEEP_MS, so that the process needs no second timer."""
         self.quota_warnings = QuotaWarnings(clock, lambda: self.driver.is_leader)
         self.digests = DigestExchange(self.id, driver, store, on_fatal)
         self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
         self.peers = PeerRouter(
-            driver, self.forwarder, self.liveness, admin, self.digests, self.keeper, self.features
+            driver, self.forwarder, self.liveness, admin, self.digests, keeper, features, ticker
         )
         self._membership = raft.membership
         self._periodic = PeriodicTasks(self._upkeep_table())
@@ -200,14 +203,30 @@ class Node:
         self.raft.woke_after_stall()
         self.driver.wake()
 
-    def _tick(self) -> None:
+    def _on_ticks(self, count: int) -> None:
+        for _ in range(count):  # The store counts these calls to decide when to look at the disk.
+            self.gateway.window.has_space = self.store.writes_allowed()
+        self.driver.tick(count)
+        self._periodic.advance(count)
+
+    def _on_timer(self, slept: int, late_ms: int) -> int:
+        """Do what is due, and return the number of ticks until the next deadline."""
         self.liveness.now_ms = self.clock.monotonic_ms()
-        self.scheduler.tick(self.liveness.now_ms)
-        self.gateway.tick(has_space=self.store.writes_allowed())
-        self.driver.tick()
+        self.scheduler.lag_s.counts[0] += slept  # Keeps the share of late ticks comparable.
+        self.scheduler.lag_s.observe(late_ms / 1_000)
+        self.gateway.tick()
         if self.liveness.expiry.has_more:
             self.liveness.expiry.check()
-        self._periodic.tick()
+        self._periodic.run()
+        self.after_timer()
+        if (
+            self.gateway.needs_ticks
+            or self.liveness.expiry.has_more
+            or self.housekeeping.has_more_to_reap
+            or self.scheduler.waiting()
+        ):
+            return 1
+        return min(self.raft.ticks_to_deadline(), self._periodic.ticks_to_upkeep())
 
     @property
     def is_stuck(self) -> bool:
@@ -226,6 +245,12 @@ class Node:
             self._reap()
 
     # --- GatewayEvents --------------------------------------------------------------------------
+
+    def on_requests(self) -> None:
+        """Requests are dated by the last tick, and ticks measure how they delay the loop."""
+        if not self.ticker.is_roused:
+            self.liveness.now_ms = self.clock.monotonic_ms()
+            self.ticker.rouse()
 
     def on_resumed(self, conn: Connection) -> None:
         """Serve the connection's queued requests."""
@@ -300,6 +325,9 @@ class Node:
     def on_leadership(self, term: Term, leader: NodeId) -> None:
         """Whatever the old leader had not done goes to the new one."""
         self.leaders.changed(term, leader)
+        self.ticker.rouse()
+        if leader == self.id:
+            self._periodic.align()  # With the heartbeats, so that one wake-up serves both.
         self.liveness.on_leadership()
         self.calls.on_leadership()
         self.rounds.retry()

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from coord.node.core.forwarding import Forwarder
     from coord.node.core.replacement import MembershipKeeper
     from coord.node.gateway.sessions.liveness import Liveness
+    from coord.node.ticker import Ticker
     from coord.raft import NodeId
 
 
@@ -40,6 +41,7 @@ class PeerRouter:
         digests: DigestExchange,
         keeper: MembershipKeeper,
         features: FeatureKeeper,
+        ticker: Ticker,
     ) -> None:
         self._driver = driver
         self._forwarder = forwarder
@@ -48,6 +50,7 @@ class PeerRouter:
         self._digests = digests
         self._keeper = keeper
         self._features = features
+        self._ticker = ticker
         self.linked: set[NodeId] = set()
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
@@ -74,6 +77,8 @@ class PeerRouter:
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Fast failover: EOF from the leader voids our own stickiness to it."""
+        self._ticker.check()  # The ticks until the campaign count from now.
+        self._ticker.rouse()
         self.linked.discard(peer)
         self._keeper.lost(peer)
         self._driver.raft.link_lost(peer)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import TICK_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+UPKEEP_MS: Final = 100
+"""An idle server runs its tasks at multiples of this, whatever their intervals."""
 
 
 class PeriodicTasks:
@@ -16,17 +19,29 @@ class PeriodicTasks:
     def __init__(self, tasks: tuple[tuple[int, Callable[[], None]], ...]) -> None:
         self._tasks = tasks
         self._now_ms = 0
+        self._ran_ms = 0
+        self._intervals_ms = {interval_ms for interval_ms, _ in tasks}
         self._due_ms = 0
 
-    def tick(self) -> None:
-        """Advance by one tick and run the tasks that are due."""
-        before_ms = self._now_ms
-        self._now_ms = now_ms = before_ms + TICK_MS
+    def advance(self, ticks: int) -> None:
+        """Let time pass without running anything."""
+        self._now_ms += ticks * TICK_MS
+
+    def align(self) -> None:
+        """Skip ahead, so that the next multiple of UPKEEP_MS is a whole interval away."""
+        self._now_ms += -self._now_ms % UPKEEP_MS
+
+    def ticks_to_upkeep(self) -> int:
+        """The number of ticks until the next multiple of UPKEEP_MS."""
+        return (UPKEEP_MS - self._now_ms % UPKEEP_MS) // TICK_MS
+
+    def run(self) -> None:
+        """Run the tasks that have become due since the last call."""
+        before_ms, now_ms = self._ran_ms, self._now_ms
         if now_ms < self._due_ms:
             return
+        self._ran_ms = now_ms
         for interval_ms, task in self._tasks:
             if before_ms // interval_ms != now_ms // interval_ms:
                 task()
-        self._due_ms = min(
-            (now_ms // interval_ms + 1) * interval_ms for interval_ms, _ in self._tasks
-        )
+        self._due_ms = now_ms + min([it - now_ms % it for it in self._intervals_ms])

@@ -18,7 +18,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from coord.model.histogram import Histogram
-from coord.model.limits import TICK_MS
 from coord.model.steps import Steps, advance
 
 if TYPE_CHECKING:
@@ -71,7 +70,6 @@ class Scheduler:
         self._deadline_ms = _NO_SLICE
         self._is_exclusive = False
         self._is_turn_due = False
-        self._ticked_ms = -1
         self._quiet_until_ms = 0
 
     def has_time(self) -> bool:
@@ -121,12 +119,6 @@ class Scheduler:
     def waiting(self) -> int:
         """The number of queued jobs."""
         return sum(map(len, self._queues))
-
-    def tick(self, now_ms: int) -> None:
-        """Measure the loop's lag. Called on every tick."""
-        if 0 <= self._ticked_ms < now_ms:
-            self.lag_s.observe(max(0, now_ms - self._ticked_ms - TICK_MS) / 1_000)
-        self._ticked_ms = now_ms
 
     def _alone(self, job: Job) -> Job:
         yield from job

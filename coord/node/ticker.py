@@ -1,5 +1,8 @@
 """Generates Raft ticks and detects stalls of the event loop.
 
+The timer sleeps through ticks in which nothing is due. They are counted before the next input, so
+Raft dates that input as if every tick had come on time.
+
 A process that was suspended, swapped out or migrated resumes with stale state. The stall must be
 handled before any queued input, so ``check`` runs before each tick and before received bytes are
 processed.
@@ -18,28 +21,41 @@ if TYPE_CHECKING:
 BURST_TICKS_MAX: Final = 5
 """Ticks made up for at once when the loop is late; time beyond that is let go, so that a busy
 node does not turn its own lateness into an election."""
+LOOKS_PER_STALL_MIN: Final = 8
+"""A pause may have begun anywhere in a sleep, so sleeps must be short compared with a stall."""
 
 
 class Ticker:
-    """Calls ``on_tick`` every TICK_MS and ``on_stall(gap_ms)`` after a gap above ``stall_ms``."""
+    """Passes a tick for every TICK_MS to ``on_ticks(count)``, and calls ``on_stall(gap_ms)`` after
+    a gap above ``stall_ms``. ``on_timer(ticks slept, late_ms)`` follows each time that the timer
+    expires, and returns the number of ticks until the next deadline."""
 
     def __init__(
         self,
         clock: Clock,
         loop: Loop,
-        on_tick: Callable[[], None],
+        on_ticks: Callable[[int], None],
+        on_timer: Callable[[int, int], int],
         on_stall: Callable[[int], None],
         stall_ms: int,
     ) -> None:
         assert stall_ms > BURST_TICKS_MAX * TICK_MS, "made-up ticks must not count as a stall"
         self._clock = clock
         self._loop = loop
-        self._on_tick = on_tick
+        self._on_ticks = on_ticks
+        self._on_timer = on_timer
         self._on_stall = on_stall
         self._stall_ms = stall_ms
+        self._sleep_ticks_max = max(1, stall_ms // LOOKS_PER_STALL_MIN // TICK_MS)
         self._seen_ms = 0
         """When the loop was last known to run. Invariant: never decreases."""
         self._due_ms = 0
+        """The time of the first tick that has not been counted."""
+        self._timer_ms = 0
+        """The time of the tick for which the timer is set."""
+        self._slept = 0
+        self.is_roused = False
+        """``rouse`` was called since the timer last expired."""
         self._timer: Cancellable | None = None
         self.stalls = 0
         self.longest_stall_ms = 0
@@ -49,7 +65,7 @@ class Ticker:
         assert self._timer is None, "started twice"
         self._seen_ms = self._clock.monotonic_ms()
         self._due_ms = self._seen_ms + TICK_MS
-        self._schedule()
+        self._schedule(self._due_ms)
 
     def stop(self) -> None:
         """No tick comes after this."""
@@ -57,30 +73,53 @@ class Ticker:
             self._timer.cancel()
             self._timer = None
 
+    def rouse(self) -> None:
+        """Input may have brought a deadline closer: do not sleep through the next two ticks."""
+        self.is_roused = True
+        if self._timer is not None and self._due_ms < self._timer_ms:
+            next_ms = self._due_ms + self._ticks_until(self._clock.monotonic_ms()) * TICK_MS
+            if next_ms < self._timer_ms:
+                self._timer.cancel()
+                self._schedule(next_ms)
+
     def check(self) -> None:
-        """Raise the alarm if the loop has not run for too long. Cheap: one clock read."""
+        """Report a stall, or else the ticks that the timer has slept through so far."""
         now_ms = self._clock.monotonic_ms()
         gap_ms = now_ms - self._seen_ms
         self._seen_ms = now_ms
-        if gap_ms > self._stall_ms and self._timer is not None:
+        if self._timer is None:
+            return
+        if gap_ms > self._stall_ms:
             self.stalls += 1
             self.longest_stall_ms = max(self.longest_stall_ms, gap_ms)
             self._due_ms = now_ms + TICK_MS
             self._on_stall(gap_ms)
+        elif self._due_ms <= now_ms and self._due_ms < self._timer_ms:
+            slept = self._ticks_until(min(now_ms, self._timer_ms - TICK_MS))
+            self._due_ms += slept * TICK_MS
+            self._slept += slept
+            self._on_ticks(slept)
+
+    def _ticks_until(self, time_ms: int) -> int:
+        return max(0, (time_ms - self._due_ms) // TICK_MS + 1)
 
     def _fire(self) -> None:
         self.check()
-        late_ms = self._seen_ms - self._due_ms
-        if late_ms >= 0:
-            ticks = min(BURST_TICKS_MAX, late_ms // TICK_MS + 1)
-            self._due_ms += (late_ms // TICK_MS + 1) * TICK_MS
-            for _ in range(ticks):
-                if self._timer is None:
-                    return
-                self._on_tick()
+        late_ms = self._seen_ms - self._timer_ms
+        if late_ms < 0:  # The loop's clock is not ours.
+            self._schedule(self._timer_ms)
+            return
+        if ticks := self._ticks_until(self._seen_ms):
+            self._due_ms += ticks * TICK_MS
+            self._on_ticks(min(BURST_TICKS_MAX, ticks))
+        wanted = self._on_timer(self._slept, late_ms)
+        self._slept = 0
+        ticks = 1 if self.is_roused else min(wanted, self._sleep_ticks_max)
+        self.is_roused = False
         if self._timer is not None:
-            self._schedule()
+            self._schedule(self._due_ms + (ticks - 1) * TICK_MS)
 
-    def _schedule(self) -> None:
-        delay_ms = max(1, self._due_ms - self._clock.monotonic_ms())
+    def _schedule(self, timer_ms: int) -> None:
+        self._timer_ms = timer_ms
+        delay_ms = max(1, timer_ms - self._clock.monotonic_ms())
         self._timer = self._loop.call_later(delay_ms, self._fire)

@@ -8,8 +8,9 @@ The driver's contract
 1.  Create one ``RaftNode`` per data directory and pass the applied index, which must not exceed the
     durable log. An initial member's log starts with ``bootstrap_entries``; a joining server's log
     is empty.
-2.  Call ``tick`` every 20 ms and ``step`` for each incoming message. After a pause longer than the
-    election timeout, call ``woke_after_stall`` before passing any queued input.
+2.  Call ``tick`` for every 20 ms (see ``ticks_to_deadline``) and ``step`` for each incoming
+    message. After a pause longer than the election timeout, call ``woke_after_stall`` before
+    passing any queued input.
 3.  After each batch of input, call ``ready()`` while ``has_ready()`` is true. Larger batches are
     cheaper: each Ready needs one log write, one message per peer and one apply.
 4.  Send ``messages`` immediately, so that replication overlaps with the leader's disk write.

@@ -104,6 +104,11 @@ class RaftNode:
         """One tick of the driver's clock (20 ms) passed."""
         step.tick(self._raft)
 
+    def ticks_to_deadline(self) -> int:
+        """The first tick from now that may act. Earlier ones only count, so the driver may put them
+        off until the next input. Ask again after ``link_lost``, a read or a change of leader."""
+        return step.ticks_to_deadline(self._raft)
+
     def step(self, message: Message) -> None:
         """A message from a peer arrived."""
         assert message.to == self._raft.id, "a message for somebody else"

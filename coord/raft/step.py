@@ -113,6 +113,25 @@ def tick(raft: Raft) -> None:
     election.tick(raft)
 
 
+def ticks_to_deadline(raft: Raft) -> int:
+    """See ``RaftNode.ticks_to_deadline``. Rare states simply ask for every tick."""
+    config = raft.config
+    if not raft.is_leader:
+        if raft.leader == NO_NODE or raft.failover_ticks or raft.reads.forwarded:
+            return 1
+        return max(1, raft.election_timeout - raft.election_elapsed)
+    if raft.transferee or raft.change is not None:
+        return 1
+    for progress in raft.progress.values():
+        if progress.snapshot is not None:
+            return 1
+    return min(
+        config.heartbeat_ticks - raft.heartbeat_elapsed,
+        config.election_ticks_min - raft.election_elapsed,
+        config.stuck_commit_ticks - raft.stuck_elapsed,
+    )
+
+
 def _tick_leader(raft: Raft, *, beat: bool) -> None:
     if _is_stuck(raft):
         election.step_down(raft, "commits are stuck")

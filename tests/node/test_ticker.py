@@ -21,11 +21,13 @@ class Timer:
 class World:
     """A clock moved by hand that runs due timers; it is clock and scheduler at once."""
 
-    def __init__(self) -> None:
+    def __init__(self, stall_ms: int = STALL_MS) -> None:
         self.now_ms = 1_000
         self.heard: list[str] = []
         self.timers: list[tuple[int, Callable[[], None], Timer]] = []
-        self.ticker = Ticker(self, self, self.tick, self.stall, STALL_MS)
+        self.sleep_ticks = 1
+        self.woken_ms: list[int] = []
+        self.ticker = Ticker(self, self, self.tick, self.woken, self.stall, stall_ms)
 
     def monotonic_ms(self) -> int:
         return self.now_ms
@@ -41,8 +43,12 @@ class World:
         self.timers.append((self.now_ms + delay_ms, call, timer))
         return timer
 
-    def tick(self) -> None:
-        self.heard.append("tick")
+    def tick(self, count: int) -> None:
+        self.heard += ["tick"] * count
+
+    def woken(self, _slept: int, _late_ms: int) -> int:
+        self.woken_ms.append(self.now_ms)
+        return self.sleep_ticks
 
     def stall(self, gap_ms: int) -> None:
         self.heard.append(f"stall {gap_ms}")
@@ -125,6 +131,57 @@ def test_checks_between_ticks_find_nothing() -> None:
         world.ticker.check()
 
     assert world.heard == ["tick"] * (70 // TICK_MS)
+
+
+def asleep(stall_ms: int = 10 * STALL_MS) -> World:
+    """A world whose ticker has just been asked to sleep for ten ticks at a time."""
+    world = World(stall_ms)
+    world.sleep_ticks = 10
+    world.ticker.start()
+    world.advance(world.now_ms + TICK_MS)
+    world.heard.clear()
+    world.woken_ms.clear()
+    return world
+
+
+def test_a_sleeping_ticker_loses_no_ticks() -> None:
+    """The limit for late ticks does not apply to them."""
+    world = asleep()
+    world.advance(world.now_ms + 30 * TICK_MS)
+
+    assert (world.heard, len(world.woken_ms)) == (["tick"] * 30, 3)
+
+
+def test_ticks_slept_through_are_counted_before_input() -> None:
+    """Afterwards they would count as silence since a heartbeat that has only just arrived."""
+    world = asleep()
+    world.advance(world.now_ms + 3 * TICK_MS + 1)
+    world.ticker.check()
+
+    assert (world.heard, world.woken_ms) == (["tick"] * 3, [])
+
+
+def test_a_roused_ticker_keeps_its_phase_and_sleeps_again() -> None:
+    """It wakes for two ticks."""
+    world = asleep()
+    began_ms = world.now_ms
+    world.advance(began_ms + 3 * TICK_MS + 1)
+    world.ticker.rouse()
+    world.advance(began_ms + 15 * TICK_MS)
+
+    assert world.woken_ms == [began_ms + tick * TICK_MS for tick in (4, 5, 15)]
+    assert world.heard == ["tick"] * 15
+
+
+def test_a_sleep_is_no_stall_and_hides_none() -> None:
+    """The sleep that is asked for is longer than a stall here."""
+    world = asleep(stall_ms=8 * TICK_MS)
+    world.advance(world.now_ms + 1_000)
+    assert world.ticker.stalls == 0
+
+    world.jump(8 * TICK_MS + 1)
+    world.ticker.check()
+    assert world.ticker.stalls == 1
 
 
 def test_a_stopped_ticker_is_silent() -> None:

@@ -127,10 +127,11 @@ class Driver:
             step(message)
         self._wake_for_work()
 
-    def tick(self) -> None:
-        """One Raft tick. Most leave nothing to do, and then nothing is flushed."""
-        self.raft.tick()
-        self.outbox.tick()
+    def tick(self, count: int = 1) -> None:
+        """Raft ticks. Most leave nothing to do, and then nothing is flushed."""
+        for _ in range(count):
+            self.raft.tick()
+            self.outbox.tick()
         self._wake_for_work()
 
     def _wake_for_work(self) -> None:

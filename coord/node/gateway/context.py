@@ -42,6 +42,7 @@ class Context:
         self.clock = clock
         self.loop = loop
         self.scheduler = scheduler
+        self.events = events
         self.connections: dict[Connection, None] = {}
         self.attached: dict[int, Connection] = {}
         """By session. Invariant: ATTACHED or silenced, and of the newest generation known here."""

@@ -66,6 +66,7 @@ class Gateway:
         """Monitoring requests, which pass over all connections or sessions."""
         self.audit = audit
         self.draining = False
+        self._events = context.events
         self._queues = context.queues
         self._rounds = context.rounds
         self._admin = admin
@@ -122,6 +123,7 @@ class Gateway:
 
     def receive(self, conn: Connection, items: Sequence[tuple[int, Any, int, int]]) -> None:
         """Take the requests of one socket read, each as (xid, request, seq, acked)."""
+        self._events.on_requests()
         self.dispatcher.receive(conn, items)
 
     def congested(self, conn: Connection) -> None:
@@ -185,9 +187,13 @@ class Gateway:
         ]
         self.replies.end_many(idle, "idle", "closing idle connection: no session was opened")
 
-    def tick(self, *, has_space: bool) -> None:
-        """Called every TICK_MS. ``has_space``: the disk and the quota leave room for writes."""
-        self.window.has_space = has_space
+    @property
+    def needs_ticks(self) -> bool:
+        """Writes or handshakes are in progress."""
+        return self.window.writes_in_flight > 0 or self.attachments.has_waiting
+
+    def tick(self) -> None:
+        """Called by the timer: every TICK_MS while ``needs_ticks`` is true."""
         self.dispatcher.admit()
         self.attachments.tick()
         if self.replies.dirty:

@@ -252,7 +252,8 @@ def test_the_disk_is_checked_again_when_a_queued_write_is_admitted(single):
     fill_window(single)
     xids = peer.send(zk.put("/a", b"x"), zk.create("/b", bytes(20_000)), zk.delete("/old"))
 
-    single.node.gateway.tick(has_space=False)
+    single.node.gateway.window.has_space = False
+    single.node.gateway.tick()
     single.run()
 
     codes = [0, NoSpaceError.zookeeper_code, 0]

@@ -11,6 +11,9 @@ if TYPE_CHECKING:
 class GatewayEvents(Protocol):
     """``Node`` implements these."""
 
+    def on_requests(self) -> None:
+        """Requests have arrived and are about to be handled."""
+
     def on_resumed(self, conn: Connection) -> None:
         """A connection has lost a pause reason, so its queued requests may be due."""
 

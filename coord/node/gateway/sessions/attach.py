@@ -351,9 +351,14 @@ class Attachments:
             else:
                 self._behind[conn] = entry
 
+    @property
+    def has_waiting(self) -> bool:
+        """Some handshake has not been answered yet."""
+        return bool(self._pending or self._behind)
+
     def tick(self) -> None:
         """Fail the handshakes that have waited too long. Their clients try another server."""
-        if not (self._pending or self._behind):
+        if not self.has_waiting:
             return
         self.review_behind()
         since_ms = self._now() - HANDSHAKE_MS_MAX
