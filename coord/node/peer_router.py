@@ -58,10 +58,12 @@ class PeerRouter:
         raft_messages = []
         for message in messages:
             handler = _PEER_TABLE.get(type(message))
-            if handler is None:
-                raft_messages.append(message)
-            else:
+            if handler is not None:
                 handler(self, peer, message)
+            elif type(message) is Touches:
+                self._liveness.expiry.on_touches(peer, Incarnation(incarnation), message)
+            else:
+                raft_messages.append(message)
         if len(raft_messages) < len(messages):
             self._driver.raft.in_touch(peer, Incarnation(incarnation))
         if raft_messages:
@@ -88,7 +90,6 @@ class PeerRouter:
 _PEER_TABLE: Final[dict[type, Callable[[PeerRouter, NodeId, Any], None]]] = {
     Forward: lambda router, peer, message: router._forwarder.on_forward(peer, message),
     ForwardRefused: lambda router, peer, _message: router._forwarder.on_refused(peer),
-    Touches: lambda router, peer, message: router._liveness.expiry.on_touches(peer, message),
     TouchesConfirmed: lambda router, _peer, message: router._liveness.on_confirmed(message),
     AdminCall: lambda router, peer, message: router._admin.on_call(peer, message),
     AdminAnswer: lambda router, _peer, message: router._admin.calls.on_answer(message),

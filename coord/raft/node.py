@@ -376,6 +376,11 @@ class RaftNode:
         """A write has been under way for longer than a leader may be stuck."""
         return self._raft.disk_is_stuck
 
+    def is_confirmed_by(self, peer: NodeId, incarnation: Incarnation, term: Term) -> bool:
+        """Whether a message that ``peer`` sent in ``term`` proves that this leader had no successor
+        when it was sent."""
+        return term == self._raft.term and read_index.is_confirmed_by(self._raft, peer, incarnation)
+
     def statistics(self) -> RaftStatistics:
         """An immutable picture of everything."""
         raft = self._raft

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from coord.raft.heartbeats import send_heartbeat
 from coord.raft.messages import ReadRequest, ReadResponse
 from coord.raft.pending_reads import Forwarded, Round
-from coord.raft.types import NO_NODE, Index, NodeId, ReadState
+from coord.raft.types import NO_NODE, Incarnation, Index, NodeId, ReadState
 
 if TYPE_CHECKING:
     from coord.raft.messages import HeartbeatResponse
@@ -101,16 +101,21 @@ def on_heartbeat_round(raft: Raft, message: HeartbeatResponse) -> None:
         confirm(raft)
 
 
+def is_confirmed_by(raft: Raft, peer: NodeId, incarnation: Incarnation) -> bool:
+    """Whether a message of this term from ``peer`` proves as much to a leader as a round."""
+    return (
+        raft.has_committed_in_term
+        and raft.electorate.lists(peer, incarnation)
+        and raft.electorate.is_decided_by(raft.id, peer)
+    )
+
+
 def on_read_request(raft: Raft, message: ReadRequest) -> None:
     """A follower asks. Refused by all but the leader."""
-    sender, electorate = message.frm, raft.electorate
+    sender = message.frm
     if not raft.is_leader:
         _answer(raft, sender, message.context, Index(0), accepted=False)
-    elif (
-        raft.has_committed_in_term
-        and electorate.lists(sender, message.incarnation)
-        and electorate.is_decided_by(raft.id, sender)
-    ):
+    elif is_confirmed_by(raft, sender, message.incarnation):
         _answer(raft, sender, message.context, _read_index(raft), accepted=True)
     else:
         raft.reads.remote.append((sender, message.context))

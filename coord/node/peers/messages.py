@@ -22,11 +22,12 @@ class ForwardRefused(NamedTuple):
 
 class Touches(NamedTuple):
     """Sessions heard from: ``pairs`` holds (session, milliseconds ago). ``has_space``: the sender's
-    disk has."""
+    disk has. ``term``: the sender's when it closed the batch, or 0 from an older release."""
 
     batch: int
     pairs: list[list[int]]
     has_space: bool = True
+    term: int = 0
 
 
 class TouchesConfirmed(NamedTuple):
@@ -80,7 +81,7 @@ _TAGS: Final = {cls: tag for tag, cls in PEER_TYPES.items()}
 _SHAPES: Final[dict[int, tuple[type, ...]]] = {
     100: (list,),
     101: (int,),
-    102: (int, list, bool),
+    102: (int, list, bool, int),
     103: (int, list, bool),
     104: (int, int, dict),
     105: (int, int, str, list),

@@ -13,7 +13,7 @@ from coord.model import commands
 from coord.model.limits import MIB, TICK_MS
 from coord.node.peers.messages import Touches, TouchesConfirmed
 from coord.node.scheduler import Job, Priority, named
-from coord.raft.types import EntryKind, Index, NodeId
+from coord.raft.types import EntryKind, Incarnation, Index, NodeId, Term
 from coord.session.expiry import EXPIRIES_AT_ONCE, ExpiryPolicy
 
 if TYPE_CHECKING:
@@ -62,17 +62,24 @@ class LeaderExpiry:
         """Overdue or unloaded sessions may be left, so the next tick checks again."""
         self._last_proposed = 0
 
-    def on_touches(self, peer: NodeId, message: Touches) -> None:
+    def on_touches(self, peer: NodeId, incarnation: Incarnation, message: Touches) -> None:
         """A gateway's batch; unanswered unless contact counts here."""
         self._spaces.told(peer, has_space=message.has_space)
         pairs = [(session, ago_ms) for session, ago_ms in message.pairs]
-        self.record(peer, message.batch, pairs, self._clock.monotonic_ms())
+        is_confirmed = self._driver.raft.is_confirmed_by(peer, incarnation, Term(message.term))
+        self.record(peer, message.batch, pairs, self._clock.monotonic_ms(), is_confirmed)
 
     def record(
-        self, peer: NodeId | None, batch: int, pairs: list[tuple[int, int]], now_ms: int
+        self,
+        peer: NodeId | None,
+        batch: int,
+        pairs: list[tuple[int, int]],
+        now_ms: int,
+        is_confirmed: bool = False,
     ) -> None:
         """Extend deadlines now, acknowledge after a read round that began after the batch came:
-        it proves that no newer leader had started its deadlines before."""
+        it proves that no newer leader had started its deadlines before. ``is_confirmed``: the
+        batch itself proves that."""
         refused = self._policy.touch(pairs, now_ms)
         if refused is None:
             return
@@ -82,6 +89,9 @@ class LeaderExpiry:
         refused = [it for it in refused if not raft.applied_index < it <= raft.last_index]
         if self._ending:
             refused += [session for session, _ in pairs if session in self._ending]
+        if is_confirmed:
+            self._acknowledge(peer, batch, refused)
+            return
         self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))
 
     def on_round_confirmed(self, confirmed: int) -> None:
@@ -90,11 +100,14 @@ class LeaderExpiry:
         done = [entry for entry in self._unconfirmed if entry.round <= confirmed]
         self._unconfirmed = [entry for entry in self._unconfirmed if entry.round > confirmed]
         for _, peer, batch, refused in done:
-            has_space = self._spaces.is_enough()
-            if peer is None:
-                self._acknowledge_local(batch, refused, has_space)
-            else:
-                self._driver.post(peer, TouchesConfirmed(batch, refused, has_space))
+            self._acknowledge(peer, batch, refused)
+
+    def _acknowledge(self, peer: NodeId | None, batch: int, refused: list[int]) -> None:
+        has_space = self._spaces.is_enough()
+        if peer is None:
+            self._acknowledge_local(batch, refused, has_space)
+        else:
+            self._driver.post(peer, TouchesConfirmed(batch, refused, has_space))
 
     def deadlines(self) -> Iterator[tuple[int, int]] | None:
         """(session, when its timeout ends unless it is heard); None unless this node leads."""

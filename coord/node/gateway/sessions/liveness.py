@@ -84,7 +84,8 @@ class Liveness:
             self.expiry.record(None, batch.id, batch.heard, now_ms)
         else:
             pairs = [list(pair) for pair in batch.heard]
-            self._driver.post(leader, Touches(batch.id, pairs, self._spaces.has_space))
+            term = self._driver.raft.term
+            self._driver.post(leader, Touches(batch.id, pairs, self._spaces.has_space, term))
 
     def on_confirmed(self, message: TouchesConfirmed) -> None:
         """The leader's answer to one of our batches."""
