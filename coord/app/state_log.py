@@ -136,7 +136,7 @@ class _ClusterLog:
         self._leader_seen_ms = node.clock.monotonic_ms()
         self._quorum = _Problem("quorum lost", "quorum regained", logging.ERROR)
         self._digests = _Problem("replicas differ", "replicas agree again", logging.ERROR)
-        self._members = _describe(node.raft.membership)
+        self._membership = node.raft.membership
         self._level = node.store.machine.feature_level
 
     def check(self, now_ms: int) -> None:
@@ -147,9 +147,10 @@ class _ClusterLog:
         patience_ms = max(PATIENCE_MS if self._leadership[1] else STARTUP_MS, 2 * election_ms)
         self._quorum.update(now_ms, self._why_no_quorum(), patience_ms)
         self._digests.update(now_ms, "no majority agrees on a digest" if node.digest_alarm else "")
-        if (members := _describe(node.raft.membership)) != self._members:
-            log.info("membership changed", extra={"members": members, "previous": self._members})
-            self._members = members
+        if node.raft.membership is not self._membership:
+            previous, self._membership = _describe(self._membership), node.raft.membership
+            if (members := _describe(self._membership)) != previous:
+                log.info("membership changed", extra={"members": members, "previous": previous})
         if (level := node.store.machine.feature_level) != self._level:
             facts = {"feature_level": level, "previous": self._level}
             log.info("feature level changed", extra=facts)
@@ -159,7 +160,7 @@ class _ClusterLog:
         node = self._node
         ids = [member.id for member in node.raft.membership.members if member.id != node.id]
         self._peers = {it: self._peers.get(it) or _Peer() for it in ids}
-        followers = node.raft.statistics().progress if node.raft.is_leader else ()
+        followers = node.raft.followers()
         progress = {it.id: it for it in followers}
         for peer_id, peer in self._peers.items():
             self._check_peer(now_ms, peer_id, peer, progress.get(peer_id))

@@ -381,6 +381,10 @@ class RaftNode:
         when it was sent."""
         return term == self._raft.term and read_index.is_confirmed_by(self._raft, peer, incarnation)
 
+    def followers(self) -> list[ProgressStatistics]:
+        """The other members as the leader sees them. Empty on any other node."""
+        return _progress_statistics(self._raft)
+
     def statistics(self) -> RaftStatistics:
         """An immutable picture of everything."""
         raft = self._raft

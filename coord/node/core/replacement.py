@@ -151,6 +151,8 @@ class MembershipKeeper:
         for known in membership.members:
             shown = self._shown.get(known.id)
             if shown is not None and shown.incarnation == known.incarnation:
+                if _addresses(shown) == _addresses(known):
+                    continue
                 found = _found_at(known, shown)
                 if self._at_level(found) != found:
                     found = replace(found, publish_client=known.publish_client)
@@ -318,6 +320,10 @@ def tolerance(membership: Membership) -> tuple[int, int, int]:
     voters = sum(member.role is MemberRole.VOTER for member in membership.members)
     majority = voters // 2 + 1
     return voters, majority, voters - majority
+
+
+def _addresses(member: Member) -> tuple[str, str, str, bool]:
+    return member.peer, member.client, member.http, member.publish_client
 
 
 def _found_at(known: Member, shown: Member) -> Member:
