@@ -78,6 +78,8 @@ class PeerOutbox:
         node's commit index."""
         peer = message.to
         if type(message) is Heartbeat:
+            if message.read_round:
+                self._drop_earlier_round(peer)
             may_wait = not message.read_round and peer not in self._awaiting
         else:
             may_wait = type(message) is AppendAccepted and message.match <= commit
@@ -87,6 +89,12 @@ class PeerOutbox:
         if type(message) is AppendEntries:
             self.news.pop(peer, None)  # It brings the commit index itself.
         self.add(peer, message)
+
+    def _drop_earlier_round(self, peer: NodeId) -> None:
+        """The answer to a round also confirms all earlier ones."""
+        queued = self.gathered.get(peer)
+        if queued and type(queued[-1]) is Heartbeat and queued[-1].read_round:
+            queued.pop()
 
     def send(self) -> None:
         """Everything but the news, one batch for each peer."""

@@ -100,6 +100,17 @@ def test_heartbeats_and_entries_never_wait() -> None:
     assert sent.peers() == [FOLLOWER, OTHER]
 
 
+def test_a_round_replaces_the_one_queued_before_it() -> None:
+    """News of a commit stays, because it may reach further than a round's commit index."""
+    sent = Sent()
+    sent.outbox.forwarded(FOLLOWER)
+    news, newest = commit(FOLLOWER, 7), commit(FOLLOWER, 6, read_round=4)
+    sent.add(news, commit(FOLLOWER, 6, read_round=3), newest)
+    sent.outbox.send()
+
+    assert sent.batches == [(FOLLOWER, [news, newest])]
+
+
 def test_what_is_committed_is_acknowledged_last() -> None:
     """The leader counts on any other acknowledgement."""
     sent = Sent()
