@@ -82,7 +82,7 @@ class Run:
         self.tables = tables
         self.limits = limits
         self.totals = Totals(0, 0)
-        """What this batch adds outside the folds: the journal's part."""
+        """What this batch adds to the journal. The commit accounts for the other tables."""
         self.sessions = SessionBatch(sessions)
         self.tree = Tree(
             txn, tables, keys, self.sessions, limits.ephemerals_per_session, limited, accounts
@@ -183,7 +183,7 @@ class Run:
         self.answer(kind, session, generation, seq, code, body)
 
     def state(self, before: State, term: int) -> State:
-        """What is committed with this batch: digest and size without what is not folded."""
+        """The state after this batch, whose digest and size still lack the commit's share."""
         return State(
             self.format,
             self.index,

@@ -45,10 +45,7 @@ def grant_released_locks(tree: Tree) -> None:
 
 
 def _next_waiter(tree: Tree, lock: str, released: int) -> bytes | None:
-    """The record of the first contender, if it can be granted the lock.
-
-    Names are looked up, because a scan would visit every contender deleted since the last flush.
-    """
+    """The record of the first contender, if it can be granted the lock."""
     parent = _record(tree, lock or ROOT)
     if parent is None or not (node := Node.of(parent)).children:
         return None

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -115,15 +116,9 @@ def open_member_store(
         lambda: keeper.env.unflushed_bytes,
         snapshot_bytes_in(directory / SNAPSHOTS),
     )
-    return MemberStore(
-        log,
-        keeper,
-        SnapshotStore(shelf, keeper, log, options.snapshots, space),
-        space,
-        ThreadWorker,
-        lambda: _run_backwards(closers),
-        options.write_buffer_bytes,
-    )
+    snapshots = SnapshotStore(shelf, keeper, log, options.snapshots, space)
+    close, buffer_bytes = partial(_run_backwards, closers), options.write_buffer_bytes
+    return MemberStore(log, keeper, snapshots, space, ThreadWorker, close, buffer_bytes)
 
 
 def _make_directory(directory: Path) -> None:
