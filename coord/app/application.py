@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import coord
 from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, wiring, words
+from coord.app.allocator import use_one_arena
 from coord.app.collector import Collector
 from coord.app.failures import OK, SOFTWARE, exit_code_of
 from coord.app.leaders_file import remember_leaders
@@ -79,6 +80,7 @@ def run(
     """
     if sys.flags.optimize:
         raise ConfigError("coord cannot run under python -O: its safety checks use assertions")
+    use_one_arena()
     config = wiring.with_secrets(config)
     logs.set_up(config.node.id, config.log.format, config.log.level)
     tls = wiring.make_tls(config)
