@@ -6,7 +6,7 @@ records are looked up as the scan meets them, so only new keys have to be kept i
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from operator import itemgetter
 from typing import Final
@@ -22,6 +22,7 @@ Scan = Callable[[bytes, bytes | None], Rows]
 GAP_KEYS_MIN: Final = 4
 """Reading fewer records is as fast as a seek."""
 STEP_KEYS: Final = 512
+_CLOSE_FACTOR: Final = 16
 
 
 class Overlay:
@@ -138,26 +139,26 @@ def _end_of_run(rows: Rows, keys: list[bytes], at: int) -> int:
 
 
 def _insert(keys: list[bytes], new: list[bytes]) -> None:
-    """Both lists are sorted. Adjacent keys, which are common, move the rest only once."""
-    at = bisect_left(keys, new[0])
-    if at == len(keys) or new[-1] < keys[at]:
-        keys[at:at] = new
-    else:
-        for key in new:
-            insort(keys, key, at)
+    """Both lists are sorted. Keys that are close together, as is common, move the rest once."""
+    at, end = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
+    if end - at <= _CLOSE_FACTOR * len(new):
+        keys[at:end] = sorted(keys[at:end] + new)
+        return
+    for key in new:
+        at = bisect_left(keys, key, at)
+        keys[at:at] = [key]  # Several times faster than insert() on a long list.
 
 
 def _remove(keys: list[bytes], old: list[bytes]) -> set[bytes]:
-    """Both lists are sorted. Returns the keys that were found."""
-    at = bisect_left(keys, old[0])
-    if keys[at : at + len(old)] == old:
-        del keys[at : at + len(old)]
-        return set(old)
-    found = set()
+    """The reverse of ``_insert``. Returns the keys that were found."""
+    at, end = bisect_left(keys, old[0]), bisect_right(keys, old[-1])
+    found: set[bytes] = set()
+    if end - at <= _CLOSE_FACTOR * len(old):
+        found = set(old).intersection(keys[at:end])
+        keys[at:end] = [key for key in keys[at:end] if key not in found]
+        return found
     for key in old:
         at = bisect_left(keys, key, at)
-        if at == len(keys):
-            break
-        if keys[at] == key:
+        if at < len(keys) and keys[at] == key:
             found.add(keys.pop(at))
     return found

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from itertools import count
 from typing import Any, cast
@@ -107,6 +108,23 @@ def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> 
     txn.abort()
     with env.folded().read() as stable:
         assert shown(stable, engine.table(name), is_lazy=is_lazy) == committed
+
+
+def test_scattered_creates_and_deletes_are_listed_in_order():
+    """Commits of a few distant keys alternate with ones of many."""
+    draw, env, model = random.Random(1), WriteBehind(MemoryEnvironment()), set()
+    table = env.table("nodes")
+    for number in range(90):
+        keys = {b"%d" % draw.randrange(2_000) for _ in range(draw.choice((3, 8, 400)))}
+        with env.write() as txn:
+            for key in sorted(keys):
+                if not txn.delete(key, db=table):
+                    txn.put(key, NO_CRC, db=table)
+            txn.commit()
+        model ^= keys
+        assert list(env.read().scan_keys(table, b"")) == sorted(model)
+        if number % 30 == 10:
+            env.fold()
 
 
 class CountedKey(bytes):

@@ -46,12 +46,21 @@ _DELETED: Final = int(ChangeKind.DELETED)
 class _Chunk:
     """Consecutive names, also in both protocols' encodings, which are too slow to do per reply."""
 
-    __slots__ = ("names", "native", "packed")
+    __slots__ = ("_native", "names", "packed")
 
     def __init__(self, names: list[str]) -> None:
         self.names = names
         self.packed = bytearray().join(map(packed_string, names))
-        self.native = packed_items(names)
+        self._native: bytes | None = packed_items(names)
+
+    def native(self) -> bytes:
+        if self._native is None:
+            self._native = packed_items(self.names)
+        return self._native
+
+    def changed(self) -> None:
+        """The end of a session can change every name, so they are encoded again on demand."""
+        self._native = None
 
     def offset(self, at: int) -> int:
         return INT.size * at + len("".join(self.names[:at]).encode())
@@ -124,7 +133,7 @@ class Listing:
 
     def native(self) -> list[bytes]:
         """All names as the items of an array of the native protocol."""
-        return [chunk.native for chunk in self._chunks]
+        return [chunk.native() for chunk in self._chunks]
 
     def update(self, name: str, change: Change) -> None:
         """A child was created or deleted."""
@@ -146,7 +155,7 @@ class Listing:
         else:
             assert chunk.names[at] == name, "a deleted child was listed"
             del chunk.names[at], chunk.packed[offset : offset + len(packed)]
-        chunk.native = packed_items(chunk.names)
+        chunk.changed()
         sign = 1 if change.kind == _CREATED else -1
         self.count += sign
         self.wire_bytes += sign * len(packed)
