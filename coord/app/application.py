@@ -429,8 +429,9 @@ class Application:
         if self._stop_asked.is_set():
             return
         watchdog.beat()
-        Collector.check_young()
-        state_log.check_if_due()
+        if state_log.is_due:
+            state_log.check()
+            Collector.check_young()
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._stop_asked.is_set():

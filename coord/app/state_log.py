@@ -84,7 +84,7 @@ class _Peer:
 
 
 class StateLog:
-    """Call ``check_if_due`` from the node's timer."""
+    """Call ``check`` from the node's timer whenever ``is_due`` is true."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -95,10 +95,10 @@ class StateLog:
         self._storage = _StorageLog(node)
         self._sessions = _SessionLog(node)
 
-    def check_if_due(self) -> None:
-        """``check``, about every UPKEEP_MS."""
-        if self._node.clock.monotonic_ms() - self._now_ms >= CHECK_MS_MIN:
-            self.check()
+    @property
+    def is_due(self) -> bool:
+        """About UPKEEP_MS have passed since the last ``check``."""
+        return self._node.clock.monotonic_ms() - self._now_ms >= CHECK_MS_MIN
 
     def check(self) -> None:
         """Log what has changed since the previous call."""
