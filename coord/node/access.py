@@ -226,7 +226,7 @@ class NodeAccess:
         )
 
     def tree_counts(self) -> TreeCounts:
-        """Numbers of znodes and bytes. Flushes the tree first."""
+        """Numbers of znodes and bytes."""
         return tree_counts(self._node.store.machine)
 
     # --- backups --------------------------------------------------------------------------------

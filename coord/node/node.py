@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 
 HOUSEKEEPING_MS: Final = 1_000
 MAKE_ROOM_MS: Final = 3_000
-"""Longer than an idle server takes to flush, which is when dropped history frees its pages."""
+"""Longer than a server with a full disk waits to flush, which frees the dropped history's pages."""
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 40
 """Between two batches of nodes to reap when one look has found many."""

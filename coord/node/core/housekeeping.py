@@ -57,7 +57,8 @@ class Housekeeping:
         self._unflushed_checks = self._unflushed_checks + 1 if is_waiting else 0
         is_idle = machine.applied_index == self._applied and not self._driver.applier.has_work()
         is_late = self._unflushed_checks >= UNFLUSHED_CHECKS_MAX
-        if is_late or (is_idle and self._store.tree.has_pending):
+        # On a full disk, deletes and dropped history free their pages only in a flush.
+        if self._store.tree.has_pending and (is_idle or is_late or self._store.space.disk_is_short):
             machine.begin_fold()
             self._driver.wake()
         self._folds, self._applied = machine.folds, machine.applied_index

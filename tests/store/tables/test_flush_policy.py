@@ -106,3 +106,21 @@ def test_a_light_load_is_flushed_rarely_and_once_more_when_it_stops():
 
     single.pass_ms(3_000)
     assert store.tree.flushed_index == store.machine.applied_index
+
+
+def test_a_full_disk_shrinks_the_buffer_and_does_not_wait_for_a_pause():
+    """Deletes free their pages only in a flush, and other writes are refused until then."""
+    single = Single()
+    peer, store = single.client(), single.store
+    for number in range(40):
+        peer.call(create(f"/{number}"))
+    usual_bytes = store.tree.buffer_bytes
+    store.space.snapshot_sizes = lambda: (2**60, 2**60)
+    store.space.look()
+
+    for number in range(40):
+        assert peer.call(Delete(f"/{number}", -1)).code == 0
+        single.pass_ms(200)
+
+    assert store.machine.applied_index - store.tree.flushed_index <= 10
+    assert store.tree.buffer_bytes < usual_bytes
