@@ -118,12 +118,16 @@ class SpaceGuard:
         written = self._written_bytes() - self._seen_bytes
         if (
             self.reason
+            or self._is_over_quota()
             or self._calls >= _LOOK_EVERY_CALLS
             or written >= _LOOK_EVERY_BYTES
             or written * _HEADROOM_PER_LOG_BYTE > self.headroom_bytes
         ):
             self.look()
         return not self.reason
+
+    def _is_over_quota(self) -> bool:
+        return self._quota_bytes is not None and self._replicated_bytes() >= self._quota_bytes
 
     def shortage(self, size: int) -> str:
         """Why ``size`` bytes beside the log and the tree would be too many; "" if there is room.
@@ -153,7 +157,7 @@ class SpaceGuard:
         elif self.headroom_bytes < 0:
             self.disk_is_short = True
             self.reason = f"disk: {-self.headroom_bytes} more bytes needed for the next snapshot"
-        elif self._quota_bytes is not None and used >= self._quota_bytes:
+        elif self._is_over_quota():
             self.reason = f"quota: {used} replicated bytes of {self._quota_bytes}"
         else:
             self.reason = ""

@@ -186,3 +186,14 @@ def test_writes_leave_room_for_the_next_two_snapshots(tmp_path: Path) -> None:
     for _ in range(100):
         guard.writes_allowed()
     assert not is_allowed(large, large), "the space never came back"
+
+
+def test_the_quota_applies_as_soon_as_it_is_reached(tmp_path):
+    """It does not wait for the next look at the disk, which can be megabytes away."""
+    used = [999]
+    guard = SpaceGuard(lambda: 2**40, ReserveFile(tmp_path, 1), lambda: 0, lambda: used[0], 1_000)
+    assert guard.writes_allowed()
+
+    used[0] = 1_000
+
+    assert not guard.writes_allowed()
