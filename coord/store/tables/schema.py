@@ -75,7 +75,7 @@ class Tables(NamedTuple):
 COPIED_BYTES_MAX: Final = 4_096
 """Below this size, copying a record is cheaper than making a view of it."""
 SEALED_BY_WRITER: Final = frozenset(("journal", "meta"))
-"""Tables whose records get their checksum from whoever puts them, not from the commit."""
+"""Tables whose records already have a checksum when they are stored, so the commit adds none."""
 DIGESTED: Final = tuple(name for name in Tables._fields if name != "meta")
 
 
