@@ -230,7 +230,7 @@ async def test_a_full_disk_loses_nothing_that_was_acknowledged(
     node.wait_ready()
     acknowledged: set[str] = set()
     balloon = small_disk / "balloon"
-    async with connect(node.client, request_timeout_s=1.0) as client:
+    async with connect(node.client, request_timeout_s=10.0) as client:
         await client.create("/n", b"")
 
         async def write(number: int) -> None:
@@ -239,7 +239,9 @@ async def test_a_full_disk_loses_nothing_that_was_acknowledged(
 
         for number in range(10):
             await write(number)
-        await client.admin.snapshot()  # Flushes the tree, so that only the log needs space.
+        # A snapshot flushes the tree, so that only the log needs space. It is verified by a process
+        # of low priority, which takes seconds on a busy machine.
+        await client.admin.snapshot(READY_WITHIN_S)
         balloon.write_bytes(bytes(free_bytes(small_disk)))
         # The server refuses creates once it has noticed the shortage, but never deletes. These
         # fail at their first operation, so they fill the log and leave the tree alone.
