@@ -199,6 +199,8 @@ class _ClusterLog:
                 facts |= {"previous": previous, "leaderless_ms": now_ms - self._leader_seen_ms}
             log.info("leader elected", extra={**facts, "cause": _LEADER_CHANGES[reason]})
             self._leadership = (term, leader)
+            if not self._quorum.logged_cause:
+                self._quorum.forget()  # The new leader has had no time to confirm heartbeats.
         self._leader_seen_ms = now_ms
 
     def _why_no_quorum(self) -> str:

@@ -84,6 +84,26 @@ def test_a_killed_leader_and_then_the_quorum(caplog):
     assert records[1].cause.endswith(", ".join(map(str, sorted([leader.id, third.id]))))
 
 
+def test_a_leader_that_was_just_elected_is_not_blamed(caplog):
+    """After a restart of all servers, the election can end at any moment."""
+    caplog.set_level(logging.INFO, "coord.app.state_log")
+    for outage_ms in range(4_000, 5_500, 100):
+        trio = Trio()
+        for server in trio.servers:
+            server.drops = (object,)
+        trio.pass_ms(2_000)
+        logs = [StateLog(it.node) for it in trio.servers]
+        caplog.clear()
+        for now_ms in range(0, outage_ms + 2_000, 100):
+            for server, log in zip(trio.servers, logs, strict=True):
+                server.drops = (object,) if now_ms < outage_ms else ()
+                log.check()
+            trio.pass_ms(100)
+        assert events(caplog.records).count("leader elected") == 3
+        causes = [it.cause for it in caplog.records if it.msg == "quorum lost"]
+        assert [it for it in causes if not it.startswith("no leader")] == []
+
+
 def test_a_partition_is_logged_with_its_duration(caplog):
     """No connection closes, so only the silence shows it."""
     trio = Trio()
