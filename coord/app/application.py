@@ -42,6 +42,7 @@ from coord.server.listener import ClientListener
 from coord.store.datadir import former_cluster
 from coord.store.engine.file_system import kind_of
 from coord.store.engine.lmdb_kv import damage_of
+from coord.store.recovery.tree_recovery import NO_TREE_YET
 from coord.tls.acceptor import PENDING_MAX
 
 if TYPE_CHECKING:
@@ -199,7 +200,7 @@ class Application:
         loop.set_exception_handler(self._on_loop_error)
         config = self._config
         store = wiring.open_store(config, self._parts)
-        if store.rebuilt_because and not store.is_empty():
+        if store.rebuilt_because not in ("", NO_TREE_YET) and not store.is_empty():
             log.warning("the tree was rebuilt", extra={"because": store.rebuilt_because})
         self._listen_for_the_end(loop)
         self._feed_watchdog(loop)

@@ -46,6 +46,7 @@ def _restore(source: Path, directory: Path) -> int:
 async def _grow_again(cluster: Cluster, revision: int) -> None:
     """From node 1 alone to three voters."""
     assert cluster.start(1) == 1
+    assert "the tree was rebuilt" not in cluster[1].log()
     for number in (2, 3):
         cluster[number].start(cluster.initial)
     async with to(cluster, 1) as client:

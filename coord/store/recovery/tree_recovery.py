@@ -9,6 +9,7 @@ same file under the same boot or builds a new one.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from coord.model.errors import CorruptionError
 from coord.raft.types import Index, SnapshotMeta, Term
@@ -20,6 +21,9 @@ from coord.store.recovery.interfaces import Shelf, TreeHome
 from coord.store.recovery.trust import why_untrusted
 from coord.store.tables.tree_metadata import FIRST_HISTORY, check_records
 from coord.store.tables.write_behind import WriteBehind
+
+NO_TREE_YET: Final = "no tree exists yet"
+"""The one reason to build a tree that is not a fault: the directory is new or was just restored."""
 
 
 class TreeKeeper:
@@ -75,7 +79,7 @@ class TreeKeeper:
         """Open the tree of the trust record; the reason if that cannot be done."""
         trust = self._log.trust
         if trust.generation == 0:
-            return "no tree exists yet"
+            return NO_TREE_YET
         reason = why_untrusted(trust, self._home.identity(trust.generation), self._boot_id)
         if reason is not None:
             return reason
