@@ -299,7 +299,7 @@ async def test_a_nearly_full_disk_refuses_writes_and_recovers(
     async with connect(node.client, request_timeout_s=10.0) as client:
         await client.create("/n", b"")
         balloon.write_bytes(bytes(free_bytes(small_disk) - 12 * MIB))
-        with pytest.raises(NoSpaceError):
+        with pytest.raises(NoSpaceError, match="this server is short of disk space"):
             await fill(client)
         await client.delete("/n/0")
 
@@ -307,6 +307,21 @@ async def test_a_nearly_full_disk_refuses_writes_and_recovers(
         await writable(client)
     node.signal(signal.SIGTERM)
     assert node.wait_exit() == 0
+
+
+async def test_a_full_quota_is_not_blamed_on_the_disk(single: Cluster) -> None:
+    """The error names the setting, and deleting znodes lets writes resume."""
+    node = single[1]
+    node.start(single.initial, "--set", "storage.quota_bytes=1MiB")
+    node.wait_ready()
+    async with connect(node.client, request_timeout_s=10.0) as client:
+        await client.create("/n", b"")
+        with pytest.raises(NoSpaceError, match=r"storage\.quota_bytes") as refusal:
+            await fill(client)
+        assert "disk" not in str(refusal.value)
+        for name in await client.children("/n"):
+            await client.delete(f"/n/{name}")
+        await writable(client)
 
 
 def free_bytes(place: Path) -> int:

@@ -104,6 +104,14 @@ def full_trio(full, missing_bytes):
     return trio
 
 
+def test_a_server_with_space_says_that_the_others_lack_it():
+    """Freeing space on this server would not help."""
+    reply = full_trio(2, 1_000_000).leader.client().call(put("/a", b"x"))
+
+    assert reply.code == NoSpaceError.code
+    assert "too many servers are short of disk space" in reply.body[0]
+
+
 def test_history_makes_room_when_the_cluster_refuses_writes(caplog):
     """The error says to delete znodes, but history kept their values."""
     trio = full_trio(3, 1_000_000)

@@ -20,7 +20,7 @@ HINTS: Final[tuple[tuple[type[errors.CoordError], str], ...]] = (
     (errors.NotReadyError, "`coord status` shows why the server is not ready"),
     (errors.NotLeaderError, "`coord status` shows why there is no leader"),
     (errors.OverloadedError, "nothing was changed; try again later"),
-    (errors.NoSpaceError, "free disk space or delete znodes; deletes are still allowed"),
+    (errors.NoSpaceError, "deletes are still allowed; `coord doctor` checks every server"),
     (errors.BadVersionError, "`coord stat PATH` shows the current version"),
     (errors.NotEmptyError, "`coord delete --recursive PATH` also deletes the descendants"),
     (errors.MembershipError, "`coord member list` shows the current membership"),

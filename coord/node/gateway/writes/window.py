@@ -70,11 +70,15 @@ class Window:
             if conn.owed_bytes >= RESULT_BYTES_KEPT_MAX:
                 return OverloadedError("this session has 4 MiB of unacknowledged write results")
         if not (self.has_space and self._spaces.cluster_has_space) and not command.frees_space:
-            return NoSpaceError(
-                "disk space or the data quota is nearly exhausted on this server or on too many"
-                " others; delete znodes or free disk space, and writes resume automatically"
-            )
+            return NoSpaceError(f"{self._shortage()}, and writes resume automatically")
         return None
+
+    def _shortage(self) -> str:
+        if not self._spaces.has_space:
+            return "this server is short of disk space; free some or delete znodes"
+        if not self._spaces.cluster_has_space:
+            return "too many servers are short of disk space; free some or delete znodes"
+        return "the data has reached storage.quota_bytes; raise it or delete znodes"
 
     def _overload(self) -> str:
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
