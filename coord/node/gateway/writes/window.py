@@ -78,7 +78,10 @@ class Window:
             return "this server is short of disk space; free some or delete znodes"
         if not self._spaces.cluster_has_space:
             return "too many servers are short of disk space; free some or delete znodes"
-        return "the data has reached storage.quota_bytes; raise it or delete znodes"
+        return (
+            "the data has reached storage.quota_bytes; delete znodes or restart each server with"
+            " a higher value"
+        )
 
     def _overload(self) -> str:
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
