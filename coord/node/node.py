@@ -138,7 +138,6 @@ class Node:
         self.peers = PeerRouter(
             driver, self.forwarder, self.liveness, admin, self.digests, keeper, features, ticker
         )
-        self._membership = raft.membership
         self._periodic = PeriodicTasks(self._upkeep_table())
 
     def _upkeep_table(self) -> tuple[tuple[int, Callable[[], None]], ...]:
@@ -207,6 +206,8 @@ class Node:
         for _ in range(count):  # The store counts these calls to decide when to look at the disk.
             self.gateway.window.has_space = self.spaces.accepts_writes()
         self.driver.tick(count)
+        if self.rounds.is_wanted and self.raft.leader != NO_NODE:
+            self.driver.wake()  # A dropped round waits for a tick, so that retries do not spin.
         self._periodic.advance(count)
 
     def _on_timer(self, slept: int, late_ms: int) -> int:
@@ -262,17 +263,9 @@ class Node:
 
     def on_apply_released(self) -> None:
         """Continue to apply."""
-        self.driver.wake()
+        self.driver.applier.wake()
 
     # --- DriverEvents ---------------------------------------------------------------------------
-
-    def wants_flush(self) -> bool:
-        """``on_flush`` would hand something over: a read round waits for a leader, say."""
-        return (
-            bool(self.forwarder.commands)
-            or (self.rounds.is_wanted and self.raft.leader != NO_NODE)
-            or self.raft.membership is not self._membership
-        )
 
     def on_flush(self) -> None:
         """Hand gathered commands and read rounds to the core."""
@@ -280,10 +273,11 @@ class Node:
             self.forwarder.flush()
         if self.rounds.is_wanted:
             self.rounds.start()
-        if self.raft.membership is not self._membership:
-            self._membership = self.raft.membership
-            self._transport.set_members(self._membership)
-            self.keeper.report()
+
+    def on_membership(self) -> None:
+        """Connect to the new members."""
+        self._transport.set_members(self.raft.membership)
+        self.keeper.report()
 
     def on_send_failed(self, peer: NodeId) -> None:
         """Forwarded commands may be among what was dropped."""
@@ -345,6 +339,7 @@ class Node:
         self.gateway.reads.pages.close()
         self._tree.reopen()
         self.account_admin.abandon()
+        self.on_membership()
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
         """A follower could not use it."""

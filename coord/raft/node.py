@@ -183,6 +183,7 @@ class RaftNode:
         return (
             raft.term != handed.term
             or raft.vote != handed.vote
+            or raft.leader != raft.handed_leader
             or raft.membership_changed
             or raft.chunk is not None
             or raft.refused_snapshot is not None
@@ -212,6 +213,8 @@ class RaftNode:
         ready.snapshot_chunk = chunk
         if raft.refused_snapshot is not None:
             ready.refused_snapshot, raft.refused_snapshot = raft.refused_snapshot, None
+        if raft.term != raft.handed_state.term or raft.leader != raft.handed_leader:
+            ready.leadership, raft.handed_leader = (raft.term, raft.leader), raft.leader
         if raft.term != raft.handed_state.term or raft.vote != raft.handed_state.vote:
             ready.hard_state = raft.handed_state = HardState(raft.term, raft.vote)
         if raft.membership_changed:
@@ -297,11 +300,6 @@ class RaftNode:
     def is_leader(self) -> bool:
         """This node leads its term, as far as it knows."""
         return self._raft.is_leader
-
-    @property
-    def leadership(self) -> tuple[Term, NodeId]:
-        """The term and its leader."""
-        return self._raft.term, self._raft.leader
 
     @property
     def term(self) -> Term:

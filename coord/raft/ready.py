@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from coord.raft.messages import Message
-from coord.raft.types import HardState, LogSlice, Membership, ReadState, SnapshotMeta
+from coord.raft.types import HardState, LogSlice, Membership, NodeId, ReadState, SnapshotMeta, Term
 
 
 @dataclass(slots=True, init=False)
@@ -38,6 +38,8 @@ class Ready:
     reads_dropped: list[int]
     snapshot_chunk: SnapshotChunk | None
     refused_snapshot: SnapshotMeta | None
+    leadership: tuple[Term, NodeId] | None
+    """The term and its leader, if either has changed since the previous Ready."""
     needs_sync: bool
     """Something must become durable."""
     must_wait: bool
@@ -58,6 +60,7 @@ class Ready:
         self.reads_dropped = []
         self.snapshot_chunk = None
         self.refused_snapshot = None
+        self.leadership = None
         self.needs_sync = bool(entries)
         self.must_wait = bool(entries or after)
 

@@ -122,6 +122,8 @@ class Raft:
         """Messages of a term that is not durable wait (Raft fig. 2: persist before responding)."""
         self.handed_state = hard_state
         """Hard state the driver was last told to write."""
+        self.handed_leader: NodeId = NO_NODE
+        """The leader that the driver was last told of."""
         self.outstanding: deque[Outstanding] = deque()
 
         self.configurations: list[Electorate] = recover(self.log, storage)

@@ -135,8 +135,10 @@ DRIVER: Final = (
         (11, 12),
         "what must wait for the disk waits for it",
         _DRIVER,
-        "turn = _Turn(ready.seq, ready.messages_after)",
-        "self._queue(ready.messages_after)\n        turn = _Turn(ready.seq, [])",
+        "        self._waiting.append(ready)\n",
+        "        self._queue(ready.messages_after)\n"
+        "        ready.messages_after = []\n"
+        "        self._waiting.append(ready)\n",
         drill=True,
     ),
     one(
@@ -144,8 +146,8 @@ DRIVER: Final = (
         (38,),
         "after a failed sync nothing is acknowledged",
         _DRIVER,
-        "            if error is not None:\n                # EIO",
-        "            if error is None and self.stopped:\n                # EIO",
+        "        if error is not None:\n            # EIO",
+        "        if error is None and self.stopped:\n            # EIO",
         "disks",
     ),
     one(

@@ -37,7 +37,8 @@ EXPIRY: Final = (
                 _LEADER,
                 "        if not self._driver.propose(proposals):\n",
                 "        if not self._driver.is_leader:\n"
-                "            self._driver._events.forwarder.commands.extend(proposals)\n"
+                "            for proposal in proposals:\n"
+                "                self._driver._events.forwarder.forward(proposal)\n"
                 "        elif not self._driver.propose(proposals):\n",
             ),
         ),

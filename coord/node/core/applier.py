@@ -68,9 +68,11 @@ class Applier:
         self._loop = loop
         self._scheduler = scheduler
         self._events = events
-        self._wake = wake
+        self._wake_driver = wake
         self._on_progress = on_progress
         self._fail = fail
+        self.is_due = True
+        """The driver's next flush must call ``run``. Recovery may have left the tree to flush."""
         self._suspended = False
         self._current: list[LogSlice] = []
         self._committed: list[LogSlice] = []
@@ -104,8 +106,14 @@ class Applier:
         return len(self._committed)
 
     def add(self, committed: list[LogSlice]) -> None:
-        """Queue entries that are committed and durable on this server."""
+        """Queue entries that are committed and durable on this server. Called during a flush."""
         self._committed.extend(committed)
+        self.is_due = True
+
+    def wake(self) -> None:
+        """Continue after a pause, or with a flush of the tree that the caller has begun."""
+        self.is_due = True
+        self._wake_driver()
 
     def add_reads(self, states: list[ReadState]) -> None:
         """Confirm each read round as soon as its index has been applied."""
@@ -125,7 +133,7 @@ class Applier:
             then()
         else:
             self._flush_waiters.append((machine.applied_index, then))
-            self._wake()
+            self.wake()
 
     def _serve_flush_waiters(self) -> None:
         waiters, machine = self._flush_waiters, self._store.machine
@@ -143,8 +151,9 @@ class Applier:
         self._store.machine.drop_fold()
 
     def resume(self) -> None:
-        """Let the next ``run`` apply entries again."""
+        """Apply entries again."""
         self._suspended = False
+        self.wake()
 
     def discard(self) -> None:
         """Drop the queued entries, because an installed snapshot covers them."""
@@ -152,15 +161,13 @@ class Applier:
 
     def run(self) -> None:
         """Begin to apply what is committed, unless that is in progress."""
-        if not self._has_job and self._may_continue():
+        self.is_due = False
+        if not self._has_job:
             self._has_job = True
             self._scheduler.start(self._apply_all(), self._describe, Priority.APPLY)
 
-    def _may_continue(self) -> bool:
-        return not self._suspended and self.has_work() and not self._events.holds_apply()
-
     def _apply_all(self) -> Job:
-        while self._may_continue():
+        while not self._suspended and self.has_work() and not self._events.holds_apply():
             sleep_ms: int | None = None
             try:
                 if self._apply_step():
@@ -172,8 +179,9 @@ class Applier:
             except self._storage_failures as error:
                 self._apply_failed(error)
                 sleep_ms = APPLY_RETRY_MS
-            if self._may_continue():
-                yield sleep_ms
+            if not self.has_work():
+                break
+            yield sleep_ms
         self._has_job = False
 
     def _continue_flush_later(self) -> None:
@@ -181,7 +189,7 @@ class Applier:
         if self._store.tree.is_waiting:
             self._poll()
         elif self.has_work():
-            self._wake()
+            self.wake()
 
     def _poll(self) -> None:
         """The job does not sleep, so that entries committed meanwhile are applied at once."""
@@ -191,7 +199,7 @@ class Applier:
 
     def _end_poll(self) -> None:
         self._is_poll_due = False
-        self._wake()
+        self.wake()
 
     def _describe(self) -> dict[str, object]:
         return {"request": "apply", "revision": self._store.machine.applied_index}
@@ -275,7 +283,8 @@ class Applier:
         self.applied_entries += batch.last - batch.first + 1
         self.raft.applied(Index(batch.last))
         self._events.on_applied(batch)
-        self._confirm_reads()
+        if self._reads:
+            self._confirm_reads()
         self._on_progress()
 
     def _confirm_reads(self) -> None:

@@ -1,11 +1,13 @@
 """Runs Raft's Ready loop: proposes commands, writes the log and sends messages.
 
-One ``flush`` handles all input from one iteration of the event loop. Proposals become one entry
+One flush handles all input from one iteration of the event loop. Proposals become one entry
 batch, messages one frame per peer, and log changes one write. Committed entries go to ``applier``
 and snapshot chunks to ``snapshot_transfer``.
 
 ``messages`` are sent immediately, ``messages_after`` only when every earlier write is durable.
 Entries are applied only once they are durable on this server (docs/internals/raft.md).
+
+Nothing polls for work. Whoever queues some, or calls Raft from outside, calls ``wake``.
 """
 
 from __future__ import annotations
@@ -24,7 +26,6 @@ from coord.store.log.raft_log import LogWrite
 
 if TYPE_CHECKING:
     from collections.abc import Container
-    from typing import Any
 
     from coord.node.core.events import DriverEvents
     from coord.node.ports import Clock, Loop, Transport
@@ -38,17 +39,6 @@ WRITES_UNDER_WAY_MAX: Final = 1
 """While this many log writes are under way, proposals gather for the next: the disk sets the pace,
 and a batch costs one write, one message to each peer and one apply, however many clients there are.
 """
-
-
-class _Turn:
-    """A Ready whose messages wait until it, and every one before it, is durable."""
-
-    __slots__ = ("durable", "messages", "seq")
-
-    def __init__(self, seq: int, messages: list[Message]) -> None:
-        self.seq = seq
-        self.messages = messages
-        self.durable = False
 
 
 class Driver:
@@ -69,21 +59,18 @@ class Driver:
         self.store = store
         self.stopped = False
         self._log_writer = log_writer
-        self._transport = transport
         self._loop = loop
         self._clock = clock
         self._events = events
         self._flush_due = False
         self.proposals = Proposals()
-        self.outbox = PeerOutbox(raft.awaiting, self._send, clock, loop, self.wake)
-        self._waiting: deque[_Turn] = deque()
-        """Readys that wait for their turn of durability. Invariant: seqs grow, and the first is
-        not durable yet."""
+        self.outbox = PeerOutbox(raft.awaiting, transport, clock, loop, self.wake, self._on_dropped)
+        self._waiting: deque[Ready] = deque()
+        """The oldest Ready that is being written to the log, and the later ones that must wait."""
         self.applier = Applier(
             raft, store, loop, scheduler, events, self.wake, self._wake_for_work, self.fail
         )
         self.snapshots = SnapshotTransfer(raft, store, self.applier, events, self.wake, self.fail)
-        self._leadership = raft.leadership
         self._stamp_term: Term | None = None
         self._stamp_base_ms = 0
         self.proposed = 0
@@ -135,18 +122,9 @@ class Driver:
         self._wake_for_work()
 
     def _wake_for_work(self) -> None:
-        """Flush if there is anything to do: half of the answers to heartbeats, and nearly all
-        ticks, leave nothing. What is left to apply need not be asked for: whoever leaves it sees
-        to it that it goes on."""
-        if self._flush_due:
-            return
-        raft = self.raft
-        if (
-            self.outbox.gathered
-            or self.proposals.commands
-            or raft.has_ready()
-            or self._leadership != raft.leadership
-            or self._events.wants_flush()
+        """Flush only if there is work: most ticks and heartbeat responses leave none."""
+        if not self._flush_due and (
+            self.outbox.gathered or self.proposals.commands or self.raft.has_ready()
         ):
             self.wake()
 
@@ -159,8 +137,8 @@ class Driver:
         }
 
     def read_index(self, read_id: int) -> bool:
-        """Start a linearizable read round; False if no leader is known (the next tick's flush
-        asks again). Called while a flush begins, which then sends it."""
+        """Start a linearizable read round; False if no leader is known. Called while a flush
+        begins, which then sends it."""
         return self.raft.read_index(read_id)
 
     def transfer(self, successor: NodeId) -> None:
@@ -173,11 +151,7 @@ class Driver:
         """Flush once after the input of this turn of the loop."""
         if not self._flush_due and not self.stopped:
             self._flush_due = True
-            self._loop.call_soon(self._flush_if_due)
-
-    def _flush_if_due(self) -> None:
-        if self._flush_due:
-            self.flush()
+            self._loop.call_soon(self._flush)
 
     def stop(self) -> None:
         """Do nothing any more; a write in flight is left to the log writer."""
@@ -193,7 +167,7 @@ class Driver:
 
     # --- the loop -------------------------------------------------------------------------------
 
-    def flush(self) -> None:
+    def _flush(self) -> None:
         """Turn queued input into one batch of output."""
         if self.stopped:
             return
@@ -202,31 +176,18 @@ class Driver:
         self._flush_due = False  # Only now: this flush handles whatever on_flush has queued.
         if self.proposals.commands:
             self._propose_queued()
-        raft, outbox = self.raft, self.outbox
-        may_have_more = False
-        while raft.has_ready():
-            ready = raft.ready()
-            self._dispatch(ready)
-            if ready.committed:
-                may_have_more = True
-                break  # Apply it before asking for more; the next flush follows at once.
+        if self.raft.has_ready():
+            self._dispatch(self.raft.ready())
+        outbox = self.outbox
         if outbox.gathered:
             outbox.send()
-        if self._leadership != raft.leadership:
-            self._note_leadership()
-            may_have_more = True
-        if self.applier.has_work():
+        if self.applier.is_due:
             self.applier.run()
-            may_have_more = True
         if outbox.news and not self.stopped:
             outbox.send_news()
-        if outbox.gathered or (may_have_more and raft.has_ready()):
-            self.wake()
 
     def _propose_queued(self) -> None:
-        if not self.is_leader:
-            self.proposals.clear()
-        elif self.accepts_proposals and len(self._waiting) < WRITES_UNDER_WAY_MAX:
+        if len(self._waiting) < WRITES_UNDER_WAY_MAX and self.accepts_proposals:
             # What is left waits for the end of the log write, or for a tick.
             stamp, run = self._stamp(), self.proposals.next_run()
             # Raft refuses if too much is uncommitted, or while leadership moves.
@@ -251,6 +212,8 @@ class Driver:
         return self._stamp_base_ms + self._clock.monotonic_ms()
 
     def _dispatch(self, ready: Ready) -> None:
+        if ready.appended_membership is not None:
+            self._events.on_membership()
         if ready.messages:
             self._queue(ready.messages)
         if ready.must_wait:
@@ -269,6 +232,8 @@ class Driver:
                 self.snapshots.install_if_due()
         if ready.refused_snapshot is not None:
             self._events.on_snapshot_refused(ready.refused_snapshot)
+        if ready.leadership is not None:
+            self._on_leadership(*ready.leadership)
 
     def _queue(self, messages: list[Message]) -> None:
         add, commit = self.outbox.add_raft, self.raft.commit
@@ -279,58 +244,54 @@ class Driver:
             if whole is not None:
                 add(whole, commit)
 
-    def _send(self, peer: NodeId, messages: list[Any]) -> None:
-        if not self._transport.send(peer, messages):
-            self.raft.unreachable(peer)
-            self._events.on_send_failed(peer)
+    def _on_dropped(self, peer: NodeId) -> None:
+        self.raft.unreachable(peer)
+        self._events.on_send_failed(peer)
 
     # --- durability -----------------------------------------------------------------------------
 
     def _persist(self, ready: Ready) -> None:
-        turn = _Turn(ready.seq, ready.messages_after)
-        self._waiting.append(turn)
-        if not ready.needs_sync:
-            turn.durable = True
-            self._release()  # This very flush sends what that lets go.
-            return
-        write = LogWrite(ready.entries, ready.hard_state, ready.appended_membership)
-
-        def done(error: BaseException | None) -> None:
-            if self.stopped:
-                return
-            if error is not None:
-                # EIO, ENOSPC and short writes look alike: what the disk holds is unknown, so
-                # nothing may be acknowledged from here on (docs/internals/storage.md).
-                self.fail(error)
-                return
-            turn.durable = True
+        self._waiting.append(ready)
+        if ready.needs_sync:
+            write = LogWrite(ready.entries, ready.hard_state, ready.appended_membership)
+            self._log_writer.submit(write, self._on_written)
+        elif len(self._waiting) == 1:
             self._release()
-            self._wake_for_work()
 
-        self._log_writer.submit(write, done)
+    def _on_written(self, error: BaseException | None) -> None:
+        """The log writer reports in the order of submission, so this is the first waiting Ready."""
+        if self.stopped:
+            return
+        if error is not None:
+            # EIO, ENOSPC and short writes look alike: what the disk holds is unknown, so
+            # nothing may be acknowledged from here on (docs/internals/storage.md).
+            self.fail(error)
+            return
+        self._release()
+        self._wake_for_work()
 
     def _release(self) -> None:
-        """Report and let go what is durable, in order."""
-        turns: list[_Turn] = []
+        """Release the first waiting Ready, and those after it that have nothing to write."""
         waiting = self._waiting
-        while waiting and waiting[0].durable:
-            turns.append(waiting.popleft())
-        if turns:
-            self.raft.persisted(turns[-1].seq)  # First: what is committed by it is answered first.
-            for turn in turns:
-                if turn.messages:
-                    self._queue(turn.messages)
-            if not self._waiting:
-                self.snapshots.install_if_due()
+        released = [waiting.popleft()]
+        while waiting and not waiting[0].needs_sync:
+            released.append(waiting.popleft())
+        # Raft goes first, because the outbox ranks acknowledgements by the new commit index.
+        self.raft.persisted(released[-1].seq)
+        for ready in released:
+            if ready.messages_after:
+                self._queue(ready.messages_after)
+        if not waiting:
+            self.snapshots.install_if_due()
 
     # --- leadership -----------------------------------------------------------------------------
 
-    def _note_leadership(self) -> None:
-        self._leadership = now = self.raft.leadership
+    def _on_leadership(self, term: Term, leader: NodeId) -> None:
         self.applier.drop_reads()
         if not self.is_leader:
             self.proposals.clear()
-        self._events.on_leadership(*now)
+        self._events.on_leadership(term, leader)
+        self.wake()
 
     def best_successor(self, unfit: Container[NodeId] = ()) -> NodeId:
         """The live voter that has most of the log, to hand leadership to; NO_NODE if none."""

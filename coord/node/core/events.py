@@ -15,9 +15,8 @@ class DriverEvents(Protocol):
     def on_flush(self) -> None:
         """A flush begins: hand over what has gathered (commands, read rounds)."""
 
-    def wants_flush(self) -> bool:
-        """``on_flush`` would hand something over. Asked by each tick."""
-        ...
+    def on_membership(self) -> None:
+        """The log has a new configuration, or a truncation has restored an earlier one."""
 
     def on_send_failed(self, peer: NodeId) -> None:
         """Messages to this peer were dropped."""
@@ -26,7 +25,7 @@ class DriverEvents(Protocol):
         """The tree has taken these entries; called once per batch, in order."""
 
     def holds_apply(self) -> bool:
-        """Whether apply must wait for watch events. Wake the driver when that ends."""
+        """Whether apply must wait for watch events. Wake the applier when that ends."""
         ...
 
     def on_apply_stalled(self) -> None:

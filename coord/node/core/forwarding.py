@@ -40,7 +40,7 @@ class Forwarder:
         self._driver = driver
         self._loop = loop
         self.commands: list[bytes] = []
-        """To be sent with the next flush. The gateway appends to it and then calls ``wake``."""
+        """To be sent with the next flush. Invariant: a flush is due unless this is empty."""
         self._unapplied = unapplied
         self._resend_due = False
         self._awaits_backlog = False
@@ -53,12 +53,9 @@ class Forwarder:
 
     def forward(self, command: bytes) -> None:
         """Send one command with the next flush."""
+        if not self.commands:
+            self._driver.wake()
         self.commands.append(command)
-        self._driver.wake()
-
-    def wake(self) -> None:
-        """Ask for a flush, because commands were appended."""
-        self._driver.wake()
 
     def flush(self) -> None:
         """Hand the gathered commands to the leader. Without one they wait to be resent."""

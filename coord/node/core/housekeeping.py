@@ -60,7 +60,7 @@ class Housekeeping:
         # On a full disk, deletes and dropped history free their pages only in a flush.
         if self._store.tree.has_pending and (is_idle or is_late or self._store.space.disk_is_short):
             machine.begin_fold()
-            self._driver.wake()
+            self._driver.applier.wake()
         self._folds, self._applied = machine.folds, machine.applied_index
         if self._store.space.disk_is_short:
             self._store.snapshots.make_room()

@@ -59,6 +59,7 @@ class SnapshotTransfer:
         data = self._store.snapshots.read_chunk(message.meta.checksum, message.offset, message.size)
         if data is None:
             self.raft.snapshot_unavailable(message.to)
+            self._wake()
             return None
         return replace(message, data=data)
 
@@ -66,6 +67,7 @@ class SnapshotTransfer:
         """Store a chunk. After the last one the snapshot is due for installation."""
         if self._installing or self._install_due is not None:
             return
+        self._wake()  # Raft answers the leader, whatever the outcome.
         try:
             held = self._store.snapshots.receive_chunk(chunk.meta, chunk.offset, chunk.data)
         except StorageError:

@@ -74,7 +74,6 @@ class Dispatcher:
         audit: Audit | None,
     ) -> None:
         self._scheduler = context.scheduler
-        self._forwarder = context.forwarder
         self._rounds = context.rounds
         self._replies = context.replies
         self._traffic = context.traffic
@@ -132,8 +131,6 @@ class Dispatcher:
                 burst = self._read(conn, xid, request, burst)
             else:
                 self._other(conn, kind, xid, request, seq, acked)
-        if self._forwarder.commands:
-            self._forwarder.wake()
         if self._replies.dirty:
             self._replies.flush()
         if len(conn.in_flight) + len(conn.waiting) > CONNECTION_REQUESTS_MAX:
@@ -220,7 +217,6 @@ class Dispatcher:
             if conn.is_served:
                 xid, command, _, _, _ = conn.waiting.popleft()
                 self._writer.propose(conn, xid, command, True)
-                self._forwarder.wake()
                 self.serve(conn)
 
     def serve_readers(self) -> None:
@@ -272,10 +268,8 @@ class Dispatcher:
             return self._read(conn, xid, request, burst)
         if kind in WRITES:
             self._writer.submit(conn, xid, request, seq, acked)
-            self._forwarder.wake()
         elif kind is Command:
             self._writer.propose(conn, xid, request, False)
-            self._forwarder.wake()
         else:
             self._handle(conn, xid, screened(conn, request) if conn.is_confined else request)
         return burst

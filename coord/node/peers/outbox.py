@@ -6,6 +6,7 @@ client is waiting, so messages that no client waits for are sent last.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.raft.messages import AppendAccepted, AppendEntries, Heartbeat
@@ -13,7 +14,7 @@ from coord.raft.messages import AppendAccepted, AppendEntries, Heartbeat
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord.node.ports import Clock, Loop
+    from coord.node.ports import Clock, Loop, Transport
     from coord.raft import Index, NodeId
     from coord.raft.messages import Message
 
@@ -28,14 +29,15 @@ class PeerOutbox:
     def __init__(
         self,
         awaiting: set[NodeId],
-        send: Callable[[NodeId, list[Any]], None],
+        transport: Transport,
         clock: Clock,
         loop: Loop,
         wake: Callable[[], None],
+        on_dropped: Callable[[NodeId], None],
     ) -> None:
         """``awaiting``: kept here for the core (``RaftNode.awaiting``). ``wake`` asks for a flush,
-        which ends with ``send_news``."""
-        self.gathered: dict[NodeId, list[Any]] = {}
+        which ends with ``send_news``. ``on_dropped`` is told of each batch that was not sent."""
+        self.gathered: defaultdict[NodeId, list[Any]] = defaultdict(list)
         """What the next ``send`` takes."""
         self.news: dict[NodeId, Message] = {}
         """What a peer has no use for yet, the newest for each. A leader's news of the commit index
@@ -43,7 +45,8 @@ class PeerOutbox:
         needs a follower's acknowledgement of what is committed already."""
         self._awaiting = awaiting
         self._recent: set[NodeId] = set()
-        self._send = send
+        self._transport = transport
+        self._on_dropped = on_dropped
         self._clock = clock
         self._loop = loop
         self._wake = wake
@@ -71,7 +74,7 @@ class PeerOutbox:
 
     def add(self, to: NodeId, message: object) -> None:
         """Leaves with the next ``send``."""
-        self.gathered.setdefault(to, []).append(message)
+        self.gathered[to].append(message)
 
     def add_raft(self, message: Message, commit: Index) -> None:
         """Leaves with the next ``send``, or with ``send_news`` if it may wait. ``commit``: this
@@ -88,7 +91,7 @@ class PeerOutbox:
             return
         if type(message) is AppendEntries:
             self.news.pop(peer, None)  # It brings the commit index itself.
-        self.add(peer, message)
+        self.gathered[peer].append(message)
 
     def _drop_earlier_round(self, peer: NodeId) -> None:
         """The answer to a round also confirms all earlier ones."""
@@ -96,24 +99,19 @@ class PeerOutbox:
         if queued and type(queued[-1]) is Heartbeat and queued[-1].read_round:
             queued.pop()
 
-    def send(self) -> None:
-        """Everything but the news, one batch for each peer."""
-        gathered, self.gathered = self.gathered, {}
-        for peer, messages in gathered.items():
-            news = self.news.pop(peer, None)
-            if news is not None:
-                messages.append(news)
-            self._send(peer, messages)
+    def send(self, peers: list[NodeId] | None = None) -> None:
+        """Send one batch to each of ``peers``, by default to all that have messages gathered."""
+        for peer in peers or list(self.gathered):
+            messages = self.gathered.pop(peer)
+            if peer in self.news:
+                messages.append(self.news.pop(peer))
+            if not self._transport.send(peer, messages):
+                self._on_dropped(peer)
 
     def send_half(self) -> None:
         """To as many peers as make a majority with this node, those first whose clients wait."""
-        ranked = list(self.gathered.items())
-        if self._awaiting:
-            ranked.sort(key=lambda part: part[0] not in self._awaiting)
-        half = (len(ranked) + 1) // 2
-        self.gathered = dict(ranked[:half])
-        self.send()
-        self.gathered.update(ranked[half:])
+        ranked = sorted(self.gathered, key=self._awaiting.__contains__, reverse=True)
+        self.send(ranked[: (len(ranked) + 1) // 2])
 
     def send_news(self) -> None:
         """What could wait has to go now, or with the next write if that is near."""

@@ -38,7 +38,7 @@ class FakeDriver:
         self.accepts = True
         self.proposed: list[bytes] = []
         self.posted: list[tuple[NodeId, Any]] = []
-        self.outbox = PeerOutbox(set(), self.post, Mock(), Mock(), self.wake)
+        self.outbox = PeerOutbox(set(), Mock(), Mock(), Mock(), self.wake, Mock())
 
     def wake(self) -> None:
         """A flush would be scheduled."""

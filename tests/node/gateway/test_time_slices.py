@@ -271,7 +271,7 @@ def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
         writer.call(create(f"/{number}", MEGABYTE))
     summed = flushed_sizes(monkeypatch)
     single.store.machine.begin_fold()
-    single.node.driver.wake()
+    single.node.driver.applier.wake()
 
     steps = growth(single, lambda: sum(summed))
 

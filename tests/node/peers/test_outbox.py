@@ -35,9 +35,11 @@ class Sent:
         self.now_ms = 1_000
         self.timers: list[Callable[[], None]] = []
         self.flushes_due = 0
-        self.outbox = PeerOutbox(
-            set(), lambda peer, batch: self.batches.append((peer, batch)), self, self, self._wake
-        )
+        self.outbox = PeerOutbox(set(), self, self, self, self._wake, Mock())
+
+    def send(self, peer, batch):
+        self.batches.append((peer, batch))
+        return True
 
     def monotonic_ms(self) -> int:
         """Moved by the test."""

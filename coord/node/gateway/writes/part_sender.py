@@ -39,9 +39,9 @@ class PartSender:
         self._writes: dict[Connection, _Write] = {}
 
     def send(self, conn: Connection, seq: int, command: bytes) -> None:
-        """Queue an encoded write, or its first parts. The caller wakes the forwarder."""
+        """Queue an encoded write, or its first parts."""
         if len(command) <= COMMAND_BYTES_MAX:
-            self._forwarder.commands.append(command)
+            self._forwarder.forward(command)
         else:
             self._writes[conn] = _Write(seq, command)
             self._send(conn, PARTS_AHEAD)

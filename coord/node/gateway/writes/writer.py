@@ -60,7 +60,7 @@ class Writer:
     # --- proposing ------------------------------------------------------------------------------
 
     def submit(self, conn: Connection, xid: int, request: Any, seq: int, acked: int) -> None:
-        """Take the connection's next request, one of WRITES. The caller wakes the forwarder."""
+        """Take the connection's next request, one of WRITES."""
         if seq != conn.next_seq or conn.phase is not Phase.ATTACHED:
             if not conn.is_zookeeper:
                 self._out_of_order(conn, xid, seq)
@@ -132,7 +132,8 @@ class Writer:
             return
         if command.prerequisites:
             conn.prerequisites[command.seq] = command.prerequisites
-            self._forwarder.commands.extend(command.prerequisites)
+            for prerequisite in command.prerequisites:
+                self._forwarder.forward(prerequisite)
         if command.result_bytes:
             conn.owe(command.seq, command.result_bytes)
         self._launch(conn, xid, command.seq, command.payload, cost)
@@ -219,7 +220,6 @@ class Writer:
             conn.reattach_to_close()
         if conn.waiting and conn.phase is Phase.ATTACHED and not conn.is_logging_in:
             self._propose_queued(conn)
-            self._forwarder.wake()
             self._window.forget(conn)
 
     def _propose_queued(self, conn: Connection) -> None:
