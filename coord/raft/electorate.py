@@ -13,7 +13,7 @@ from coord.raft.types import NO_NODE, EntryKind, Incarnation, Index, Membership,
 from coord.raft.violation import require
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from coord.raft.log import RaftLog
     from coord.raft.storage import Storage
@@ -50,12 +50,12 @@ class Electorate:
         """This data directory may vote, be counted and campaign."""
         return node in self.voters and self.lists(node, incarnation)
 
-    def agreed(self, value_of: Callable[[NodeId], int]) -> int:
+    def agreed(self, values: Mapping[NodeId, int]) -> int:
         """The highest value that a majority (while joint: of each configuration) reaches."""
-        first = agreed([value_of(node) for node in self.incoming])
+        first = agreed([values[node] for node in self.incoming])
         if not self.outgoing:
             return first
-        return min(first, agreed([value_of(node) if node else 0 for node in self.outgoing]))
+        return min(first, agreed([values[node] if node else 0 for node in self.outgoing]))
 
     def is_decided_by(self, one: NodeId, other: NodeId) -> bool:
         """These two different nodes alone are a majority (while joint: of each configuration)."""

@@ -77,16 +77,14 @@ def confirm(raft: Raft) -> None:
     reads = raft.reads
     if not reads.rounds:
         return
-    confirmed = raft.electorate.agreed(lambda node: _answered(raft, node))
+    answered = {node: progress.read_round for node, progress in raft.progress.items()}
+    answered[raft.id] = reads.round
+    confirmed = raft.electorate.agreed(answered)
     while reads.rounds and reads.rounds[0].number <= confirmed:
         done = reads.rounds.popleft()
         reads.states += [ReadState(read_id, done.index) for read_id in done.local]
         for node, context in done.remote:
             _answer(raft, node, context, done.index, accepted=True)
-
-
-def _answered(raft: Raft, node: NodeId) -> int:
-    return raft.reads.round if node == raft.id else raft.progress[node].read_round
 
 
 def _answer(raft: Raft, to: NodeId, context: int, index: Index, *, accepted: bool) -> None:

@@ -178,7 +178,9 @@ def advance_commit(raft: Raft) -> None:
     Only entries of the current term are committed by counting; earlier ones follow (§5.4.2).
     """
     log = raft.log
-    index = Index(raft.electorate.agreed(lambda node: _durable(raft, node)))
+    durable = {node: progress.match for node, progress in raft.progress.items()}
+    durable[raft.id] = log.stable
+    index = Index(raft.electorate.agreed(durable))
     if index < raft.term_start or not log.commit_to(index):
         return
     release(raft)
@@ -193,10 +195,6 @@ def on_own_disk(raft: Raft) -> None:
     advance_commit(raft)
     if raft.awaiting:
         raft.must_replicate = True
-
-
-def _durable(raft: Raft, node: NodeId) -> int:
-    return raft.log.stable if node == raft.id else raft.progress[node].match
 
 
 def link_lost(raft: Raft, peer: NodeId) -> None:

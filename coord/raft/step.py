@@ -152,7 +152,8 @@ def _tick_leader(raft: Raft, *, beat: bool) -> None:
 
 def _hears_a_majority(raft: Raft) -> bool:
     """Voters heard from within an election timeout, ourselves included (check-quorum)."""
-    return bool(raft.electorate.agreed(lambda node: int(raft.is_active(node))))
+    active = {node: int(raft.is_active(node)) for node in raft.electorate.voters}
+    return bool(raft.electorate.agreed(active))
 
 
 def _is_stuck(raft: Raft) -> bool:

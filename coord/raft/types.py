@@ -40,17 +40,19 @@ class LogSlice:
     term: Term
     kind: EntryKind
     payloads: list[bytes]
+    last: Index
 
     def __init__(self, first: Index, term: Term, kind: EntryKind, payloads: list[bytes]) -> None:
         self.first = first
         self.term = term
         self.kind = kind
         self.payloads = payloads
+        self.last = Index(first + len(payloads) - 1)
 
-    @property
-    def last(self) -> Index:
-        """Index of the last entry."""
-        return Index(self.first + len(self.payloads) - 1)
+    def extend(self, payloads: list[bytes]) -> None:
+        """Add entries to a slice that is not shared yet."""
+        self.payloads += payloads
+        self.last = Index(self.last + len(payloads))
 
 
 @dataclass(frozen=True, slots=True)

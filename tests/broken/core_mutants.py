@@ -121,8 +121,8 @@ CORE: Final = (
             Edit(
                 _TRANSFER,
                 "        if self._installing or self._install_due is not None:\n"
-                "            return\n        try:",
-                "        try:",
+                "            return\n",
+                "",
             ),
         ),
         "late-snapshots",

@@ -136,7 +136,7 @@ def runs_of(history: tuple[Entry, ...]) -> list[LogSlice]:
     runs: list[LogSlice] = []
     for index, (term, kind, payload) in enumerate(history, 1):
         if runs and (runs[-1].term, runs[-1].kind) == (term, kind):
-            runs[-1].payloads.append(payload)
+            runs[-1].extend([payload])
         else:
             runs.append(LogSlice(Index(index), Term(term), EntryKind(kind), [payload]))
     return runs

@@ -205,7 +205,8 @@ def peer(data):
     found = _decode(lambda: feed_of(codec.FrameSplitter(1 << 20)), data)
     for one in found or ():
         if isinstance(one, list):
-            assert repr(codec.decode_body(codec.encode_batch(one)[4:])) == repr(one)
+            for message in one:
+                assert repr(codec.decode_body(codec.encode_batch([message])[4:])) == repr([message])
             continue
         try:
             greeting = hello.from_wire(one)

@@ -74,9 +74,9 @@ BY_FIELD: dict[str, st.SearchStrategy[Any]] = {
 def in_place(message: Message) -> Message:
     """Let entries follow their predecessor."""
     if isinstance(message, m.AppendEntries) and message.entries is not None:
-        message.entries.first = Index(message.prev_index + 1)
-        terms = sorted((message.prev_term, message.entries.term, message.term))
-        message.prev_term, message.entries.term, message.term = terms
+        run = message.entries
+        message.prev_term, term, message.term = sorted((message.prev_term, run.term, message.term))
+        message.entries = LogSlice(Index(message.prev_index + 1), term, run.kind, run.payloads)
     return message
 
 

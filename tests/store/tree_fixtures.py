@@ -42,7 +42,7 @@ def slices_of(first: int, entries: list[Entry]) -> list[LogSlice]:
     slices: list[LogSlice] = []
     for index, (kind, payload) in enumerate(entries, first):
         if slices and slices[-1].kind is kind:
-            slices[-1].payloads.append(payload)
+            slices[-1].extend([payload])
         else:
             slices.append(LogSlice(Index(index), Term(1), kind, [payload]))
     return slices

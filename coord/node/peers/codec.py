@@ -2,73 +2,52 @@
 
 A frame is ``u32 big-endian length ‖ msgpack``. The body is an array of messages, each
 ``[tag, *fields]`` (tags 1–99 Raft's, 100 and above the node's own), or a map: a control message,
-which is a hello, a refusal, a probe or the answer to a probe. One frame holds a whole batch, so
-that a flush costs one pack and one socket write per peer.
+which is a hello, a refusal, a probe or the answer to a probe. This version sends one message per
+frame, so that a large batch on a slow link shows the sender to be alive before all of it arrives.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgpack
 
 from coord.model.decoding import unpack
 from coord.model.errors import ProtocolError
-from coord.model.limits import MIB, PEER_FRAME_BYTES_MAX
+from coord.model.limits import PEER_FRAME_BYTES_MAX
 from coord.node.peers import messages as peer_messages
-from coord.raft import wire
+from coord.raft import MESSAGE_TYPES, wire
 
 NODE_TAG_MIN: Final = 100
 """Tags from here on belong to ``peer_messages``, those below to ``coord.raft.wire``."""
 HEADER: Final = struct.Struct(">I")
-FRAME_BYTES: Final = MIB
-"""A frame that holds more holds a single message. Nothing of a frame is heard before all of it has
-arrived: on a slow link a follower that waits for megabytes takes its leader for dead."""
-_ARRAY: Final = struct.Struct(">BI")
-"""How a msgpack array of any length begins, ..."""
-_ARRAY_TAG: Final = 0xDD
-"""... with this byte."""
 
 Control = dict[str, Any]
 Frame = list[Any] | Control
 
-_NODE_TYPES: Final[frozenset[type]] = frozenset(peer_messages.PEER_TYPES.values())
+_TO_WIRE: Final[dict[type, Callable[[Any], tuple[Any, ...]]]] = {
+    **dict.fromkeys(MESSAGE_TYPES.values(), wire.to_wire),
+    **dict.fromkeys(peer_messages.PEER_TYPES.values(), peer_messages.to_wire),
+}
 _pack: Final = msgpack.Packer(autoreset=True).pack
 
 assert all(tag >= NODE_TAG_MIN for tag in peer_messages.PEER_TYPES)
 
 
 def encode_batch(messages: Sequence[Any]) -> bytes:
-    """One frame for the batch, or several where it exceeds FRAME_BYTES.
+    """The frames of a batch, for one socket write.
 
-    Raises ValueError if a single message exceeds PEER_FRAME_BYTES_MAX: its producer broke its own
-    bound.
+    Raises ValueError if a message exceeds PEER_FRAME_BYTES_MAX: its producer broke its own bound.
     """
-    parts: list[bytes] = [_pack(_to_wire(message)) for message in messages]
-    size = _ARRAY.size + sum(map(len, parts))
-    return b"".join(_frame_of(parts, size) if size <= FRAME_BYTES else _frames(parts))
-
-
-def _frames(parts: list[bytes]) -> Iterator[bytes]:
-    """The pieces of as few frames as hold the packed messages."""
-    gathered: list[bytes] = []
-    size = _ARRAY.size
-    for packed in parts:
-        if _ARRAY.size + len(packed) > PEER_FRAME_BYTES_MAX:
-            detail = f"{len(packed)} bytes exceeds {PEER_FRAME_BYTES_MAX}"
-            raise ValueError(f"a peer message of {detail}")
-        if gathered and size + len(packed) > FRAME_BYTES:
-            yield from _frame_of(gathered, size)
-            gathered, size = [], _ARRAY.size
-        gathered.append(packed)
-        size += len(packed)
-    yield from _frame_of(gathered, size)
-
-
-def _frame_of(packed: list[bytes], size: int) -> list[bytes]:
-    return [HEADER.pack(size), _ARRAY.pack(_ARRAY_TAG, len(packed)), *packed]
+    pieces: list[bytes] = []
+    for message in messages:
+        body: bytes = _pack([_TO_WIRE[type(message)](message)])
+        if len(body) > PEER_FRAME_BYTES_MAX:
+            raise ValueError(f"a peer message of {len(body)} bytes exceeds {PEER_FRAME_BYTES_MAX}")
+        pieces += (HEADER.pack(len(body)), body)
+    return b"".join(pieces)
 
 
 def encode_control(control: Control) -> bytes:
@@ -89,15 +68,9 @@ def decode_body(body: bytes | memoryview) -> Frame:
     if not isinstance(plain, list):
         raise ProtocolError(f"a peer frame has unexpected type {type(plain).__name__}")
     try:
-        return [_from_wire(fields) for fields in plain]
+        return list(map(_from_wire, plain))
     except ValueError as error:
         raise ProtocolError(f"malformed peer message: {error}") from error
-
-
-def _to_wire(message: Any) -> tuple[Any, ...]:
-    if type(message) in _NODE_TYPES:
-        return peer_messages.to_wire(message)
-    return wire.to_wire(message)
 
 
 def _from_wire(fields: Any) -> Any:

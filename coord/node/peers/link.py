@@ -187,7 +187,7 @@ class PeerLink(asyncio.Protocol):
         return self._transport is not None and not self._transport.is_closing()
 
     def send_batch(self, messages: Sequence[Any]) -> bool:
-        """Queue one frame; False if the batch was dropped. Hot path: one pack, one write."""
+        """Queue a batch with one socket write; False if it was dropped."""
         transport = self._transport
         if self.standing is not Standing.MEMBER or transport is None or transport.is_closing():
             return False

@@ -541,6 +541,6 @@ def _cut(run: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | Non
 def _join(found: list[LogSlice], run: LogSlice) -> None:
     """Append ``run``, to the last run if it continues it."""
     if found and (found[-1].term, found[-1].kind) == (run.term, run.kind):
-        found[-1].payloads.extend(run.payloads)
+        found[-1].extend(run.payloads)
     else:
         found.append(LogSlice(run.first, run.term, run.kind, list(run.payloads)))

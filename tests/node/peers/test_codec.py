@@ -45,9 +45,15 @@ def bodies(data: bytes, size: int, bytes_max: int = PEER_FRAME_BYTES_MAX) -> lis
 
 def test_a_batch_of_both_kinds_of_message_survives_the_wire() -> None:
     """Raft's messages and the node's own travel together, in order."""
-    (body,) = bodies(encode_batch(MIXED), 1_000)
+    found = bodies(encode_batch(MIXED), 1_000)
 
-    assert decode_body(body) == MIXED
+    assert [message for body in found for message in decode_body(body)] == MIXED
+
+
+def test_a_frame_of_an_older_release_holds_several_messages():
+    older = [[106, 1, 2], [106, 3, 4]]
+
+    assert decode_body(msgpack.packb(older)) == [DigestSample(1, 2), DigestSample(3, 4)]
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 7, 64, 10_000])
@@ -55,8 +61,9 @@ def test_frames_are_found_however_the_stream_is_cut(size: int) -> None:
     """Splitting does not depend on where reads end, headers included."""
     batches = [[heartbeat(n)] * n for n in range(1, 5)]
     stream = b"".join(map(encode_batch, batches))
+    found = [message for body in bodies(stream, size) for message in decode_body(body)]
 
-    assert [decode_body(body) for body in bodies(stream, size)] == batches
+    assert found == [message for batch in batches for message in batch]
 
 
 @given(st.lists(st.binary(max_size=300), max_size=8), st.integers(1, 400))

@@ -236,7 +236,9 @@ def kept(machine: Machine, store: MemberStore) -> list[SnapshotMeta]:
 def rewrite_log(store: MemberStore, last: int, term: int) -> None:
     """Make the log end at ``last`` with an entry of ``term``, as no leader could have."""
     run = store.log.slices(Index(last), Index(last), UNLIMITED)[0]
-    store.log.write([LogWrite([replace(run, term=Term(term))], HardState(Term(term)))])
+    store.log.write(
+        [LogWrite([LogSlice(run.first, Term(term), run.kind, run.payloads)], HardState(Term(term)))]
+    )
 
 
 def open_after_lost_entries(machine: Machine, proof: str) -> str:
