@@ -1,8 +1,8 @@
 """Runs Raft's Ready loop: proposes commands, writes the log and sends messages.
 
 One flush handles all input from one iteration of the event loop. Proposals become one entry
-batch, messages one socket write per peer, and log changes one write. Committed entries go to ``applier``
-and snapshot chunks to ``snapshot_transfer``.
+batch, messages one socket write per peer, and log changes one write. Committed entries go to
+``applier`` and snapshot chunks to ``snapshot_transfer``.
 
 ``messages`` are sent immediately, ``messages_after`` only when every earlier write is durable.
 Entries are applied only once they are durable on this server (docs/internals/raft.md).

@@ -51,6 +51,7 @@ def test_a_batch_of_both_kinds_of_message_survives_the_wire() -> None:
 
 
 def test_a_frame_of_an_older_release_holds_several_messages():
+    """Releases up to 0.3.0 pack a batch into one frame."""
     older = [[106, 1, 2], [106, 3, 4]]
 
     assert decode_body(msgpack.packb(older)) == [DigestSample(1, 2), DigestSample(3, 4)]
