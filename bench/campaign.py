@@ -78,7 +78,8 @@ def _run_block(block: Block, port: int, progress: Progress, keep: Callable[[Reco
             progress.show(f"{stage}: {trial.case} {system}")
             if is_first:
                 folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))
-                clusters[system] = KINDS[system](Path(folder), port + CLUSTER_PORTS * len(clusters))
+                kind = trial.kind or KINDS[system]
+                clusters[system] = kind(Path(folder), port + CLUSTER_PORTS * len(clusters))
                 stack.callback(clusters[system].stop)
                 progress.advance(START_S, is_trial=False)
             servers = clusters[system]

@@ -72,6 +72,7 @@ PROBES: Final = (
     Case("memory", "200,000 znodes of 100 bytes", systems=PUBLISHED_SYSTEMS),
 )
 LOCK: Final = Case("lock-8", "lock, 8 contenders", systems=ON_ZOOKEEPERS_WIRE)
+CALLS: Final = Case("calls", "Python calls per lone write", systems=("coord",))
 FAILOVERS: Final = (
     Case("failover-kill", "kill -9 of the leader", systems=PUBLISHED_SYSTEMS),
     Case("failover-stop", "SIGSTOP of the leader", systems=PUBLISHED_SYSTEMS),
@@ -86,11 +87,11 @@ ON_LARGE_TREE: Final = (
     *FAILOVERS,
 )
 """In the order in which they run on one cluster. A failover leaves a cold JVM, so it comes last."""
-CASES: Final = (*LOADS, LOCK, *PROBES, *ON_LARGE_TREE)
+CASES: Final = (*LOADS, LOCK, *PROBES, *ON_LARGE_TREE, CALLS)
 NAMES: Final = tuple(case.name for case in CASES)
 GROUPS: Final = {
     "published": (
-        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name),
+        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name, CALLS.name),
         *(case.name for case in ON_LARGE_TREE if case.name != "failover-stop"),
     ),
     "loads": tuple(case.name for case in LOADS),
@@ -172,6 +173,7 @@ METRICS: Final = (
     _rate("mixed-64x1", "90 % get, 10 % set, 64 × 1", 1.6),
     Metric("set-64x1", "p99_us", "set, 64 × 1: p99", "ms", 0.5, False, scale=1e-3),
     Metric("set-1x1", "p50_us", "set, 1 × 1: p50", "ms", 1.0, False, scale=1e-3),
+    Metric(CALLS.name, "python_calls", CALLS.label, "calls", 0, False),
     Metric("fanout", "last_ms", "notify 5,000 watchers", "ms", 0.6, False),
     Metric("idle", "kib_per_session", "memory per idle session", "KiB", 0.5, False),
     Metric("memory", "anonymous_mib", "anonymous memory, 200,000 znodes", "MiB", 0.15, False),

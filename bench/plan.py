@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from bench import client, costs, long_commands, probes
-from bench.cases import CASES, FAILOVERS, LOADS, LOCK, ON_LARGE_TREE, WIRES, Case
+from bench import calls, client, costs, long_commands, probes
+from bench.cases import CALLS, CASES, FAILOVERS, LOADS, LOCK, ON_LARGE_TREE, WIRES, Case
 from bench.coord_servers import IDLE_FLUSH_S, CompiledCoord, Coord
 from bench.peers import Etcd, ZooKeeper
 from bench.servers import Servers, cpu_s
@@ -33,6 +33,7 @@ FILL_KEYS_PER_S: Final = 12_000
 PAUSE_S: Final = 0.25
 """Estimated time between two loads, to connect and to wait for background work."""
 LOCK_S: Final = 2.0
+CALLS_S: Final = 4.0
 FAILOVER_S: Final = 5.0
 ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
 
@@ -85,6 +86,8 @@ class Trial:
     case: str
     estimate_s: float
     run: Callable[[Servers], Figures]
+    kind: type[Servers] | None = None
+    """The class of a block's cluster, if it is not the system's usual one."""
 
     @property
     def total_s(self) -> float:
@@ -117,6 +120,10 @@ def plan(scale: Scale, systems: list[str], names: list[str]) -> list[Block]:
                 if block and name != "idle":  # A grown heap hides the cost of a session.
                     block.insert(0, _warmup(scale, system, WARMUP_S))
                 blocks.append(block)
+    if CALLS in cases and "coord" in systems:
+        # One cluster serves all rounds, because the count does not depend on earlier work.
+        trial = Trial(0, "coord", CALLS.name, CALLS_S, calls.measure, calls.ProfiledCoord)
+        blocks.append([replace(trial, round=number) for number in range(scale.probe_rounds)])
     return [block for block in blocks if block]
 
 

@@ -1,4 +1,4 @@
-"""The benchmark's plan, statistics, page and charts, on made-up trials."""
+"""The benchmark's plan, statistics, page and charts, mostly on made-up trials."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import campaign, charts, coord_servers, growth, report, results, run
+from bench import calls, campaign, charts, coord_servers, growth, report, results, run
 from bench.cases import GROUPS, METRICS, NAMES, PUBLISHED_SYSTEMS, Metric
 from bench.coord_servers import CompiledCoord, Coord
 from bench.curves import CURVES
 from bench.plan import KINDS, QUICK, WARMUP_S, Scale, Trial, estimate_s, plan
 from bench.servers import ServersError, cpu_s
+from tests.integration.processes import free_port
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -327,7 +328,7 @@ def test_failovers_are_spread_over_the_rounds() -> None:
     assert [len(block[1:]) for block in blocks] == [11, 10, 10]
 
 
-@pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 28), (QUICK, 8)])
+@pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 29), (QUICK, 8)])
 def test_a_comparison_of_both_builds_fits_its_time(scale: Scale, limit_min: float) -> None:
     """By the estimates of its parts, with a margin of a tenth."""
     blocks = plan(scale, list(PUBLISHED_SYSTEMS), list(GROUPS["published"]))
@@ -357,6 +358,21 @@ def test_the_page_keeps_what_is_not_generated(tmp_path: Path) -> None:
     assert "| set, 64 × 1 | ops/s ↑ | 100 | 300 | 3.00× |" in once
     assert "    python -m bench.run --docs\n" in once
     assert "etcd" not in once
+
+
+@pytest.mark.long
+@pytest.mark.integration
+def test_the_calls_of_real_servers_reach_the_table(monkeypatch):
+    """The servers run under the profiler, and only the default build is counted."""
+    monkeypatch.setattr(calls, "SETS", 50)
+    records = []
+    blocks = plan(Scale(probe_rounds=1), PUBLISHED_SYSTEMS, ["calls"])
+
+    campaign.run(blocks, free_port((0, 1, 2, 10, 11, 12)), records.append)
+
+    head, row = report.table(outcome(*records))
+    assert (head[2:], row[0]) == (["coord default"], "Python calls per lone write")
+    assert 0 < records[0]["figures"]["by_package"]["coord.raft"] < int(row[2].replace(",", ""))
 
 
 def test_results_of_another_format_are_refused(tmp_path: Path) -> None:
