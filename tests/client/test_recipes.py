@@ -15,7 +15,7 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.requests import Create
-from coord_client import Client, Group, Hold, LeaderElection, Lock, MultiLock
+from coord_client import Client, Group, Hold, LeaderElection, Lock, MultiLock, Semaphore
 from tests.client.fake_server import FakeCluster
 from tests.client.helpers import before_grant, client_of, settle, until
 from tests.client.virtual import in_virtual_time, now_ms
@@ -406,6 +406,49 @@ async def test_waiting_contender_whose_session_ends_stands_in_line_again(
 
         assert cluster.tree.nodes["/x/holder"].owner == two.session_id
         assert granted.is_held
+
+
+@pytest.mark.parametrize(("permits", "is_readable"), [(0, True), (0, False), (1, True), (9, True)])
+@in_virtual_time
+async def test_every_kind_of_wait_ends_with_the_session(cluster, permits, is_readable):
+    """A waiter queues again at once, whether it watches a contender or the queue, or polls."""
+
+    def lock_of(client):
+        return Semaphore(client, "/x", permits) if permits else Lock(client, "/x")
+
+    def owners():
+        return {cluster.tree.nodes[f"/x/{name}"].owner for name in line_of(cluster, "/x")}
+
+    async with client_of(cluster) as one, client_of(cluster) as two:
+        holds = [await lock_of(one).acquire() for _ in range(permits or 1)]
+        if not is_readable:
+            cluster.unreadable.add("/x/c-0000000000")
+        waiting = asyncio.ensure_future(lock_of(two).acquire())
+        await asyncio.sleep(1)
+        ended = two.session_id
+        cluster.expire(ended)
+        await until(lambda: owners() - {one.session_id, ended})
+        assert not waiting.done()
+        await holds[0].release()
+
+        assert (await waiting).is_held
+
+
+@in_virtual_time
+async def test_a_polling_waiter_survives_the_deletion_of_the_lock_path(cluster):
+    """It may not read its predecessor, so it lists the path. That raised NoNodeError."""
+    async with client_of(cluster) as one, client_of(cluster) as two:
+        await Lock(one, "/x").acquire()
+        cluster.unreadable.add("/x/c-0000000000")
+        waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
+        await asyncio.sleep(1)
+        async with one.transaction() as txn:
+            for name in line_of(cluster, "/x"):
+                txn.delete(f"/x/{name}")
+            txn.delete("/x")
+        cluster.unreadable.clear()
+
+        assert (await waiting).is_held
 
 
 def _at_once(cluster: FakeCluster) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -32,6 +32,7 @@ from coord_client.recipes.hold import Hold, outcome_of
 from coord_client.recipes.repair import report_stray
 from coord_client.session import ConnectionState
 from coord_client.values import Created
+from coord_client.watches import WatchStream
 
 _AHEAD_CHECKED_MAX: Final = 16
 """With more contenders ahead, listing the queue is cheaper than naming them in the grant."""
@@ -68,6 +69,17 @@ async def claim(client: Client, path: str, kind: str, acl: tuple[Acl, ...] | Non
             return await steps_of(client, path, kind, acl or client.default_acl).claim()
 
 
+@contextlib.contextmanager
+def _watch_until(client: Client, path: str, is_over: Callable[[], bool]) -> Iterator[WatchStream]:
+    """A watch that ends with the block, or at a change of the client's state if ``is_over``."""
+    with contextlib.closing(client.watch(path)) as stream:
+        stop = client.on_hold_change(lambda _: stream.close() if is_over() else None)
+        try:
+            yield stream
+        finally:
+            stop()
+
+
 async def wait_gone(
     client: Client,
     path: str,
@@ -75,15 +87,21 @@ async def wait_gone(
     *,
     czxid: int = 0,
     skip: Callable[[], None] | None = None,
+    session_id: int = 0,
 ) -> None:
     """Wait until the ephemeral znode at ``path`` does not exist, or for a moment did not.
 
     With ``czxid``, another znode of the same name counts as gone. If the znode is persistent,
-    ``skip`` is called instead of waiting for it.
+    ``skip`` is called instead of waiting for it. With ``session_id``, the wait also ends with that
+    session of the client.
     """
-    with contextlib.suppress(NoAuthError), contextlib.closing(client.watch(path)) as stream:
+
+    def is_over() -> bool:
+        return session_id not in (0, client.session_id)
+
+    with contextlib.suppress(NoAuthError), _watch_until(client, path, is_over) as stream:
         stat = await client.exists(path, level=level, timeout_s=math.inf)
-        if stat is None or czxid not in (0, stat.czxid):
+        if stat is None or czxid not in (0, stat.czxid) or is_over():
             return
         if not stat.ephemeral_owner:
             if skip is not None:
@@ -98,10 +116,11 @@ async def wait_gone(
                 return
         return
     # A znode that this client may not read cannot be watched, but its parent lists it.
-    attempt = 0
-    while name_of(path) in await client.children(parent_of(path), timeout_s=math.inf):
-        attempt += 1
-        await client.back_off(attempt)
+    parent, name, attempt = parent_of(path), name_of(path), 0
+    with contextlib.suppress(NoNodeError):
+        while not is_over() and name in await client.children(parent, timeout_s=math.inf):
+            attempt += 1
+            await client.back_off(attempt)
 
 
 async def wait_session_end(client: Client, session_id: int) -> None:
@@ -191,7 +210,7 @@ class Place:
                     return None
                 if blocker == HOLDER and (stat := await self._grant_to(own)):
                     return self._hold(stat)
-                await self._wait(self._gone(blocker))
+                await self._wait_gone(blocker)
                 if stat := await self._grant_to(own):
                     return self._hold(stat)  # The cluster has checked for foreign contenders.
             if len(ahead) <= _AHEAD_CHECKED_MAX:
@@ -243,12 +262,13 @@ class Place:
         report_stray(self._client, join(self._parent, name))
         self._strays.add(name)
 
-    async def _gone(self, name: str) -> None:
+    async def _wait_gone(self, name: str) -> None:
+        path, level = join(self._parent, name), ReadLevel.SESSION
         skip = None if name == HOLDER else partial(self._skip, name)
-        await wait_gone(self._client, join(self._parent, name), ReadLevel.SESSION, skip=skip)
+        await wait_gone(self._client, path, level, skip=skip, session_id=self._session_id)
+        self._check_session()
 
-    async def _wait(self, *events: Awaitable[None]) -> None:
-        await first_of(*events, wait_session_end(self._client, self._session_id))
+    def _check_session(self) -> None:
         if self._client.session_id != self._session_id:
             raise PlaceLostError
 
@@ -267,8 +287,7 @@ class Place:
         return stat if is_ours else None
 
     async def _try_grant(self, ahead: list[str]) -> Stat | None:
-        if self._client.session_id != self._session_id:
-            raise PlaceLostError  # After a restore, our contender's name may be another client's.
+        self._check_session()  # After a restore, our contender's name may be another client's.
         grant = self._steps.grant(self._name, self._data, ahead)
         self._granting = self._client.spawn(grant, "coord-take-grant")
         return await outcome_of(self._granting)

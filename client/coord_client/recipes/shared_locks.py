@@ -20,7 +20,7 @@ from coord_client.client import Client
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import BaseLock
 from coord_client.recipes.mistakes import NEEDS_SIDE, READ_WRITE_ADVICE, Advised
-from coord_client.recipes.sequence import Place
+from coord_client.recipes.sequence import Place, first_of, wait_session_end
 from coord_client.values import Created
 
 _WATCHES_MAX: Final = 8
@@ -58,9 +58,10 @@ class _SharedPlace(Place):
             if not wait:
                 return None
             if is_watched:
-                await self._wait(*map(self._gone, blockers))
+                await first_of(*map(self._wait_gone, blockers))
             else:
-                await self._wait(self._admitted())
+                await first_of(self._admitted(), wait_session_end(self._client, self._session_id))
+                self._check_session()
         # If the path was deleted and created again, the admitted name may be another client's.
         with contextlib.suppress(NoAuthError):
             if (
