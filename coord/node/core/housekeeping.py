@@ -88,6 +88,8 @@ class Housekeeping:
                 self.last_error = None
                 self._driver.raft.snapshot_available()
                 self.cut_log()
+            # Raft may have the snapshot to send, or the applier a failed flush to retry.
+            self._driver.applier.wake()
             on_done(outcome)
 
         self._awaits_flush = False

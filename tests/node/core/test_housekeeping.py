@@ -96,3 +96,14 @@ def test_a_guest_is_one_no_more_when_its_cluster_knows_it_for_good() -> None:
     single.pass_ms(2 * UPKEEP_MS)
 
     assert not single.store.log.is_guest
+
+
+def test_a_new_snapshot_is_offered_without_waiting_for_a_tick():
+    """A follower may be waiting for one."""
+    single = Single()
+
+    single.node.housekeeping.take_snapshot(lambda _outcome: None)
+    single.run()
+
+    assert single.node.housekeeping.snapshots_taken == 1
+    assert not single.node.raft.has_ready()

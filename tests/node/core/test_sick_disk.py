@@ -147,3 +147,15 @@ def test_a_cut_of_the_log_that_fails_ends_the_node(
     single.node.housekeeping.cut_log()
     single.run()
     assert single.fatal is error
+
+
+def test_a_flush_that_failed_for_a_snapshot_is_retried(single):
+    """Without waiting for the next write, so that an idle server notices a sick tree."""
+    outcomes = []
+    client = single.client()
+    single.store.tree.engine.commit_error = StorageError("EIO")
+
+    single.node.housekeeping.take_snapshot(outcomes.append)
+
+    assert [type(outcome) for outcome in outcomes] == [StorageError]
+    assert closed_after(single, client, LEAVE_MS + 100)
