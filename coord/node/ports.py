@@ -84,7 +84,7 @@ class Transport(Protocol):
         ...
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
-        """Queue a batch as one frame; False if it was dropped (no link, queue full)."""
+        """Queue a batch; False if it was dropped (no link, queue full)."""
         ...
 
     def close(self) -> None:

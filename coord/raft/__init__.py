@@ -11,8 +11,10 @@ The driver's contract
 2.  Call ``tick`` for every 20 ms (see ``ticks_to_deadline``) and ``step`` for each incoming
     message. After a pause longer than the election timeout, call ``woke_after_stall`` before
     passing any queued input.
-3.  After each batch of input, call ``ready()`` while ``has_ready()`` is true. Larger batches are
-    cheaper: each Ready needs one log write, one message per peer and one apply.
+3.  After each batch of input, call ``ready()`` if ``has_ready()`` is true. The reports below are
+    input too. One Ready holds everything except a backlog of committed entries, which may wait
+    for the next ``applied``. Larger batches are cheaper: each Ready needs one log write, one
+    message per peer and one apply.
 4.  Send ``messages`` immediately, so that replication overlaps with the leader's disk write.
 5.  Write ``entries`` (truncating from ``entries[0].first``), ``hard_state`` and
     ``appended_membership`` in one durable transaction, in Ready order. Several writes may be in

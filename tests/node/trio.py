@@ -69,7 +69,6 @@ class Server:
     def resume_applying(self):
         """Apply the backlog."""
         self.node.driver.applier.resume()
-        self.node.driver.wake()
         self.run()
 
     def start(self, handler):
