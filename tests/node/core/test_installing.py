@@ -122,6 +122,24 @@ def test_a_refused_snapshot_loses_no_committed_entry(monkeypatch: pytest.MonkeyP
     assert follower.fatal is None
 
 
+def test_the_transport_learns_the_members_of_an_installed_snapshot(monkeypatch):
+    """No Ready reports them, because they do not come from the log."""
+    peers, told = Peers(), []
+    follower = Moved(peers, (LEADER, OTHER))
+    hands, snapshots = follower.hands, follower.store.snapshots
+    monkeypatch.setattr(peers, "set_members", told.append)
+    monkeypatch.setattr(snapshots, "receive_chunk", lambda *_piece: LENGTH)
+    monkeypatch.setattr(snapshots, "install", lambda _, done: hands.call_soon(lambda: done(None)))
+    grown = Membership((*follower.membership.members, Member(NodeId(4), Incarnation(104))))
+    meta = SnapshotMeta(Index(50), TERM, grown, b"s" * 32, LENGTH)
+
+    last_piece = m.InstallSnapshot(NodeId(1), *_head(), meta, LENGTH, 0, b"")
+    peers.handler.on_messages(LEADER.id, LEADER.incarnation, [last_piece])
+    follower.run()
+
+    assert told == [grown]
+
+
 def test_reads_do_not_wait_for_what_a_new_leader_has_not() -> None:
     """An old one may have confirmed them for an entry that was never committed; the reads asked for
     afterwards stand behind them."""
