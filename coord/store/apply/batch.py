@@ -1,9 +1,11 @@
-"""The working state of one apply batch, which is committed or discarded as a whole."""
+"""The working state of apply. Each batch is committed or discarded as a whole."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
+from coord.model import requests
 from coord.model.accounts import Accounts
 from coord.model.commands import STAMP
 from coord.model.errors import (
@@ -42,6 +44,9 @@ class Run:
 
     ``index`` is the entry being applied, ``log_ms`` the newest stamp seen. Tables that only some
     commands use are cached in ``others``; ``tree`` caches its own.
+
+    After a commit it equals the committed state, so it goes on with the next batch. A batch that
+    does not commit can leave it in the middle of an entry, and it must then be replaced.
     """
 
     __slots__ = (
@@ -57,6 +62,7 @@ class Run:
         "limits",
         "log_ms",
         "oldest_ms",
+        "operations",
         "sessions",
         "tables",
         "totals",
@@ -84,9 +90,16 @@ class Run:
         self.totals = Totals(0, 0)
         """What this batch adds to the journal. The commit accounts for the other tables."""
         self.sessions = SessionBatch(sessions)
-        self.tree = Tree(
+        self.tree = tree = Tree(
             txn, tables, keys, self.sessions, limits.ephemerals_per_session, limited, accounts
         )
+        self.operations: dict[int, Callable[..., tuple[Any, ...]]] = {
+            requests.SET: tree.set,
+            requests.CREATE: tree.create,
+            requests.DELETE: tree.delete,
+            requests.SET_ACL: tree.set_acl,
+        }
+        """The single writes, by opcode."""
         self.journal = JournalWriter(txn, tables.journal, self.totals, tail)
         self._history_before = state.history_size
         self.format = state.format
@@ -186,20 +199,30 @@ class Run:
         self.keep(kind, session, seq, acked, outcome)
         self.answer(kind, session, generation, seq, code, body)
 
-    def state(self, before: State, term: int) -> State:
-        """The state after this batch, whose digest and size still lack the commit's share."""
-        return State(
+    def end_batch(self, term: int) -> tuple[State, AppliedBatch]:
+        """After the commit: return the new state and what the batch did, and start the next."""
+        batch, tree, added, totals = self.batch, self.tree, self.totals, self.txn.env.totals
+        batch.last, batch.term = self.index, term
+        batch.changes, batch.unread, batch.over_quota = tree.changes, tree.unread, tree.over_quota
+        totals.digest += added.digest
+        totals.size += added.size
+        state = State(
             self.format,
             self.index,
             term,
             self.log_ms,
-            (before.digest + self.totals.digest) & MASK,
-            before.size + self.totals.size,
+            totals.digest & MASK,
+            totals.size,
             self.history_size,
             self.first_block,
             self.oldest_ms,
             self.ended_due,
         )
+        self.batch = AppliedBatch(self.index + 1, self.index, term)
+        self._history_before = state.history_size
+        self.work = added.digest = added.size = 0
+        tree.reset()
+        return state, batch
 
 
 def obstacle(

@@ -28,7 +28,7 @@ from coord.store.apply.session_commands import (
     open_session,
 )
 from coord.store.apply.write_parts import join_parts, keep_part
-from coord.store.apply.writes import apply_write, apply_writes, operations_of
+from coord.store.apply.writes import apply_write, apply_writes
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL
 
 
@@ -107,7 +107,7 @@ def _joined_write(run: Run, session: int, generation: int, seq: int, count: int)
     if kind == requests.MULTI:
         yield from _transaction(run, fields, is_short=False)
     else:
-        yield from with_acl_loaded(partial(apply_write, run, fields, operations_of(run.tree)[kind]))
+        yield from with_acl_loaded(partial(apply_write, run, fields, run.operations[kind]))
         yield
 
 

@@ -40,7 +40,7 @@ from coord.store.apply.retention import end_block, floor_of, last_fold
 from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import ReadTxn
 from coord.store.engine.layers import Layer
-from coord.store.tables.digest import MASK
+from coord.store.tables.digest import MASK, Totals
 from coord.store.tables.ended_sessions import PackedResults, decode_ended
 from coord.store.tables.journal import SPILL_BYTES, JournalTail
 from coord.store.tables.journal_rows import (
@@ -61,7 +61,6 @@ from coord.store.tables.schema import (
     STATE,
     U64,
     PathKeys,
-    Tables,
     missing,
     open_tables,
     seal,
@@ -69,7 +68,7 @@ from coord.store.tables.schema import (
 )
 from coord.store.tables.sessions import Result, SessionRow, SessionTable, session_key
 from coord.store.tables.state import State, load_state
-from coord.store.tables.write_behind import BehindTable, BehindWriter, WriteBehind
+from coord.store.tables.write_behind import BehindTable, WriteBehind
 
 _SAMPLE_MASK: Final = DIGEST_SAMPLE_ENTRIES - 1
 _SAMPLE_MAX_MASK: Final = DIGEST_SAMPLE_ENTRIES_MAX - 1
@@ -92,7 +91,8 @@ class StateMachine:
         self._tables = open_tables(env)
         self._limits = limits or ApplyLimits()
         self._keys = PathKeys()
-        self._running: Run | None = None
+        self._facts = cast("BehindTable", self._tables.facts)
+        self._is_applying = False
         self._sampled_ms = -DIGEST_SAMPLE_MS
         """Log time of the last sample. A member that forgets it in a restart may sample where
         others do not, until the next index that everyone samples."""
@@ -109,6 +109,8 @@ class StateMachine:
         env.head, env.flushed_index = self._state, self._state.applied
         if state is None:
             self.fold()
+        else:
+            env.totals = Totals(state.digest, state.size)
         with env.read() as txn:
             self._load_facts(txn)
             self._tail = self._shown_tail = self._load_tail(txn)
@@ -117,6 +119,7 @@ class StateMachine:
             self.node_count = txn.count(self._tables.nodes)
             self.ephemeral_count = txn.count(self._tables.ephemerals)
         cast("BehindTable", self._tables.journal).late = self._late_tail
+        self._run = self._new_run()
 
     # -- what it stands at ------------------------------------------------------------------------
 
@@ -218,9 +221,8 @@ class StateMachine:
         if self.applied_index or self.cluster_id:
             raise MisuseError("a tree that belongs to a cluster cannot be given to another")
         with self._env.write() as txn:
-            run = self._new_run(txn, self._tables)
             packed: bytes = msgpack.packb((cluster_id, history_id))
-            run.put("facts", CLUSTER, packed)
+            self._run.put("facts", CLUSTER, packed)
             txn.commit()
         self.fold()
         self.cluster_id, self.history_id = cluster_id, history_id
@@ -255,26 +257,32 @@ class StateMachine:
         ends early at a transaction or session end that brings it to that many changes or to
         much history, and before a long one, so that earlier results do not wait for it.
         """
-        assert self._running is None, "batches are applied one after the other"
+        assert not self._is_applying, "batches are applied one after the other"
+        run, term = self._run, slices[0].term
+        run.tree.limited, run.tree.accounts = self.limited, self.accounts
+        self._is_applying = True
         try:
-            with self._env.write() as txn:
-                run, term = self._new_run(txn, self._tables), slices[0].term
-                self._running = run
-                for piece in slices:
-                    assert piece.first == run.index + 1, "entries are applied in order"
-                    is_full = yield from self._piece(run, piece, changes_max)
-                    if run.index >= piece.first:
-                        term = piece.term
-                    if is_full:
-                        break
-                run.journal.write()
-                assert cut_batch(slices)[1] == [], "a sampled index ends its batch"
-                facts = dict(cast("BehindTable", self._tables.facts).fresh)
-                yield from self._env.prepare_commit()
-                txn.commit()
-            return self._adopt(run, run.state(self._state, term), facts)
+            for piece in slices:
+                assert piece.first == run.index + 1, "entries are applied in order"
+                is_full = yield from self._piece(run, piece, changes_max)
+                if run.index >= piece.first:
+                    term = piece.term
+                if is_full:
+                    break
+            run.journal.write()
+            since_sample = self._state.applied % DIGEST_SAMPLE_ENTRIES
+            count = run.index - self._state.applied
+            assert since_sample + count <= DIGEST_SAMPLE_ENTRIES, "a sampled index ends its batch"
+            facts = self._facts.fresh.copy()
+            yield from self._env.prepare_commit()
+            self._env.commit()
+            return self._adopt(run, term, facts)
+        except BaseException:  # This includes closing the generator.
+            self._env.abort()
+            self._run = self._new_run()
+            raise
         finally:
-            self._running = None
+            self._is_applying = False
 
     # -- folding ----------------------------------------------------------------------------------
 
@@ -329,24 +337,19 @@ class StateMachine:
 
     def _store_state(self) -> None:
         """Add the state record and the samples to the flush that begins."""
-        self._move_to(self._state)  # Setting up a tree commits records outside any batch.
+        totals = self._env.totals  # Setting up a tree commits records outside any batch.
+        state = self._state._replace(digest=totals.digest & MASK, size=totals.size)
+        self._state = self._env.head = state
         self._env.amend(self._tables.meta, STATE, self._state.encode())
         if self.digests:
             packed: bytes = msgpack.packb(list(self.digests))
             self._env.amend(self._tables.meta, SAMPLES, seal(SAMPLES, packed))
 
-    def _move_to(self, state: State) -> None:
-        """Make ``state`` current, with what commits have added to its digest and size."""
-        totals = self._env.totals
-        digest, size = (state.digest + totals.digest) & MASK, state.size + totals.size
-        totals.digest = totals.size = 0
-        self._state = self._env.head = state._replace(digest=digest, size=size)
-
-    def _new_run(self, txn: BehindWriter, tables: Tables) -> Run:
-        """Working state for entries that follow the applied ones. Only ``txn`` is changed."""
+    def _new_run(self) -> Run:
+        """Working state for entries that follow the applied ones."""
         run = Run(
-            txn,
-            tables,
+            self._env.write(),
+            self._tables,
             self._limits,
             self._state,
             self._tail,
@@ -404,26 +407,23 @@ class StateMachine:
         is_late = state.log_ms - self._sampled_ms >= DIGEST_SAMPLE_MS
         return is_late or not state.applied & _SAMPLE_MAX_MASK
 
-    def _adopt(self, run: Run, state: State, facts: Layer) -> AppliedBatch:
+    def _adopt(self, run: Run, term: int, facts: Layer) -> AppliedBatch:
         """The transaction is committed: its state is the state."""
-        if state.format != self._state.format:
-            self._env.request_fold()  # An older release then refuses the tree's file at once.
-        self._move_to(state)
-        if self._is_sampled(state):
-            self._sampled_ms = state.log_ms
-            self.digests.append((state.applied, self._state.digest))
+        tree = run.tree
+        self.node_count += tree.added_nodes
+        self.ephemeral_count += tree.added_ephemerals
+        self.limited, self.accounts = tree.limited, tree.accounts
         self._tail = run.journal.tail
         self.sessions.publish(run.sessions)
         if facts:
             self._read_facts(facts)
-        self.node_count += run.tree.added_nodes
-        self.ephemeral_count += run.tree.added_ephemerals
-        self.limited = run.tree.limited
-        self.accounts = run.tree.accounts
-        batch = run.batch
-        batch.unread = run.tree.unread
-        batch.over_quota = run.tree.over_quota
-        batch.last, batch.term, batch.changes = state.applied, state.term, run.tree.changes
+        state, batch = run.end_batch(term)
+        if state.format != self._state.format:
+            self._env.request_fold()  # An older release then refuses the tree's file at once.
+        self._state = self._env.head = state
+        if self._is_sampled(state):
+            self._sampled_ms = state.log_ms
+            self.digests.append((state.applied, state.digest))
         return batch
 
     # -- loading ----------------------------------------------------------------------------------

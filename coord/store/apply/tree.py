@@ -130,7 +130,7 @@ _ROLE_NEEDS: Final = {
 
 
 class Tree:
-    """The tree as one batch of commands sees and changes it.
+    """The tree as the current batch of commands sees and changes it.
 
     The caller sets the entry's ``index``, stamps, ``session`` and ``who`` before each command.
     ``changes`` collects what watchers are told of the whole batch, ``row`` what history keeps of
@@ -190,15 +190,10 @@ class Tree:
         accounts: Accounts,
     ) -> None:
         self.accounts = accounts
-        self.acl_bytes = 0
-        """Of the ACLs read since the last pause. A short command can meet a large one.
-        Copies of ``limited`` also count."""
-        """The batch has read a record with an ACL that is loaded in steps."""
         self.bounds: Bounds = LEVEL_1
         self.txn = txn
         self.tables = tables
         self.limited = limited
-        self.over_quota: dict[str, str] = {}
         self.measured: tuple[bytes, int, int] | None = None
         """(root, znodes, bytes) of the subtree that the next create will ask for."""
         self.packed_acl = b""
@@ -225,17 +220,25 @@ class Tree:
         self.log_ms = 0
         self.session = 0
         self.who: list[Any] | None = None
+        self._blob = (0, 0)
+        self.counted: list[tuple[int, int]] | None = None
+        """During a transaction, its changes to the sessions' numbers of ephemerals."""
+        self.reset()
+
+    def reset(self) -> None:
+        """Let go of what a batch has collected, and start counting for the next one."""
         self.changes: list[Change] = []
         self.row: list[bytes] = []
-        self._blob = (0, 0)
+        self.over_quota: dict[str, str] = {}
+        self.acl_bytes = 0
+        """Of the ACLs read since the last pause. A short command can meet a large one.
+        Copies of ``limited`` also count."""
         self._old_bytes = 0
         self.unread: dict[tuple[str, bytes], bytes] = {}
         self.added_nodes = self.added_ephemerals = 0
         """Creates less deletes."""
         self.buried = 0
         """Bytes of blobs that this batch has left to history, less those it has deleted."""
-        self.counted: list[tuple[int, int]] | None = None
-        """During a transaction, its changes to the sessions' numbers of ephemerals."""
 
     # -- operations, as coord.model.requests has their arguments and results ------------------
 

@@ -32,22 +32,12 @@ _new: Final = tuple.__new__
 _unpackb: Final = msgpack.unpackb
 
 
-def operations_of(tree: Tree) -> dict[int, Callable[..., tuple[Any, ...]]]:
-    """The single writes, by opcode."""
-    return {
-        SET: tree.set,
-        requests.CREATE: tree.create,
-        requests.DELETE: tree.delete,
-        requests.SET_ACL: tree.set_acl,
-    }
-
-
 def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
     """Apply payloads start … stop − 1, all of one journal block. Returns where it stopped: at
     ``stop``, after large ACLs, or at a payload that is no simple write. Raises CorruptionError if
     one does not decode, and UnloadedAclError with ``run.index`` at the unapplied entry."""
     tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
-    kinds, has_accounts = operations_of(tree), tree.accounts.version > 0
+    kinds, has_accounts = run.operations, tree.accounts.version > 0
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
     answer, keep = run.batch.results.append, run.journal.rows.append
     payloads, first, stamp, kept_stamp = piece.payloads, piece.first, b"", b""

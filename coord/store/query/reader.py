@@ -43,7 +43,7 @@ from coord.store.tables.schema import (
     unseal,
     verify,
 )
-from coord.store.tables.state import load_state
+from coord.store.tables.state import State, load_state
 from coord.store.tables.write_behind import BehindTable, LiveView, PinnedView, WriteBehind
 from coord.store.tables.znode_record import (
     BLOB,
@@ -133,7 +133,11 @@ class TreeReader:
 
     def refresh(self) -> None:
         """Move to the newest committed state. After every applied batch."""
-        self._bind(self._env.refresh(self._txn))
+        txn = self._txn
+        if type(txn) is LiveView:  # It follows the commits by itself.
+            self._move_to(txn.env.head)
+        else:
+            self._bind(self._env.refresh(txn))
 
     def pin(self) -> TreeReader:
         """Another reader that stays at the newest committed state; to be closed soon."""
@@ -438,9 +442,6 @@ class TreeReader:
     def _bind(self, txn: ReadTxn) -> None:
         self._txn = txn
         self._get = txn.get
-        self._quick_bytes = 0
-        self._quick_work = self._search_work = 0
-        self._slow_paths: set[str] = set()
         self._base: Any = self._nodes
         self._recent = _NO_CHANGES
         if isinstance(txn, PinnedView):
@@ -453,7 +454,13 @@ class TreeReader:
         else:
             self._source = _Pinned(txn.get)
             state = load_state(txn, self._tables)
+        self._move_to(state)
+
+    def _move_to(self, state: State | None) -> None:
+        """Show this revision, with new budgets for the work that reads may do at once."""
         assert state is not None, "the state machine has initialised the tree"
+        self._quick_bytes = self._quick_work = self._search_work = 0
+        self._slow_paths: set[str] = set()
         self.revision = state.applied
         self.floor = floor_of(state.first_block)
 

@@ -57,7 +57,7 @@ class JournalTail(NamedTuple):
 
 
 class JournalWriter:
-    """The journal inside one write transaction. ``rows``: appended and not written yet."""
+    """The journal inside the write transaction. ``rows``: appended and not written yet."""
 
     __slots__ = ("_db", "_tail", "_totals", "_txn", "rows")
 

@@ -188,7 +188,7 @@ class SessionTable:
         return None if row is None else row.result_of(seq)
 
     def publish(self, batch: SessionBatch) -> None:
-        """Take over what a committed batch changed."""
+        """Take over what a committed batch changed. That leaves ``batch`` ready for the next."""
         rows, folded = self.rows, batch.folded
         if folded:
             self.unfolded = {}
@@ -201,6 +201,7 @@ class SessionTable:
             rows[session] = row
             if row[6] > folded:
                 unfolded[session] = None
+        batch.live, batch.folded = {}, 0
 
 
 class SessionBatch:

@@ -222,8 +222,8 @@ class WriteBehind:
         self.head: State | None = None
         """What the newest commit stands at; None before the first."""
         self.totals = Totals(0, 0)
-        """What commits have added to the digest and size. The state machine moves it to ``head``,
-        and accounts for the tables that it seals itself."""
+        """The digest and size after the last commit. The state machine sets them at its start, and
+        accounts for the tables that it seals itself."""
         self.before_fold: Callable[[], None] = _nothing
         """Lets the state machine add its state record."""
         self.folds = 0
