@@ -18,11 +18,11 @@ from coord.model.errors import StorageError
 from coord.store.engine.direct_io import ALIGNMENT, DirectFile
 from coord.store.engine.file_system import syncs_direct_writes
 from coord.store.log.log_writer import MeasuredLogWriter, OnDone, Post, ThreadLogWriter
-from coord.store.log.redo_environment import RedoEnvironment
+from coord.store.log.redo_environment import RedoEnvironment, Staged
 
 if TYPE_CHECKING:
     from coord.store.log.raft_log import Begun, LogWrite, RaftLog
-    from coord.store.log.redo_views import RedoWriter, Staged
+    from coord.store.log.redo_views import RedoWriter
 
 
 Watch = Callable[[int, Callable[[], None]], object]
@@ -66,7 +66,9 @@ class DirectLogWriter(MeasuredLogWriter):
         self._env = env
         self._file: Final = env.file
         self._post = post
-        self._queue: list[tuple[LogWrite, OnDone]] = []
+        self._queue: list[LogWrite] = []
+        self._dones: list[OnDone] = []
+        """One for each write in ``_queue``."""
         self._writing: _Writing | None = None
         self._is_closed = False
         self._disk = DirectFile(self._file.path, self._file.half_bytes)
@@ -87,7 +89,8 @@ class DirectLogWriter(MeasuredLogWriter):
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
         """Queue a write for the next transaction."""
         assert not self._is_closed, "the log writer is closed"
-        self._queue.append((write, on_done))
+        self._queue.append(write)
+        self._dones.append(on_done)
         self._begin_next()
 
     def close(self) -> None:
@@ -107,15 +110,15 @@ class DirectLogWriter(MeasuredLogWriter):
             self._begin()
 
     def _begin(self) -> None:
-        queue, self._queue = self._queue, []
-        dones = [done for _, done in queue]
+        writes, dones = self._queue, self._dones
+        self._queue, self._dones = [], []
         try:
-            begun = self._log.begin([write for write, _ in queue])
+            begun = self._log.begin(writes)
         except BaseException as error:  # noqa: BLE001 - handed to the node, which ends
             self._post(partial(_report, dones, error))
             return
         try:
-            staged = cast("RedoWriter", begun.txn).stage()
+            staged = self._env.stage(cast("RedoWriter", begun.txn).changes)
         except BaseException as error:  # noqa: BLE001 - perhaps of the thread that fills LMDB
             self._post(partial(_report, dones, self._log.finish(begun, error)))
             return

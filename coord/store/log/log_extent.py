@@ -107,43 +107,53 @@ def read_extent(
 
 
 class LogStarts:
-    """The first index of each record, ascending. Records that end before ``first`` are obsolete.
+    """The first index of each record, ascending. Records before the log's start are obsolete.
 
     This lets compaction delete records without a scan. The engine keeps deleted records until the
     next checkpoint, so each scan for the oldest record would be slower than the last.
     """
 
-    __slots__ = ("_gone", "_starts", "first")
+    __slots__ = ("_first", "_gone", "_starts", "has_rubbish")
 
     def __init__(self, starts: Iterable[Index], first: Index) -> None:
         self._starts = array("Q", starts)
         self._gone = 0
         """So many at the front were taken out; they are dropped when they are half of all."""
-        self.first = first
+        self._first = first
+        self.has_rubbish = self._find_rubbish()
+        """Whether there is an obsolete record."""
 
     def append(self, start: Index) -> None:
         """A record was added behind all others."""
         self._starts.append(start)
+        if start <= self._first:
+            self.has_rubbish = self._find_rubbish()
 
     def truncate(self, index: Index) -> None:
         """Records that begin at ``index`` or later are gone."""
         del self._starts[bisect_left(self._starts, index, self._gone) :]
+        self.has_rubbish = self._find_rubbish()
 
-    @property
-    def has_rubbish(self) -> bool:
-        """Whether there is any. A record ends where the next one begins, so the last one stays."""
+    def cut(self, first: Index) -> None:
+        """The log now starts at ``first``."""
+        self._first = first
+        self.has_rubbish = self._find_rubbish()
+
+    def _find_rubbish(self) -> bool:
+        """A record ends where the next one begins, so the last one stays."""
         following = self._gone + 1
-        return following < len(self._starts) and self._starts[following] <= self.first
+        return following < len(self._starts) and self._starts[following] <= self._first
 
     def take_rubbish(self, most: int) -> array[int]:
         """Take out the oldest, at most ``most``."""
         begin = self._gone
-        end = max(begin, bisect_right(self._starts, self.first, begin) - 1)
+        end = max(begin, bisect_right(self._starts, self._first, begin) - 1)
         self._gone = min(end, begin + most)
         taken = self._starts[begin : self._gone]
         if self._gone * 2 > len(self._starts):
             del self._starts[: self._gone]
             self._gone = 0
+        self.has_rubbish = self._find_rubbish()
         return taken
 
 

@@ -39,7 +39,8 @@ _ENTRIES_AT: Final = _CRC.size + _HEAD.size
 key_of: Final = _KEY.pack
 """The record key of an index."""
 
-_pack: Final[Callable[[Any], bytes]] = msgpack.packb
+_pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
+"""Shared, because ``packb`` allocates a packer and its buffer for each call."""
 
 
 def index_of(key: bytes) -> Index:
@@ -48,7 +49,7 @@ def index_of(key: bytes) -> Index:
 
 
 def encode_run(run: LogSlice) -> tuple[bytes, bytes]:
-    """Key and value of a run. Hot path: one packb and one checksum per run."""
+    """Key and value of a run. Hot path: one pack and one checksum per run."""
     key = key_of(run.first)
     body = _HEAD.pack(run.term, run.kind, len(run.payloads)) + _pack(run.payloads)
     return key, _CRC.pack(crc32(body, crc32(key))) + body

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from threading import Lock
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from zlib import crc32
 
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
@@ -70,17 +70,22 @@ class LogWrite:
     """This node is a guest no more."""
 
 
-class Begun(NamedTuple):
+class Begun:
     """A batch on its way to the disk."""
 
-    batch: list[LogWrite]
-    view: LogExtent
-    """What the log is once it is there."""
-    sizes: list[tuple[Index, int]]
-    """(last index, bytes) of each record."""
-    txn: WriteTxn
-    witness_before: int | None
-    """The environment's, which a failure leaves."""
+    __slots__ = ("batch", "sizes", "txn", "view", "witness_before")
+
+    def __init__(
+        self, batch: list[LogWrite], txn: WriteTxn, view: LogExtent, witness_before: int | None
+    ) -> None:
+        self.batch = batch
+        self.txn = txn
+        self.view = view
+        """What the log is once the batch is on the disk."""
+        self.sizes: list[tuple[Index, int]] = []
+        """(last index, bytes) of each record."""
+        self.witness_before = witness_before
+        """The environment's, which a failure leaves."""
 
 
 class RaftLog:
@@ -282,15 +287,15 @@ class RaftLog:
         if self._failure is not None:
             raise StorageError(f"{self._name}: an earlier commit failed: {self._failure}")
         self._turn.acquire()
-        txn = self._env.write()
+        begun = Begun(batch, self._env.write(), self._view, self._env.witness)
         try:
-            view, sizes = self._fill(txn, batch)
+            self._fill(begun)
         except BaseException as error:
-            txn.close()
+            begun.txn.close()
             self._turn.release()
             raise self._failed(error) from error
-        before, self._env.witness = self._env.witness, self._witness(view)
-        return Begun(batch, view, sizes, txn, before)
+        self._env.witness = self._witness(begun.view)
+        return begun
 
     def finish(self, begun: Begun, error: BaseException | None) -> BaseException | None:
         """The transaction is durable, or has failed: returns what ``write`` would raise."""
@@ -317,13 +322,10 @@ class RaftLog:
             return StorageError(f"{self._name}: {error}")
         return error
 
-    def _fill(
-        self, txn: WriteTxn, batch: list[LogWrite]
-    ) -> tuple[LogExtent, list[tuple[Index, int]]]:
-        view = self._view
-        sizes: list[tuple[Index, int]] = []
-        put, log = txn.put, self._log
-        for write in batch:
+    def _fill(self, begun: Begun) -> None:
+        """Put the batch into its transaction."""
+        txn, view, log = begun.txn, begun.view, self._log
+        for write in begun.batch:
             for run in write.slices:
                 if run.first <= view.last:
                     view = self._truncate(txn, view, run.first)
@@ -331,9 +333,9 @@ class RaftLog:
                 tail = b""
                 for piece in split_run(run):
                     key, value = encode_run(piece)
-                    put(key, value, db=log)
+                    txn.put(key, value, db=log)
                     self._starts.append(piece.first)
-                    sizes.append((piece.last, len(value)))
+                    begun.sizes.append((piece.last, len(value)))
                     tail = value[:TAIL_BYTES]
                 view = view.appended(run, tail)
             if write.hard_state is not None:
@@ -351,7 +353,7 @@ class RaftLog:
         if self._starts.has_rubbish:
             for start in self._starts.take_rubbish(_TRIM_RECORDS_MAX):
                 txn.discard(key_of(Index(start)), db=log)
-        return view, sizes
+        begun.view = view
 
     def _remember(self, write: LogWrite) -> None:
         if write.hard_state is not None:
@@ -419,7 +421,7 @@ class RaftLog:
         assert before <= view.last + 1, "cut beyond the end of the log"
         marker = self._marker_at(Index(before - 1), view)
         self._store(txn, MARKER, marker)
-        self._starts.first = before
+        self._starts.cut(before)
         return view.cut(marker)
 
     def _install(self, txn: WriteTxn, view: LogExtent, meta: SnapshotMeta) -> LogExtent:
@@ -431,7 +433,7 @@ class RaftLog:
             view = self._truncate(txn, view, max(view.first, Index(meta.index + 1)))
         self._store(txn, MARKER, meta)
         self._store(txn, MEMBERSHIP, meta.membership)
-        self._starts.first = Index(meta.index + 1)
+        self._starts.cut(Index(meta.index + 1))
         return LogExtent(Index(meta.index + 1), meta.index, (), meta)
 
     def _store(self, txn: WriteTxn, record: MetaRecord, value: Any) -> None:

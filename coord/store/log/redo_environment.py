@@ -31,7 +31,7 @@ from coord.store.log.commit_floor import CommitFloor
 from coord.store.log.log_records import check_record, seal
 from coord.store.log.redo_file import REDO_FILE, RedoFile
 from coord.store.log.redo_records import SALT_BYTES, encode, records_in
-from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, Staged, lay
+from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, lay
 
 _META: Final = "meta"
 _CRC_BYTES: Final = 4
@@ -56,11 +56,16 @@ class Base(NamedTuple):
     salt: bytes = b""
 
 
-class Newest(NamedTuple):
-    """The commit that is visible. The environment's ``witness`` may already be the next one's."""
+class Staged:
+    """A commit on its way to the disk."""
 
-    number: int
-    witness: int
+    __slots__ = ("changes", "number", "record", "witness")
+
+    def __init__(self, number: int, witness: int, salt: bytes, changes: list[Any]) -> None:
+        self.number = number
+        self.witness = witness
+        self.changes = changes
+        self.record = encode(number, witness, salt, changes)
 
 
 class RedoEnvironment:
@@ -94,14 +99,15 @@ class RedoEnvironment:
         self._floor = CommitFloor(directory, read_only=read_only)
         try:
             self._base = _read_base(engine)
-            self._dirty, self._newest = self._replayed()
-            self.witness: int | None = self._newest.witness or None
+            self._dirty, self._number, self._witness = self._replayed()
+            """The last two are those of the visible commit. ``witness`` may be the next one's."""
+            self.witness: int | None = self._witness or None
         except BaseException:
             self._floor.close()
             raise
 
-    def _replayed(self) -> tuple[Layers, Newest]:
-        """What the redo file has and LMDB has not, and the newest commit."""
+    def _replayed(self) -> tuple[Layers, int, int]:
+        """What the redo file has and LMDB has not, and the newest commit's number and witness."""
         number, witness, salt = self._base
         layers: Layers = {}
         if salt:
@@ -120,7 +126,7 @@ class RedoEnvironment:
                 f"{self._path}: its newest commit is {number}, but {self._floor.number} was "
                 "durable: the latest writes were lost"
             )
-        return layers, Newest(number, witness)
+        return layers, number, witness
 
     def _read(self) -> bytes:
         try:
@@ -138,7 +144,7 @@ class RedoEnvironment:
             self.file = RedoFile(self._path, half_bytes)
             sync_directory(self._path.parent)
         self._base = self._base._replace(salt=os.urandom(SALT_BYTES))
-        self._fold(self._dirty, self._newest)
+        self._fold(self._dirty, self._number, self._witness)
         self._raise_failure()
         self._dirty = {}
         if not is_new:
@@ -185,7 +191,7 @@ class RedoEnvironment:
         self._wait_folded()
         if self.file is not None:
             if self._failure is None and self._dirty:
-                self._fold(self._dirty, self._newest)
+                self._fold(self._dirty, self._number, self._witness)
             self.file.close()
             self.file = None
         self._floor.close()
@@ -211,9 +217,7 @@ class RedoEnvironment:
         whoever writes that there, and then tells ``settle``. Raises StorageError,
         CorruptionError."""
         self._raise_failure()
-        number, witness = self._newest.number + 1, self.witness or 0
-        record = encode(number, witness, self._base.salt, changes)
-        return Staged(number, witness, changes, record)
+        return Staged(self._number + 1, self.witness or 0, self._base.salt, changes)
 
     def persist(self, staged: Staged) -> None:
         """Make a commit durable and visible. Raises StorageError, CorruptionError: whether it
@@ -235,7 +239,7 @@ class RedoEnvironment:
     def settle(self, staged: Staged) -> None:
         """The commit is durable: it counts, and is seen from now on."""
         lay(self._dirty, staged.changes)
-        self._newest = Newest(staged.number, staged.witness)
+        self._number, self._witness = staged.number, staged.witness
         self._floor.reached(staged.number, staged.witness)
         size = len(staged.record)
         self._dirty_bytes += size
@@ -262,7 +266,7 @@ class RedoEnvironment:
     def _begin_fold(self) -> None:
         self._folding = self._dirty
         self._dirty, self._dirty_bytes = {}, 0
-        arguments = (self._folding, self._newest)
+        arguments = (self._folding, self._number, self._witness)
         folder = Thread(target=self._fold, args=arguments, name="log-folder", daemon=True)
         try:
             folder.start()
@@ -276,7 +280,7 @@ class RedoEnvironment:
         self._wait_folded()
         layers: Layers = {}
         lay(layers, staged.changes)
-        self._fold(layers, Newest(staged.number, staged.witness))
+        self._fold(layers, staged.number, staged.witness)
         self._raise_failure()
 
     def _wait_folded(self) -> None:
@@ -286,17 +290,18 @@ class RedoEnvironment:
 
     def _raise_failure(self) -> None:
         failure = self._failure
+        if failure is None:
+            return
         if isinstance(failure, CorruptionError):
             raise failure
         if isinstance(failure, self.damage):
             # What LMDB held was damaged: another disk would not help, the node's peers do.
             raise CorruptionError(f"{self.name}: {failure}")
-        if failure is not None:
-            raise StorageError(f"{self.name}: an earlier commit failed: {failure}")
+        raise StorageError(f"{self.name}: an earlier commit failed: {failure}")
 
-    def _fold(self, layers: Layers, newest: Newest) -> None:
+    def _fold(self, layers: Layers, number: int, witness: int) -> None:
         """Write into LMDB, durably. A failure is that of the next commit."""
-        base: bytes = msgpack.packb(Base(*newest, self._base.salt))
+        base: bytes = msgpack.packb(Base(number, witness, self._base.salt))
         try:
             tables = {name: self._engine.table(name) for name in (_META, *layers)}
             with self._engine.write() as txn:

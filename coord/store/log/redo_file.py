@@ -21,7 +21,7 @@ REDO_FILE: Final = "redo"
 class RedoFile:
     """An open redo file. One thread writes at a time.
 
-    Invariant: what was written last lies before ``_at`` in the half that begins at ``_begin``.
+    Invariant: what was written last lies before ``position`` in the half that begins at ``_begin``.
     """
 
     def __init__(self, path: Path, half_bytes: int) -> None:
@@ -29,7 +29,10 @@ class RedoFile:
         assert half_bytes == blocks_bytes(half_bytes), "halves consist of whole blocks"
         self.path = path
         self.half_bytes = half_bytes
-        self._begin = self._at = 0
+        self._begin = self.position = 0
+        """Where the next record goes."""
+        self.room = half_bytes
+        """Bytes that the next record may have."""
         try:
             self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
             if os.fstat(self._fd).st_size != 2 * half_bytes:
@@ -44,21 +47,11 @@ class RedoFile:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         sync_all(self._fd)
 
-    @property
-    def position(self) -> int:
-        """Where the next record goes."""
-        return self._at
-
-    @property
-    def room(self) -> int:
-        """Bytes that the next record may have."""
-        return self._begin + self.half_bytes - self._at
-
     def write(self, record: bytes) -> None:
         """Make a record durable. Raises StorageError: whether it is there is then unknown."""
         assert len(record) <= self.room, "the other half comes first"
         try:
-            written = os.pwrite(self._fd, record, self._at)
+            written = os.pwrite(self._fd, record, self.position)
             if written == len(record):
                 sync_data(self._fd)
         except OSError as error:
@@ -69,11 +62,14 @@ class RedoFile:
 
     def advance(self, record: bytes) -> None:
         """``record`` lies at ``position``, durably."""
-        self._at += blocks_bytes(len(record))
+        size = blocks_bytes(len(record))
+        self.position += size
+        self.room -= size
 
     def turn(self) -> None:
         """Go on at the beginning of the other half, whose records are not needed any more."""
-        self._begin = self._at = self.half_bytes - self._begin
+        self._begin = self.position = self.half_bytes - self._begin
+        self.room = self.half_bytes
 
     def close(self) -> None:
         """Close it."""

@@ -28,15 +28,6 @@ def lay(layers: Layers, changes: list[Any]) -> None:
         layers.setdefault(changes[at], {})[changes[at + 1]] = changes[at + 2]
 
 
-class Staged(NamedTuple):
-    """A commit on its way to the disk."""
-
-    number: int
-    witness: int
-    changes: list[Any]
-    record: bytes
-
-
 class RedoView:
     """One state."""
 
@@ -122,15 +113,11 @@ class Committer(Protocol):
         """Make changes durable and visible."""
         ...
 
-    def stage(self, changes: list[Any]) -> Staged:
-        """Begin that."""
-        ...
-
 
 class RedoWriter(RedoView):
     """The write transaction. Most only write: LMDB is opened at the first look."""
 
-    __slots__ = ("_changes", "_env", "_release")
+    __slots__ = ("_env", "_release", "changes")
 
     def __init__(self, env: Committer, release: Callable[[], None]) -> None:
         """``release``: called once, when the transaction is over."""
@@ -138,14 +125,15 @@ class RedoWriter(RedoView):
         self._layers = {}
         self._env = env
         self._release: Callable[[], None] | None = release
-        self._changes: list[Any] = []
+        self.changes: list[Any] = []
+        """Table, key and value (None: deleted) of each write so far."""
 
     def _under(self) -> ReadTxn:
         if self._txn is None:
             assert self._release is not None, "the transaction is over"
             self._layers = self._env.layers()
             self._txn = self._env.look()
-            lay(self._layers, self._changes)
+            lay(self._layers, self.changes)
         return self._txn
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
@@ -155,7 +143,7 @@ class RedoWriter(RedoView):
 
     def put(self, key: bytes, value: bytes, *, db: Table) -> object:
         """Store ``value`` under ``key``."""
-        self._change(cast("RedoTable", db).name, key, value)
+        self._change(db, key, value)
         return True
 
     def delete(self, key: bytes, *, db: Table) -> bool:
@@ -167,24 +155,20 @@ class RedoWriter(RedoView):
 
     def discard(self, key: bytes, *, db: Table) -> None:
         """Remove ``key``, if there is one."""
-        self._change(cast("RedoTable", db).name, key, None)
+        self._change(db, key, None)
 
-    def _change(self, table: str, key: bytes, value: bytes | None) -> None:
-        self._changes += (table, key, value)
+    def _change(self, db: Table, key: bytes, value: bytes | None) -> None:
+        table = cast("RedoTable", db).name
+        self.changes += (table, key, value)
         if self._txn is not None:
             self._layers.setdefault(table, {})[key] = value
 
     def commit(self) -> None:
         """Make the changes durable, then visible. Raises StorageError, CorruptionError."""
         assert self._release is not None, "the transaction is over"
-        if self._changes:
-            self._env.commit(self._changes)
+        if self.changes:
+            self._env.commit(self.changes)
         self.close()
-
-    def stage(self) -> Staged:
-        """Begin to commit; whoever makes it durable closes the transaction then."""
-        assert self._release is not None, "the transaction is over"
-        return self._env.stage(self._changes)
 
     def abort(self) -> None:
         """Drop the changes; harmless after ``commit``."""
