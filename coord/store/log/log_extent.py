@@ -12,6 +12,8 @@ from coord.raft.types import Index, LogSlice, SnapshotMeta, Term
 from coord.store.engine.kv import ReadTxn, Table
 from coord.store.log.log_records import run_head
 
+_new: Final = tuple.__new__
+
 
 class LogExtent(NamedTuple):
     """The log's extent as of one commit.
@@ -42,7 +44,7 @@ class LogExtent(NamedTuple):
         if not terms or terms[-1][1] != run.term:
             assert not terms or terms[-1][1] < run.term, "the term of entries decreases"
             terms = (*terms, (run.first, run.term))
-        return LogExtent(self.first, last, terms, self.marker, tail)
+        return _new(LogExtent, (self.first, last, terms, self.marker, tail))
 
     def truncated(self, index: Index) -> LogExtent:
         """Without ``index`` and what follows it; something is appended at once, or nothing is

@@ -31,6 +31,7 @@ _SPILLS_MAX: Final = 250
 _HEAD_BYTES: Final = U64.size + CRC_BYTES
 """Of a block's record, besides its rows: key and checksum."""
 _crc_of: Final = Struct(">I").unpack_from
+_new: Final = tuple.__new__
 
 
 class JournalTail(NamedTuple):
@@ -39,15 +40,13 @@ class JournalTail(NamedTuple):
     block: int
     parts: tuple[bytes, ...]
     """What batches have appended."""
-    size: int
-    """Bytes of the parts."""
     crc: int
 
     @classmethod
     def start(cls, block: int, body: bytes = b"") -> JournalTail:
         """A block with its checksum."""
         parts = (body,) if body else ()
-        return cls(block, parts, len(body), crc32(body, crc32(block_key(block))))
+        return cls(block, parts, crc32(body, crc32(block_key(block))))
 
     def record(self) -> tuple[bytes, bytes] | None:
         """Key and record, if there is one."""
@@ -106,15 +105,17 @@ class JournalWriter:
         rows = self.rows
         if not rows:
             return
-        block, parts, size, crc = self._tail
+        block, parts, crc = self._tail
         added = b"".join(rows)
         rows.clear()
-        if parts:
-            self._account(_HEAD_BYTES + size, crc, -1)
-        size += len(added)
-        crc = crc32(added, crc)
-        self._account(_HEAD_BYTES + size, crc, 1)
-        self._tail = JournalTail(block, (*parts, added), size, crc)
+        totals, new_crc = self._totals, crc32(added, crc)
+        if parts:  # The block's record is replaced by a longer one.
+            totals.digest -= mix64(crc)
+        else:
+            totals.size += _HEAD_BYTES
+        totals.digest += mix64(new_crc)
+        totals.size += len(added)
+        self._tail = _new(JournalTail, (block, (*parts, added), new_crc))
 
     def end_block(self, index: int) -> None:
         """``index`` was the last entry of its block: put it into the transaction."""

@@ -45,8 +45,10 @@ class Records:
         if key in table.flushing.records:
             return table.flushing.records[key]
         record: bytes | None = self._env.engine_get(key, None, table.base)
-        if record is not None:
-            verify(table.name, key, record)
+        if record is None:
+            table.found[key] = 0, 0
+        else:
+            table.found[key] = verify(table.name, key, record), len(key) + len(record)
         return record
 
     def store(self, key: bytes, record: bytes | None) -> None:

@@ -97,6 +97,7 @@ class BehindTable:
         "base",
         "committed",
         "flushing",
+        "found",
         "fresh",
         "is_lazy",
         "large",
@@ -113,6 +114,9 @@ class BehindTable:
         self.fresh: Layer = {}
         self.written = SortedLayer(self.fresh)
         """The same, for scans."""
+        self.found: dict[bytes, tuple[int, int]] = {}
+        """Checksum and length of what the open transaction has read from the engine, so that its
+        commit need not look again. Both are 0 for a key without a record."""
         self.committed = Overlay()
         self.flushing = Overlay()
         """Invariant: it is replaced but never changed, so threads and views can share it."""
@@ -139,7 +143,7 @@ class BehindTable:
 
     def seal(self, keys: list[bytes], engine_get: Any) -> tuple[Part, int]:
         """Seal these records of ``fresh``, up to STEP_BYTES. Also returns how many are done."""
-        part, fresh, large = Part(self), self.fresh, self.large
+        part, fresh, large, found = Part(self), self.fresh, self.large, self.found
         committed, flushing, records = self.committed.records, self.flushing.records, part.records
         done = added = removed = sums = squares = 0
         for key in keys:
@@ -147,18 +151,16 @@ class BehindTable:
             record = fresh[key]
             if large and key in large:
                 crc, length = large.pop(key)
+            elif key in found:
+                crc, length = found[key]
             else:
-                if key in committed:
-                    old = committed[key]
-                elif key in flushing:
-                    old = flushing[key]
-                else:
-                    old = engine_get(key, None, self.base)
-                if old is None and record is None:
-                    continue
+                layer = committed if key in committed else flushing
+                old = layer[key] if key in layer else engine_get(key, None, self.base)
                 crc, length = (0, 0) if old is None else (_crc_of(old)[0], len(old) + len(key))
             if length:
                 sums, squares, removed = sums - crc, squares - crc * crc, removed + length
+            elif record is None:
+                continue
             else:
                 part.created.append(key)
             if record is None:
@@ -557,11 +559,12 @@ class WriteBehind:
         self._is_due = self._has_enough()
 
     def abort(self) -> None:
-        """Drop what is in ``fresh``."""
+        """Drop what is in ``fresh`` and ``found``."""
         self._parts = None
         for table in self._tables.values():
-            if table.fresh:
+            if table.fresh or table.found:
                 table.merged = None
+                table.found.clear()
                 table.fresh.clear()
                 table.written.forget()
 

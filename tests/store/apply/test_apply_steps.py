@@ -269,6 +269,21 @@ def test_closing_the_steps_early_applies_nothing(log: Log) -> None:
     assert steps_of(log, *creating(10)) == 0
 
 
+def test_a_batch_dropped_within_a_transaction_leaves_no_trace_in_the_next(log):
+    """The working state outlives a batch, and this one stops with a parent half updated."""
+    creates = tuple(requests.Create(f"/m{n}", b"", OPEN, 0, 0) for n in range(900))
+    multi = commands.encode_write(requests.Multi(creates), 0, 0, 0, 0, None)
+    steps = log.machine.apply_steps(slices_of(1, entries(*creating(3, "/lost"), multi)))
+    next(steps)
+    steps.close()
+
+    untouched = Log(MemoryEnvironment())
+    following = slices_of(1, entries(*creating(3), multi))
+    assert log.machine.apply(following) == untouched.machine.apply(following)
+    assert contents(log.env) == contents(untouched.env)
+    assert log.machine.node_count == untouched.machine.node_count
+
+
 @pytest.mark.parametrize("left", [0, 1, 5, 30, 300])
 def test_a_failing_disk_leaves_everything_as_it_was(log: Log, left: int) -> None:
     """Whichever write fails, the batch can be tried again and then gives what it should."""
