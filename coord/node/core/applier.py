@@ -208,7 +208,7 @@ class Applier:
         """Entries are waiting to be applied, or the tree needs flushing."""
         if self._committed or self._applying is not None or self._flush_waiters:
             return True
-        return self._store.machine.has_fold_work()
+        return self._store.tree.has_fold_work()
 
     def _apply_step(self) -> bool:
         """Take a step of the current batch, or between batches one of the flush. Returns True if
@@ -218,7 +218,7 @@ class Applier:
             self._serve_flush_waiters()
             if not self.has_work():
                 return True
-        if self._applying is None and machine.has_fold_work():
+        if self._applying is None and self._store.tree.has_fold_work():
             machine.fold_step()
             if not self._committed or machine.must_fold:
                 return not machine.must_fold or self._store.tree.is_waiting

@@ -297,10 +297,6 @@ class StateMachine:
         """A fold is under way; entries may be applied meanwhile."""
         return self._env.is_folding
 
-    def has_fold_work(self) -> bool:
-        """``is_folding or must_fold``, in fewer calls: the driver asks on every flush."""
-        return self._env.is_folding or self._env.is_fold_due()
-
     @property
     def folds(self) -> int:
         """Folds so far."""

@@ -335,6 +335,10 @@ class WriteBehind:
         last fold has failed, and nothing before one has succeeded."""
         return self._is_due or self._has_failed
 
+    def has_fold_work(self) -> bool:
+        """A fold is under way or due."""
+        return self._steps is not None or self._is_due or self._has_failed
+
     def request_fold(self) -> None:
         """Make a fold of what has been committed due, however little that is."""
         self._is_requested = self._is_due = True
