@@ -102,7 +102,7 @@ def _none(offenders: list[str], advice: str) -> None:
 
 
 def test_import_contracts() -> None:
-    """Every import goes down the layers that pyproject.toml declares, new packages included."""
+    """Every import goes down the layers that .importlinter declares, new packages included."""
     run = subprocess.run(
         [
             sys.executable,

@@ -1,6 +1,6 @@
 """coord.server reaches the node's core only through NodeAccess.
 
-The import contracts in pyproject.toml cannot see attribute chains such as ``gateway.store``.
+The import contracts in .importlinter cannot see attribute chains such as ``gateway.store``.
 """
 
 from __future__ import annotations
