@@ -3,8 +3,8 @@ which must then miss what was acknowledged."""
 
 from __future__ import annotations
 
-from tests.broken.catalogue import BY_NAME
 from tests.corruption import worker
+from tests.mutants.catalogue import BY_NAME
 
 
 def main() -> None:

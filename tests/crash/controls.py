@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-from tests.broken.planting import planted
+from tests.mutants.planting import planted
 
 
 class Control(NamedTuple):

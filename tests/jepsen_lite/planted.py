@@ -18,8 +18,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from tests.broken.catalogue import BY_NAME
 from tests.jepsen_lite.recipe_bugs import BUGS
+from tests.mutants.catalogue import BY_NAME
 
 LEDGER: Final = Path(__file__).parents[2] / "jepsen-runs/planted.jsonl"
 RUNS_MAX: Final = 3
@@ -80,7 +80,7 @@ def command(drill: Drill, seed: int, time_s: float, *, planted: bool) -> list[st
     if drill.bug in BUGS:
         return ["-m", "tests.jepsen_lite.recipe_bugs", drill.bug, *words[2:]]
     if BY_NAME[drill.bug].side == "client":
-        return ["-m", "tests.broken", drill.bug, *words]
+        return ["-m", "tests.mutants", drill.bug, *words]
     return [*words, "--planted", drill.bug]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.broken.raft_mutants import MUTANTS
+from tests.mutants.raft_mutants import MUTANTS
 
 ROOT = Path(__file__).parents[2]
 
@@ -19,7 +19,7 @@ def _table(page: str, title: str) -> list[list[str]]:
 
 def test_every_planted_bug_is_listed() -> None:
     """Name, class, rule and invariants, as planted."""
-    listed = {tuple(row) for row in _table("tests/broken/README.md", "Raft alone")}
+    listed = {tuple(row) for row in _table("tests/mutants/README.md", "Raft alone")}
 
     assert listed == {
         (mutant.name, str(mutant.bug), mutant.rule, ", ".join(mutant.caught_by))

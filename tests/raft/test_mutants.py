@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 
 from coord.raft.violation import InvariantViolation
-from tests.broken.planting import patched, planted
-from tests.broken.raft_mutants import MUTANTS, Mutant
-from tests.broken.raft_runs import Run, Scenario
+from tests.mutants.planting import patched, planted
+from tests.mutants.raft_mutants import MUTANTS, Mutant
+from tests.mutants.raft_runs import Run, Scenario
 
 RUNS = sorted({mutant.found_by for mutant in MUTANTS}, key=repr)
 

@@ -130,7 +130,7 @@ def _lines(night: Night, first: int, workers: int) -> None:
 
 
 def _planted(night: Night) -> None:
-    command = [sys.executable, "-m", "tests.broken", "check"]
+    command = [sys.executable, "-m", "tests.mutants", "check"]
     done = subprocess.run(command, cwd=ROOT, env=sources(), check=False).returncode
     night.figures["planted_bugs_caught"] = done == 0
     night.demand(done == 0, "planted bugs were not caught")

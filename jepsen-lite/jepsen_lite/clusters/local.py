@@ -90,7 +90,7 @@ class LocalNode:
 class LocalCluster(CoordCluster):
     """``count`` voters and ``observers`` further nodes under ``home``.
 
-    ``planted``: a bug of ``tests.broken`` to start them with.
+    ``planted``: a bug of ``tests.mutants`` to start them with.
     ``with_disks``: their disks can be made bad, which costs them a little even while they are well.
     """
 
@@ -170,7 +170,7 @@ class LocalCluster(CoordCluster):
             "peers.dial": ",".join(f"{number}={address}" for number, address in dial.items()),
             **self._settings,
         }
-        planted = ["tests.broken", self._planted, "-m"] if self._planted else []
+        planted = ["tests.mutants", self._planted, "-m"] if self._planted else []
         node.command = [sys.executable, "-m", *planted, "jepsen_lite.servers"]
 
     def _proxy(self, source: str, destination: str, target: tuple[str, int]) -> int:

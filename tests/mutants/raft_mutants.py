@@ -1,11 +1,11 @@
 """One-line bugs of the Raft core, each of a class that other systems have shipped.
 
-``bug`` is the number of the class in ``tests/broken/README.md``. ``found_by`` is a run that shows
+``bug`` is the number of the class in ``tests/mutants/README.md``. ``found_by`` is a run that shows
 it: a seed of ``tests/raft/chaos.py`` with its cluster size and whether the membership changes, or a
 scenario of ``tests/raft/scenarios.py``. ``caught_by`` are the invariants that may be the first to
 notice.
 
-``python -m tests.broken.raft_mutants [NAME…]`` looks for the cheapest seed of each.
+``python -m tests.mutants.raft_mutants [NAME…]`` looks for the cheapest seed of each.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from coord.raft.violation import InvariantViolation
-from tests.broken.planting import planted
-from tests.broken.raft_runs import Run, Scenario
+from tests.mutants.planting import planted
+from tests.mutants.raft_runs import Run, Scenario
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from tests.broken.steps import BRISK, LAZY_DISK, SLOW_DISK, Focus, Step
+from tests.mutants.steps import BRISK, LAZY_DISK, SLOW_DISK, Focus, Step
 
 _SNAPSHOTS: Final[dict[str, Any]] = {"snapshot_ms": 120}
 _SHORT_LOGS: Final[dict[str, Any]] = {"log_entries_kept": 1}

@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from coord.sim import Conditions, DiskConditions, Streams
-from tests.broken import directed_clients, directed_core
-from tests.broken.steps import SLOW_DISK, Focus, draw_scripts
+from tests.mutants import directed_clients, directed_core
+from tests.mutants.steps import SLOW_DISK, Focus, draw_scripts
 from tests.sim.drawing import draw_faults, draw_usual
 from tests.sim.plan import Fault, Knobs, Plan
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from tests.broken.mutant import Mutant
+from tests.mutants.mutant import Mutant
 from tests.sim.naming import names_in
 from tests.sim.plan import Plan
 from tests.sim.run import run_plan

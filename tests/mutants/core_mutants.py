@@ -6,8 +6,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.broken import raft_mutants
-from tests.broken.mutant import Edit, Mutant, of_core, one
+from tests.mutants import raft_mutants
+from tests.mutants.mutant import Edit, Mutant, of_core, one
 
 DRILLS: Final = frozenset({"acknowledged-before-durable", "read-without-confirmation"})
 FOCUSES: Final = {

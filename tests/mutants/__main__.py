@@ -1,12 +1,12 @@
 """Planted bugs of the whole stack.
 
-    python -m tests.broken list                  what there is
-    python -m tests.broken hunt [NAME…]          how many runs notice each; written to the ledger
-    python -m tests.broken check [NAME…]         is what was noticed still noticed? Else exits 1
-    python -m tests.broken reach                 does each line run in passing simulations?
-    python -m tests.broken table                 the ledger as Markdown
-    python -m tests.broken NAME serve …          a real node with the bug (any coord command)
-    python -m tests.broken NAME -m MODULE …      any module with the bug, such as a client
+    python -m tests.mutants list                  what there is
+    python -m tests.mutants hunt [NAME…]          how many runs notice each; written to the ledger
+    python -m tests.mutants check [NAME…]         is what was noticed still noticed? Else exits 1
+    python -m tests.mutants reach                 does each line run in passing simulations?
+    python -m tests.mutants table                 the ledger as Markdown
+    python -m tests.mutants NAME serve …          a real node with the bug (any coord command)
+    python -m tests.mutants NAME -m MODULE …      any module with the bug, such as a client
 
 The ledger is detection.json, beside this file.
 """
@@ -18,12 +18,12 @@ import json
 import sys
 from dataclasses import asdict, replace
 
-from tests.broken import hunting, ledger, serving
-from tests.broken.catalogue import BY_NAME, MUTANTS
-from tests.broken.focus import draw_in
-from tests.broken.hunting import Missed
-from tests.broken.ledger import ELSEWHERE, Record
-from tests.broken.reaching import reached
+from tests.mutants import hunting, ledger, serving
+from tests.mutants.catalogue import BY_NAME, MUTANTS
+from tests.mutants.focus import draw_in
+from tests.mutants.hunting import Missed
+from tests.mutants.ledger import ELSEWHERE, Record
+from tests.mutants.reaching import reached
 
 
 def _say(text: str) -> None:
@@ -83,7 +83,7 @@ def _search(options: argparse.Namespace) -> int:
 def _sentence(record: Record) -> str:
     return (
         f"{record.name}: noticed in {record.caught} of {record.tried} runs, median"
-        f" {record.median}, by {', '.join(record.by)}; python -m tests.broken check {record.name}"
+        f" {record.median}, by {', '.join(record.by)}; python -m tests.mutants check {record.name}"
     )
 
 
@@ -110,7 +110,7 @@ def _reach(options: argparse.Namespace) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.broken",
+        prog="python -m tests.mutants",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.broken.mutant import Edit, Mutant, one
+from tests.mutants.mutant import Edit, Mutant, one
 
 _WRITES = "coord.store.apply.writes"
 _RUN = "coord.store.apply.batch"

@@ -6,7 +6,7 @@ import runpy
 import sys
 from collections.abc import Sequence
 
-from tests.broken.mutant import Mutant
+from tests.mutants.mutant import Mutant
 
 
 def run(mutant: Mutant, arguments: Sequence[str]) -> None:

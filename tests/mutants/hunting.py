@@ -11,11 +11,11 @@ from dataclasses import replace
 from functools import cache
 from typing import Final
 
-from tests.broken import elsewhere
-from tests.broken.catalogue import BY_NAME
-from tests.broken.detecting import judge
-from tests.broken.focus import draw_in
-from tests.broken.ledger import ELSEWHERE, Record, load
+from tests.mutants import elsewhere
+from tests.mutants.catalogue import BY_NAME
+from tests.mutants.detecting import judge
+from tests.mutants.focus import draw_in
+from tests.mutants.ledger import ELSEWHERE, Record, load
 from tests.sim.run import run_plan
 
 CATCHES_WANTED: Final = 3

@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Final
 
-from tests.broken import raft_mutants
-from tests.broken.ledger import ONLY_BARE
 from tests.corruption.campaign import drawn_off
 from tests.corruption.places import place
 from tests.corruption.specimen import make_specimen
 from tests.corruption.trial import ENDING_WORKER, Trials
+from tests.mutants import raft_mutants
+from tests.mutants.ledger import ONLY_BARE
 
 TRIALS: Final = 12
 _CORE: Final = {mutant.name: mutant for mutant in raft_mutants.MUTANTS}

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 
-from tests.broken.planting import all_planted
-from tests.broken.raft_mutants import Mutant as CoreMutant
+from tests.mutants.planting import all_planted
+from tests.mutants.raft_mutants import Mutant as CoreMutant
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,8 @@ from difflib import SequenceMatcher
 from types import CodeType, FrameType
 from typing import Any
 
-from tests.broken.mutant import Edit, Mutant
-from tests.broken.planting import source_of
+from tests.mutants.mutant import Edit, Mutant
+from tests.mutants.planting import source_of
 from tests.sim.plan import Plan
 from tests.sim.run import run_plan
 

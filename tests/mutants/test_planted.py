@@ -12,12 +12,12 @@ import pytest
 
 from coord.store.tables.sessions import NOBODY
 from coord_client import connect
-from tests.broken import hunting, ledger, raft_mutants
-from tests.broken.catalogue import BY_NAME, MUTANTS
-from tests.broken.focus import FOCUSES, draw_in
-from tests.broken.mutant import Edit, Mutant, one
-from tests.broken.reaching import places_of, reached
 from tests.integration.processes import ServedNode
+from tests.mutants import hunting, ledger, raft_mutants
+from tests.mutants.catalogue import BY_NAME, MUTANTS
+from tests.mutants.focus import FOCUSES, draw_in
+from tests.mutants.mutant import Edit, Mutant, one
+from tests.mutants.reaching import places_of, reached
 
 pytestmark = pytest.mark.uncompiled  # bugs are planted in functions' sources
 
@@ -31,7 +31,7 @@ SAMPLE = (
     "retried-under-new-number",
     "lock-without-fence",
 )
-"""Cheap to catch, one of each kind; ``python -m tests.broken check`` looks for all."""
+"""Cheap to catch, one of each kind; ``python -m tests.mutants check`` looks for all."""
 
 
 # --- the list -----------------------------------------------------------------------------------
@@ -142,7 +142,7 @@ def test_enough_that_are_noticed_can_be_found_from_outside() -> None:
 
 
 def test_the_documentation_lists_the_figures() -> None:
-    """tests/broken/README.md has the table that the ledger makes."""
+    """tests/mutants/README.md has the table that the ledger makes."""
     assert ledger.table() in Path(__file__).with_name("README.md").read_text()
 
 
@@ -150,7 +150,7 @@ def test_the_documentation_lists_the_figures() -> None:
 @pytest.mark.timeout(300)
 def test_the_lines_run_where_nothing_fails() -> None:
     """Most of the changed lines are executed by a few runs that pass: a catch is not owed to code
-    that runs only when things are wrong already. ``python -m tests.broken reach`` looks at all."""
+    that runs only when things are wrong already. ``python -m tests.mutants reach`` looks at all."""
     found: set[str] = set()
     for seed in range(3):
         if len(found) < 55:
@@ -180,14 +180,14 @@ def test_the_lines_of_a_change_are_known() -> None:
 
 
 class _BrokenNode(ServedNode):
-    """``python -m tests.broken NAME serve …``."""
+    """``python -m tests.mutants NAME serve …``."""
 
     name = "version-not-compared"
 
     def command(self, initial: str, *more: str) -> list[str]:
         whole = super().command(initial, *more)
         at = whole.index("coord")
-        return [*whole[:at], "tests.broken", self.name, *whole[at + 1 :]]
+        return [*whole[:at], "tests.mutants", self.name, *whole[at + 1 :]]
 
 
 @pytest.fixture
@@ -216,7 +216,7 @@ def test_a_module_runs_with_a_planted_bug() -> None:
     """A client's process, for instance."""
     name = "retried-under-new-number"
     done = subprocess.run(
-        [sys.executable, "-m", "tests.broken", name, "-m", "platform"],
+        [sys.executable, "-m", "tests.mutants", name, "-m", "platform"],
         capture_output=True,
         text=True,
         check=False,

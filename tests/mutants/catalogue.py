@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.broken import (
+from tests.mutants import (
     client_mutants,
     core_mutants,
     session_mutants,
     store_mutants,
     watch_mutants,
 )
-from tests.broken.mutant import Mutant
+from tests.mutants.mutant import Mutant
 
 MUTANTS: Final[tuple[Mutant, ...]] = (
     *core_mutants.MUTANTS,

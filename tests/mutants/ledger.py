@@ -8,8 +8,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from tests.broken.catalogue import MUTANTS
-from tests.broken.mutant import Mutant
+from tests.mutants.catalogue import MUTANTS
+from tests.mutants.mutant import Mutant
 
 PLACE: Final = Path(__file__).with_name("detection.json")
 
