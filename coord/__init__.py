@@ -18,7 +18,6 @@ coord.node      one server: peer transport, Raft driver and client gateway
 coord.server    client listeners, the HTTP API and the web UI
 coord.config    settings from a file, the environment and flags
 coord.app       assembles and runs a server process
-coord.sim       virtual time, network and disk for deterministic simulation
 coord.testing   an in-process cluster and a pytest plugin for testing applications
 coord.cli       the ``coord`` command
 =============== =====================================================================

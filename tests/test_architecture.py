@@ -38,7 +38,6 @@ PUBLIC_PACKAGES: Final = (
     "coord/watch",
     "coord/store",
     "coord/node",
-    "coord/sim",
     "client/coord_client",
     "client/coord_client/recipes",
     "jepsen-lite/jepsen_lite",

@@ -54,7 +54,7 @@ from coord.raft.messages import MESSAGE_TYPES, Message
 from coord.raft.node import ProgressStatistics, RaftNode, RaftStatistics, bootstrap_entries
 from coord.raft.ready import Ready, SnapshotChunk
 from coord.raft.state import MembershipChange, Role
-from coord.raft.storage import MemoryStorage, Storage
+from coord.raft.storage import Storage
 from coord.raft.types import (
     NO_NODE,
     EntryKind,
@@ -84,7 +84,6 @@ __all__ = [
     "MemberRole",
     "Membership",
     "MembershipChange",
-    "MemoryStorage",
     "Message",
     "NodeId",
     "ProgressStatistics",

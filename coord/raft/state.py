@@ -95,7 +95,7 @@ class MembershipChange:
 
 
 class Raft:
-    """State of one node. See the invariants on the fields and in ``coord.sim.raft_invariants``."""
+    """State of one node. The comments on the fields give their invariants."""
 
     def __init__(
         self,
@@ -122,8 +122,6 @@ class Raft:
         """Messages of a term that is not durable wait (Raft fig. 2: persist before responding)."""
         self.handed_state = hard_state
         """Hard state the driver was last told to write."""
-        self.handed_leader: NodeId = NO_NODE
-        """The leader that the driver was last told of."""
         self.outstanding: deque[Outstanding] = deque()
 
         self.configurations: list[Electorate] = recover(self.log, storage)
@@ -200,6 +198,8 @@ class Raft:
         self.messages_after: list[Message] = []
         self.pending_ack: AppendAccepted | None = None
         """Newest acknowledgement to send once durable; it covers all before."""
+        self.handed_leader: NodeId = NO_NODE
+        """The leader that the driver was last told of."""
         self.leader_match = Index(0)
         """Follower only: the leader of the term has said that its disk has the log up to here."""
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from coord.sim import Conditions
 from tests.mutants.steps import BRISK, LAZY_DISK, SLOW_DISK, Focus, Step
+from tests.sim.engine.network import Conditions
 
 _OWN_WIRE: Final[dict[str, Any]] = {"library_every": 0, "zookeeper_every": 0}
 _LIBRARY: Final[dict[str, Any]] = {"library_every": 1, "zookeeper_every": 0}

@@ -7,10 +7,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from coord.sim import Conditions, DiskConditions, Streams
 from tests.mutants import directed_clients, directed_core
 from tests.mutants.steps import SLOW_DISK, Focus, draw_scripts
 from tests.sim.drawing import draw_faults, draw_usual
+from tests.sim.engine.disk import DiskConditions
+from tests.sim.engine.network import Conditions
+from tests.sim.engine.streams import Streams
 from tests.sim.plan import Fault, Knobs, Plan
 
 PLAIN: Final[dict[str, Any]] = {

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from coord.sim import DiskConditions
 from tests.sim.drawing import FAULTS_MAX, PICKS
+from tests.sim.engine.disk import DiskConditions
 from tests.sim.plan import Fault
 
 Span = tuple[int, int]

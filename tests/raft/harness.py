@@ -26,7 +26,6 @@ from coord.raft import (
     Member,
     MemberRole,
     Membership,
-    MemoryStorage,
     Message,
     NodeId,
     RaftConfig,
@@ -41,10 +40,11 @@ from coord.raft import (
     from_wire,
     to_wire,
 )
-from coord.raft.describe import describe_message
 from coord.raft.messages import InstallSnapshot
 from coord.raft.violation import InvariantViolation
-from coord.sim.raft_invariants import ClusterChecker, Key
+from tests.raft.describe import describe_message
+from tests.raft.memory_storage import MemoryStorage
+from tests.sim.engine.raft_invariants import ClusterChecker, Key
 
 TICK = 20_000
 SECOND = 1_000_000

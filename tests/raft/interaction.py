@@ -40,14 +40,14 @@ from coord.raft import (
     Ready,
     Role,
 )
-from coord.raft.describe import (
+from coord.raft.messages import InstallSnapshot
+from tests.datadriven import Case
+from tests.raft.describe import (
     describe_membership,
     describe_message,
     describe_ready,
     describe_run,
 )
-from coord.raft.messages import InstallSnapshot
-from tests.datadriven import Case
 from tests.raft.lab import Lab, incarnation, log_of, voters
 
 

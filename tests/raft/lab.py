@@ -20,7 +20,6 @@ from coord.raft import (
     MemberRole,
     Membership,
     MembershipChange,
-    MemoryStorage,
     Message,
     NodeId,
     RaftConfig,
@@ -32,6 +31,7 @@ from coord.raft import (
     bootstrap_entries,
 )
 from coord.raft.messages import Heartbeat, HeartbeatResponse
+from tests.raft.memory_storage import MemoryStorage
 
 M = TypeVar("M", bound=Message)
 Filter = Callable[[Message], bool]

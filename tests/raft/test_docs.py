@@ -30,7 +30,7 @@ def test_every_planted_bug_is_listed() -> None:
 def test_every_invariant_is_listed() -> None:
     """Every name that may be raised is in the table, and every name there may be raised."""
     sources = [*(ROOT / "coord" / "raft").glob("*.py"), *Path(__file__).parent.glob("*.py")]
-    sources.append(ROOT / "coord" / "sim" / "raft_invariants.py")
+    sources.append(ROOT / "tests" / "sim" / "engine" / "raft_invariants.py")
     raised = set()
     for path in sources:
         text = path.read_text()

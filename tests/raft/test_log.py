@@ -14,7 +14,6 @@ from coord.raft import (
     Index,
     LogSlice,
     Membership,
-    MemoryStorage,
     NodeId,
     RaftConfig,
     SnapshotMeta,
@@ -23,6 +22,7 @@ from coord.raft import (
 from coord.raft.log import HANDED_OUT_MAX, RaftLog
 from coord.raft.unstable import Tail, cut_to_bytes, joined, sub_run
 from tests.raft.lab import run
+from tests.raft.memory_storage import MemoryStorage
 
 CONFIG = RaftConfig(NodeId(1), Incarnation(1), cache_bytes=600)
 

@@ -11,7 +11,6 @@ import pytest
 from coord.raft import (
     Incarnation,
     Index,
-    MemoryStorage,
     NodeId,
     RaftConfig,
     RaftNode,
@@ -20,6 +19,7 @@ from coord.raft import (
 )
 from coord.raft import messages as m
 from tests.raft.lab import Lab, say, voters
+from tests.raft.memory_storage import MemoryStorage
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ from coord.raft import (
     to_wire,
 )
 from coord.raft import messages as m
-from coord.raft.describe import describe_message
+from tests.raft.describe import describe_message
 from tests.raft.lab import member, run, say, voters
 
 numbers = st.integers(0, 2**63)

@@ -12,12 +12,14 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from coord.model.errors import ProtocolError
-from coord.sim import End, Network, Process, host_name
 from coord_client.client import Client
 from coord_client.connection import Link
 from coord_client.hosts import Host
 from coord_client.settings import SessionSettings
 from tests.sim.clients import HURRY_MS, PORT
+from tests.sim.engine.network import End, Network
+from tests.sim.engine.peers import host_name
+from tests.sim.engine.process import Process
 from tests.sim.history import History
 from tests.sim.recorder import SessionRecorder
 from tests.sim.tap import Tap

@@ -13,7 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 from coord.model import errors
 from coord.model import requests as rq
 from coord.protocol.native.client import OPENING, ClientCodec, NoticePush, Reply, encode_request
-from coord.sim import US_PER_MS, End, Network, Process, host_name
+from tests.sim.engine.kernel import US_PER_MS
+from tests.sim.engine.network import End, Network
+from tests.sim.engine.peers import host_name
+from tests.sim.engine.process import Process
 from tests.sim.history import History, Login, Op, Outcome, Repeat, SessionLife
 
 if TYPE_CHECKING:

@@ -11,20 +11,15 @@ from coord.model.types import SessionId
 from coord.node.peers.bootstrap import InitialMember
 from coord.raft.types import NodeId
 from coord.raft.violation import require
-from coord.sim import (
-    US_PER_MS,
-    US_PER_S,
-    Conditions,
-    DiskConditions,
-    Kernel,
-    Network,
-    Trace,
-    host_name,
-)
 from tests.sim import apps, level_2_programs, programs
 from tests.sim.app_client import AppClient
 from tests.sim.chores import EndState, Setup
 from tests.sim.clients import SimClient
+from tests.sim.engine.disk import DiskConditions
+from tests.sim.engine.kernel import US_PER_MS, US_PER_S, Kernel
+from tests.sim.engine.network import Conditions, Network
+from tests.sim.engine.peers import host_name
+from tests.sim.engine.trace import Trace
 from tests.sim.faults import accounts
 from tests.sim.faults.clocks import WILD_PPM
 from tests.sim.healing import Settled, Stuck, banish, choose_core

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.sim import US_PER_S
 from tests.sim.app_client import AppClient
 from tests.sim.cluster import Cluster
+from tests.sim.engine.kernel import US_PER_S
 from tests.sim.plan import Fault, Plan
 from tests.sim.tuned import in_force
 

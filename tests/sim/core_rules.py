@@ -1,4 +1,4 @@
-"""Rules of the Raft core that hold from one call to the next, beside ``coord.sim.raft_invariants``.
+"""Rules of the Raft core that hold from one call to the next, beside ``engine.raft_invariants``.
 
 They notice a bug where it begins: a vote that is forgotten and not yet given twice, a node that
 raises terms and has not yet deposed anybody, a commit that no message vouched for and that happens
@@ -22,7 +22,7 @@ from coord.raft.quorum import majority
 from coord.raft.state import Role
 from coord.raft.types import NO_NODE, EntryKind, Index, Membership, NodeId, Term
 from coord.raft.violation import InvariantViolation, require
-from coord.sim.raft_invariants import Key
+from tests.sim.engine.raft_invariants import Key
 
 if TYPE_CHECKING:
     from coord.raft import RaftNode

@@ -11,7 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from coord.model.features import FEATURE_LEVEL
-from coord.sim import US_PER_MS, Streams
+from tests.sim.engine.kernel import US_PER_MS
+from tests.sim.engine.streams import Streams
 from tests.sim.plan import FAULTS, MORE_FAULTS, MORE_PROGRAMS, PHASES, PROGRAMS, Fault, Plan
 
 PICKS: Final = 1 << 16

@@ -1,6 +1,6 @@
 """What must hold after every event, whatever goes wrong.
 
-Raft's properties are checked by ``coord.sim.raft_invariants``; this module reports the events, by
+Raft's properties are checked by ``engine.raft_invariants``; this module reports the events, by
 standing between each driver and its RaftNode (``watched``), and adds what spans core and store:
 applied never beyond durable or committed, one committed log for all, equal digests at equal
 indexes.
@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from coord.raft.types import EntryKind, HardState, Index, Membership, SnapshotMeta, Term
 from coord.raft.violation import require
-from coord.sim.raft_invariants import ClusterChecker, Key
 from tests.sim.core_rules import CoreRules
+from tests.sim.engine.raft_invariants import ClusterChecker, Key
 from tests.sim.history import Committed, History
 from tests.sim.watched import WatchedNode
 

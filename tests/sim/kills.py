@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from coord.sim import US_PER_MS, Killed
 from tests.sim.cluster import Cluster
+from tests.sim.engine.kernel import US_PER_MS, Killed
 
 POINTS: Final = (
     "start",

@@ -10,16 +10,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import ProtocolError
 from coord.protocol.native.client import Incoming
-from coord.sim import End, Network, Process, host_name
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.session import Session
 from coord_client.settings import SessionSettings
 from tests.sim.clients import HURRY_MS, PORT, RECONNECT_MS_MAX
+from tests.sim.engine.network import End, Network
+from tests.sim.engine.peers import host_name
+from tests.sim.engine.process import Process
 from tests.sim.history import WRITE_KINDS, History, Op
 from tests.sim.recorder import SessionRecorder
 
 if TYPE_CHECKING:
-    from coord.sim.kernel import Event
+    from tests.sim.engine.kernel import Event
     from tests.sim.programs import Program
 
 

@@ -57,8 +57,7 @@ SHELLS: Final = (
     "store/log/redo_file.py",
     "store/log/redo_records.py",
     "store/log/redo_views.py",
-    # aids of the core's own tests: a log in memory, lines for its scripts
-    "raft/describe.py",
+    # only a protocol
     "raft/storage.py",
 )
 WANTED: Final = 90.0

@@ -19,8 +19,6 @@ from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.raft import RaftConfig
 from coord.raft.types import Incarnation, NodeId
 from coord.raft.violation import InvariantViolation
-from coord.sim import End, Killed, Process, ProcessClock, SimLogWriter, SimTransport, host_name
-from coord.sim.raft_invariants import Key
 from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.log.raft_log import RaftLog
@@ -29,6 +27,12 @@ from coord.store.recovery.snapshot_store import SnapshotPolicy
 from coord.store.store import MemberStore, StoreOptions
 from tests.sim import rare_paths, upgrade
 from tests.sim.clients import PORT
+from tests.sim.engine.disk import SimLogWriter
+from tests.sim.engine.kernel import Killed
+from tests.sim.engine.network import End
+from tests.sim.engine.peers import SimTransport, host_name
+from tests.sim.engine.process import Process, ProcessClock
+from tests.sim.engine.raft_invariants import Key
 from tests.sim.invariants import DurableView
 from tests.sim.live_digest import LiveDigest
 from tests.sim.time_slices import SlicedLoop

@@ -6,7 +6,7 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from coord.sim import US_PER_MS
+from tests.sim.engine.kernel import US_PER_MS
 from tests.sim.faults import TABLE
 from tests.sim.phases import IN_PHASE
 from tests.sim.strike import Strike

@@ -10,8 +10,11 @@ from typing import Any, Final
 from coord.model import requests as rq
 from coord.model.errors import ConnectionLostError
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
-from coord.sim import US_PER_S, End, Network, Process, host_name
 from tests.sim.clients import PORT
+from tests.sim.engine.kernel import US_PER_S
+from tests.sim.engine.network import End, Network
+from tests.sim.engine.peers import host_name
+from tests.sim.engine.process import Process
 
 ADDRESS: Final = "127.0.0.1:9"
 """It sits at each node's own machine: there it may do everything."""

@@ -13,7 +13,8 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Final
 
 from coord.raft import RaftConfig
-from coord.sim import Conditions, DiskConditions
+from tests.sim.engine.disk import DiskConditions
+from tests.sim.engine.network import Conditions
 
 CLASSES: Final = {
     "process": ("kill", "kill-all", "power", "power-all", "pause", "wipe"),

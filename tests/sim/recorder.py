@@ -19,10 +19,11 @@ from coord.model.errors import (
     SessionMovedError,
 )
 from coord.protocol.native.client import Reply
-from coord.sim import US_PER_MS, Process
 from coord_client.operations import Kind, Operation, Waiter
 from coord_client.session import ConnectionState, Session
 from tests.sim import programs
+from tests.sim.engine.kernel import US_PER_MS
+from tests.sim.engine.process import Process
 from tests.sim.history import UNKNOWN_REVISION, WRITE_KINDS, History, Op, Outcome, SessionLife
 
 NO_ENTRY: Final = frozenset({SessionExpiredError.code, SessionMovedError.code, NoSpaceError.code})

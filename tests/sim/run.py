@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
-from coord.sim import US_PER_S, Trace
 from jepsen_lite.replay.codes import (
     GUARD,
     NO_AUTH,
@@ -24,6 +23,8 @@ from tests.sim import rare_paths
 from tests.sim.checkers import judge
 from tests.sim.cluster import Cluster
 from tests.sim.drawing import draw
+from tests.sim.engine.kernel import US_PER_S
+from tests.sim.engine.trace import Trace
 from tests.sim.faults.accounts import FIRST_CHANGES
 from tests.sim.healing import Stuck
 from tests.sim.history import Asked, History, Outcome

@@ -12,8 +12,9 @@ from typing import Final
 from hypothesis import strategies as st
 
 from coord.model.features import FEATURE_LEVEL
-from coord.sim import Conditions, DiskConditions
 from tests.sim.drawing import LARGE, LENGTH_MS_MIN, OPERATIONS_MIN, PICKS, TINY
+from tests.sim.engine.disk import DiskConditions
+from tests.sim.engine.network import Conditions
 from tests.sim.plan import (
     FAULTS,
     LEVEL_2_FAULTS,

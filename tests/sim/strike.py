@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from coord.raft.types import MemberRole
-from coord.sim import US_PER_MS, host_name
+from tests.sim.engine.kernel import US_PER_MS
+from tests.sim.engine.peers import host_name
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster

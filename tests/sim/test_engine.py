@@ -8,10 +8,12 @@ from collections.abc import Callable
 import pytest
 
 from coord.model.errors import StorageError
-from coord.sim import US_PER_S, Kernel, Killed, Network, Process, SimLogWriter, Streams
-from coord.sim.disk import DiskConditions
-from coord.sim.network import DIAL_US, GIVE_UP_US, Conditions, End
 from coord.store.log.raft_log import LogWrite
+from tests.sim.engine.disk import DiskConditions, SimLogWriter
+from tests.sim.engine.kernel import US_PER_S, Kernel, Killed
+from tests.sim.engine.network import DIAL_US, GIVE_UP_US, Conditions, End, Network
+from tests.sim.engine.process import Process
+from tests.sim.engine.streams import Streams
 
 
 class _Party:

@@ -6,8 +6,8 @@ from typing import Final
 
 import pytest
 
-from coord.sim import US_PER_S
 from tests.sim.cluster import Cluster
+from tests.sim.engine.kernel import US_PER_S
 from tests.sim.plan import Plan
 from tests.sim.tuned import in_force
 

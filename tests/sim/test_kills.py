@@ -6,11 +6,11 @@ from typing import Final
 
 import pytest
 
-from coord.sim import US_PER_S
 from tests.sim import library, programs
 from tests.sim.app_client import AppClient
 from tests.sim.checkers import exactly_once, witness
 from tests.sim.cluster import Cluster
+from tests.sim.engine.kernel import US_PER_S
 from tests.sim.kills import POINTS, Killer
 from tests.sim.plan import Knobs, Plan
 

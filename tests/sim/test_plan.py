@@ -9,8 +9,8 @@ import pytest
 from hypothesis import find, given
 
 from coord.model.features import FEATURE_LEVEL
-from coord.sim import US_PER_MS
 from tests.sim.drawing import LARGE, TINY, draw, draw_at_level_1, draw_usual
+from tests.sim.engine.kernel import US_PER_MS
 from tests.sim.faults import TABLE
 from tests.sim.phases import IN_PHASE
 from tests.sim.plan import (

@@ -11,12 +11,12 @@ import pytest
 
 from coord.model.znode import CreateMode
 from coord.session.expiry import GRACE_MS
-from coord.sim import US_PER_MS, US_PER_S
 from coord.store.datadir.open import MemberStore
 from tests.sim import programs
 from tests.sim.chores import Setup
 from tests.sim.clients import SimClient
 from tests.sim.cluster import Cluster
+from tests.sim.engine.kernel import US_PER_MS, US_PER_S
 from tests.sim.history import Outcome
 from tests.sim.plan import Plan
 from tests.sim.tuned import in_force

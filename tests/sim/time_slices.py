@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Final
 
 from coord.node.scheduler import INLINE_MS, SLICES_MS
-from coord.sim.kernel import Event
-from coord.sim.process import Process
-from coord.sim.streams import spread
+from tests.sim.engine.kernel import Event
+from tests.sim.engine.process import Process
+from tests.sim.engine.streams import spread
 
 JUMP_MS: Final = max(INLINE_MS, *SLICES_MS)
 SHORT_US: Final = 200

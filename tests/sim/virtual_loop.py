@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from contextvars import Context
 from typing import Any, Final, TypeVar, TypeVarTuple
 
-from coord.sim import Process
+from tests.sim.engine.process import Process
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

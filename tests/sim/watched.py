@@ -8,7 +8,7 @@ from coord.raft import MembershipChange, RaftNode, Ready, Role
 from coord.raft.messages import Message
 from coord.raft.types import Incarnation, Index, Membership, NodeId, SnapshotMeta
 from coord.raft.violation import require
-from coord.sim.raft_invariants import Key
+from tests.sim.engine.raft_invariants import Key
 
 if TYPE_CHECKING:
     from tests.sim.invariants import Invariants

@@ -11,12 +11,15 @@ import struct
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.sim import US_PER_MS, End, Network, Process, host_name
 from tests.differential import jute
 from tests.differential.operations import SPECS
 from tests.differential.wire import NO_PASSWORD
 from tests.sim import zk_words
 from tests.sim.clients import CHECK_MS, HURRY_MS, PORT, RECONNECT_MS_MAX
+from tests.sim.engine.kernel import US_PER_MS
+from tests.sim.engine.network import End, Network
+from tests.sim.engine.peers import host_name
+from tests.sim.engine.process import Process
 from tests.sim.history import (
     UNKNOWN_REVISION,
     Asked,

@@ -14,8 +14,8 @@ from coord.node.admin.requests import RECONFIGURE
 from coord.node.core.replacement import MembershipKeeper, tolerance
 from coord.raft import MembershipChange
 from coord.raft.types import Incarnation, Index, Member, MemberRole, Membership, NodeId
-from coord.sim import US_PER_S
 from tests.sim.cluster import Cluster
+from tests.sim.engine.kernel import US_PER_S
 from tests.sim.plan import Plan
 from tests.sim.tuned import in_force
 

@@ -9,7 +9,8 @@ from typing import Final
 
 from coord.model import requests as rq
 from coord.protocol.native.client import Reply
-from coord.sim import US_PER_MS, host_name
+from tests.sim.engine.kernel import US_PER_MS
+from tests.sim.engine.peers import host_name
 from tests.sim.faults.networks import cut
 from tests.sim.history import Fate
 from tests.sim.strike import Strike

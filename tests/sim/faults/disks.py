@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from coord.model.errors import StorageError
-from coord.sim import US_PER_S
+from tests.sim.engine.kernel import US_PER_S
 from tests.sim.member import FREE_BYTES
 from tests.sim.strike import Strike
 

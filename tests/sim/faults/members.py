@@ -18,9 +18,9 @@ from coord.protocol.native.client import Reply
 from coord.raft import RaftRefusal
 from coord.raft.types import Member as Listed
 from coord.raft.types import MemberRole, Membership
-from coord.sim import US_PER_S
 from coord.store.query.counts import tree_counts
 from tests.sim import programs
+from tests.sim.engine.kernel import US_PER_S
 from tests.sim.history import Counted
 from tests.sim.member import Member
 from tests.sim.strike import Strike

@@ -7,8 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from coord.sim import US_PER_MS, US_PER_S, host_name
 from tests.sim.app_client import AppClient
+from tests.sim.engine.kernel import US_PER_MS, US_PER_S
+from tests.sim.engine.peers import host_name
 from tests.sim.strike import Cut, Strike, both_ways
 
 FLAP_US_MAX: Final = 300_000

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final
 
-from coord.sim.streams import Streams
-from coord.sim.trace import Trace
+from tests.sim.engine.streams import Streams
+from tests.sim.engine.trace import Trace
 
 US_PER_MS: Final = 1_000
 US_PER_S: Final = 1_000_000

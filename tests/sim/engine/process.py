@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from coord.sim.kernel import US_PER_MS, Event, Kernel, Target
+from tests.sim.engine.kernel import US_PER_MS, Event, Kernel, Target
 
 WALL_START_MS: Final = 1_700_000_000_000
 PPM: Final = 1_000_000

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from coord.model.errors import StorageError
-from coord.sim.process import Process
-from coord.sim.streams import spread
+from tests.sim.engine.process import Process
+from tests.sim.engine.streams import spread
 
 if TYPE_CHECKING:
     from coord.store.log.raft_log import LogWrite

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 from zlib import crc32
 
-from coord.sim.kernel import US_PER_MS, US_PER_S, Kernel
-from coord.sim.process import Process
-from coord.sim.streams import spread
+from tests.sim.engine.kernel import US_PER_MS, US_PER_S, Kernel
+from tests.sim.engine.process import Process
+from tests.sim.engine.streams import spread
 
 GIVE_UP_US: Final = 5 * US_PER_S
 """A stream whose path stays cut ends after this long (keep-alive time-outs of real sockets)."""
@@ -31,7 +31,7 @@ PPM: Final = 1_000_000
 class Conditions:
     """Weather on every path: delays in microseconds, chances in millionths.
 
-    The last four are for what a transport sends (see ``coord.sim.peers``): a stream itself loses
+    The last four are for what a transport sends (see ``peers``): a stream itself loses
     nothing but its end.
     """
 

@@ -18,9 +18,9 @@ from coord.node.peers.hello import Hello
 from coord.node.peers.roster import Roster, Standing
 from coord.node.ports import PeerHandler
 from coord.raft.types import Membership, NodeId
-from coord.sim.kernel import US_PER_MS
-from coord.sim.network import PPM, End, Network
-from coord.sim.process import Process
+from tests.sim.engine.kernel import US_PER_MS
+from tests.sim.engine.network import PPM, End, Network
+from tests.sim.engine.process import Process
 
 PORT: Final = "peer"
 REDIAL_US_MIN: Final = 10 * US_PER_MS
