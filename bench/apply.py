@@ -76,8 +76,8 @@ class Bench:
         """One batch, and the fold that may then be due."""
         first = Index(self.machine.applied_index + 1)
         self.machine.apply([LogSlice(first, Term(1), EntryKind.NORMAL, payloads)])
-        if self.machine.must_fold:
-            self.machine.fold()
+        if self.machine.must_flush:
+            self.machine.flush_tree()
 
 
 def measure_long(bench: Bench, count: int) -> None:
@@ -92,7 +92,7 @@ def measure_long(bench: Bench, count: int) -> None:
         (result,) = machine.apply([entry]).results
         took_ms = (time.process_time() - began_s) * 1_000
         assert not result.code, result.body[0]
-        machine.fold()
+        machine.flush_tree()
         print(f"{name}, {count} znodes: {took_ms:.0f} ms, digest {machine.digest:016x}")
         return result.session
 

@@ -254,7 +254,7 @@ class NodeAccess:
         return Measurements(
             replicated_bytes=node.store.machine.data_bytes,
             tree_file_bytes=node.store.tree.used_bytes(),
-            flushes=node.store.tree.folds,
+            flushes=node.store.tree.flushes,
             proposed=node.driver.proposed,
             queues={**node.driver.queues(), "forward": len(node.forwarder.commands)},
             elections=node.leaders.elections,

@@ -221,7 +221,7 @@ def make_specimen(directory: Path) -> Specimen:
         if number in _SNAPSHOT_AFTER:
             _take_snapshot(store, loop)
             store.log.write([LogWrite(cut_before=store.cut_limit())])
-        store.machine.fold()
+        store.machine.flush_tree()
         tree = f"tree-{store.log.trust.generation}"
         for name in (f"{LOG}/{DATA_FILE}", f"{LOG}/{REDO_FILE}", f"{tree}/{DATA_FILE}"):
             specimen.older.setdefault(name, []).append((directory / name).read_bytes())

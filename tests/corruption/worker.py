@@ -76,7 +76,7 @@ class Inhabitant:
         self._compare(store)
         append(store.log, order["last"])
         catch_up(store)
-        store.machine.fold()
+        store.machine.flush_tree()
         self._compare(store)
         return {}
 
@@ -110,7 +110,7 @@ class Inhabitant:
             raise WrongAnswerError(f"the tree differs at {wrong[:3]}")
         if names:
             raise AstrayError(f"gone or as they were: {names[:3]}")
-        store.machine.fold()
+        store.machine.flush_tree()
         if store.machine.digest != digest:
             # No client is told. A record that came back was taken for the one it replaced.
             raise AstrayError("the digest is off")

@@ -54,7 +54,7 @@ CONTROLS: Final[dict[str, Control]] = {
         "    if trust.boot_id != boot_id:",
         "    if not trust.boot_id:",
         is_recorded=False,
-        workload="fold_in_steps",
+        workload="flush_in_steps",
     ),
     "snapshot-not-synced": Control(
         "coord.store.recovery.snapshot_file",

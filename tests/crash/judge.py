@@ -103,7 +103,7 @@ def _judge_tree(store: MemberStore, state: LogState) -> str | None:
     catch_up(store)
     if store.machine.digest != expected.digest:
         return f"crash/tree: wrong digest at {expected.applied}, from {applied} on by the log"
-    if contents_of(store.tree.folded()) != expected.contents:
+    if contents_of(store.tree.flushed_engine()) != expected.contents:
         return f"crash/tree: wrong records under the right digest at {expected.applied}"
     return None
 

@@ -117,7 +117,7 @@ def tree_after(cluster: bytes, history: tuple[Entry, ...]) -> TreeState:
         machine.adopt_cluster(cluster, _FIRST_HISTORY)
     if history:
         machine.apply(runs_of(history))
-    machine.fold()
+    machine.flush_tree()
     return TreeState(machine.applied_index, machine.digest, contents_of(env))
 
 

@@ -23,7 +23,7 @@ def killed(member: Recorded) -> None:
     founded(member)
     for _ in range(5):
         member.do(*member.sets(12))
-        member.store.machine.fold()
+        member.store.machine.flush_tree()
         member.append(*member.sets(3))
         member.stop(clean=False)
         member.open()

@@ -10,27 +10,27 @@ from tests.crash.registry import founded, workload
 
 
 @workload
-def folds(member: Recorded) -> None:
+def flushes(member: Recorded) -> None:
     """The tree reaches its file in many small folds."""
     founded(member)
     for _ in range(25):
         member.do(*member.sets(4))
-        member.store.machine.fold()
+        member.store.machine.flush_tree()
 
 
 @workload
-def fold_in_steps(member: Recorded) -> None:
+def flush_in_steps(member: Recorded) -> None:
     """A large fold goes on while entries are written and applied."""
     founded(member)
     for batch in range(2):
         names = [f"/wide{batch}-{number}" for number in range(2_500)]
         member.do(*[member.create(name, b"x" * 50) for name in names])
-        for step, _ in enumerate(member.store.machine.fold_steps()):
+        for step, _ in enumerate(member.store.machine.flush_steps()):
             member.append(*member.sets(2))
             if step % 3:
                 member.apply()
         member.apply()
-        member.store.machine.fold()
+        member.store.machine.flush_tree()
 
 
 @workload
@@ -39,9 +39,9 @@ def large_values(member: Recorded) -> None:
     founded(member)
     for size in (1_000, 2_000, 5_000, 70_000, 300_000, 1_025, 9_000):
         member.do(member.create(f"/large{size}", b"v" * size), *member.sets(1, size))
-        member.store.machine.fold()
+        member.store.machine.flush_tree()
     member.do(member.delete("/large70000"), member.delete("/large300000"))
-    member.store.machine.fold()
+    member.store.machine.flush_tree()
 
 
 @workload
@@ -63,7 +63,7 @@ def transactions(member: Recorded) -> None:
             gone = (Delete(f"/a{number}/b", -1), Delete(f"/a{number}", -1))
             member.do(member.write(Multi(gone)))
         if number % 10 == 9:
-            member.store.machine.fold()
+            member.store.machine.flush_tree()
 
 
 @workload
@@ -100,4 +100,4 @@ def reaping(member: Recorded) -> None:
         emptied = member.last
         member.do(member.entry(commands.reap_node(ttl, made, made), 1_000))
         member.do(member.entry(commands.reap_node(box, made + 1, emptied)))
-        member.store.machine.fold()
+        member.store.machine.flush_tree()

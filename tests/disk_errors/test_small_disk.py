@@ -105,7 +105,7 @@ def write_large(store: MemberStore) -> None:
         first = Index(store.log.last_index() + 1)
         store.log.write([LogWrite([LogSlice(first, Term(1), EntryKind.NORMAL, [payload])])])
     catch_up(store)
-    store.machine.fold()
+    store.machine.flush_tree()
 
 
 def test_a_snapshot_without_room_is_not_begun(machine: DirectoryMachine) -> None:

@@ -159,9 +159,9 @@ DRIVER: Final = (
         "while self._reads:",
     ),
     one(
-        "failed-fold-forgotten",
+        "failed-flush-forgotten",
         (35,),
-        "what a fold could not write is written by the next one",
+        "what a flush could not write is written by the next one",
         "coord.store.tables.write_behind",
         "            self._has_failed = True\n",
         "            self._has_failed = True\n"

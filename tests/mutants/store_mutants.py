@@ -54,9 +54,9 @@ EXACTLY_ONCE: Final = (
     one(
         "result-lost-at-restart",
         (34, 49),
-        "a restart recovers numbers and results of the writes since the last fold",
+        "a restart recovers numbers and results of the writes since the last checkpoint",
         _MACHINE,
-        "first = block_key(block_of(last_fold(self.applied_index) + 1))",
+        "first = block_key(block_of(last_checkpoint(self.applied_index) + 1))",
         "first = block_key(block_of(self.applied_index + 1) + 1)",
     ),
 )
@@ -124,15 +124,15 @@ TREES: Final = (
         "        pass",
     ),
     one(
-        "acl-from-last-fold",
+        "acl-from-last-flush",
         (43,),
         "an ACL decides as the entry before has left it, on every node alike",
         _TREE,
         "        authorization.require_acl(path, acls.unpack(packed), wanted, who)",
-        "        folded = self.txn.env.engine_get(\n"
+        "        flushed = self.txn.env.engine_get(\n"
         "            self.keys.key(path.encode()), None, self.tables.nodes.base\n"
         "        )\n"
-        "        packed = packed_acl_of(folded or record)\n"
+        "        packed = packed_acl_of(flushed or record)\n"
         "        authorization.require_acl(path, acls.unpack(packed), wanted, who)",
         "restricted",
     ),
@@ -185,14 +185,14 @@ SESSIONS: Final = (
 
 RECOVERY: Final = (
     Mutant(
-        "sessions-one-fold-late",
+        "sessions-one-flush-late",
         (20,),
         "a snapshot has the sessions and the tree as one entry left them",
         (
             Edit(
                 _BEHIND,
                 "if table.committed.records:",
-                'if table.committed.records and (table.name != "sessions" or self.folds % 2):',
+                'if table.committed.records and (table.name != "sessions" or self.flushes % 2):',
             ),
         ),
         "installs",

@@ -63,7 +63,7 @@ def large_values(single, count):
     writer.call(create("/d"))
     for number in range(count):
         writer.call(create(f"/d/{number}", bytes([number]) * 1_000_000))
-    single.store.machine.fold()
+    single.store.machine.flush_tree()
     return writer, [rq.Delete(f"/d/{number}", -1) for number in range(count)]
 
 

@@ -24,7 +24,7 @@ def drop(peer, cluster, **arguments):
 def stored(server):
     """Every record of the server's tree."""
     tree = server.store.tree
-    server.store.machine.fold()
+    server.store.machine.flush_tree()
     with tree.read() as txn:
         tables = [tree.table(name) for name in ("journal", "blobs", "gone", "nodes")]
         return b"".join(record for table in tables for _, record in txn.scan(table, b""))

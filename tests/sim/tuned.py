@@ -27,14 +27,14 @@ def in_force(plan: Plan) -> Iterator[None]:
     knobs = plan.knobs_in_force()
     assert knobs.sample_entries % knobs.fold_entries == 0
     numbers: list[tuple[ModuleType, str, object]] = [
-        (retention, "_FOLD_MASK", knobs.fold_entries - 1),
+        (retention, "_CHECKPOINT_MASK", knobs.fold_entries - 1),
         (state_machine, "_SAMPLE_MASK", knobs.sample_entries - 1),
         (state_machine, "DIGEST_SAMPLE_MS", 0),
-        (write_behind, "FOLD_CHANGES", knobs.behind_changes),
+        (write_behind, "FLUSH_CHANGES", knobs.behind_changes),
         (applier, "APPLY_ENTRIES_MAX", knobs.apply_entries),
         (window, "NODE_WRITES_IN_FLIGHT_MAX", knobs.node_writes_in_flight),
         (state_machine, "apply_command", upgrade.apply_command),
-        (retention, "_fold", upgrade.fold_sessions),
+        (retention, "_checkpoint_sessions", upgrade.fold_sessions),
         (memory_store, "StateMachine", upgrade.open_machine),
     ]
     if knobs.part_bytes < notify.PART_BYTES_MAX:

@@ -79,7 +79,7 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
 
 # --- the wider record ---------------------------------------------------------------------------
 
-_fold_narrow: Final = retention._fold
+_fold_narrow: Final = retention._checkpoint_sessions
 
 
 def fold_sessions(run: Run) -> Steps:
@@ -91,8 +91,8 @@ def fold_sessions(run: Run) -> Steps:
     if not isinstance(run.limits, NextLimits):
         yield from _fold_narrow(run)
         return
-    last = retention.last_fold(run.index - 1)
-    run.sessions.fold(run.index)
+    last = retention.last_checkpoint(run.index - 1)
+    run.sessions.checkpoint(run.index)
     for row in map(run.sessions.get, run.sessions.open_ids()):
         if row is not None and row.touched > last:
             _write_row(run, row)

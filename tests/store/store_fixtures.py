@@ -249,5 +249,5 @@ def take(machine: Machine, store: MemberStore) -> SnapshotMeta:
 
 def state_of(store: MemberStore) -> tuple[int, int]:
     """What two stores with the same log must agree on."""
-    store.machine.fold()
+    store.machine.flush_tree()
     return store.machine.applied_index, store.machine.digest

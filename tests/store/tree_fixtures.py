@@ -51,7 +51,7 @@ def slices_of(first: int, entries: list[Entry]) -> list[LogSlice]:
 def contents(env: Environment) -> dict[str, dict[bytes, bytes]]:
     """Every record of every table, as a fold leaves them."""
     if isinstance(env, WriteBehind):
-        env = env.folded()
+        env = env.flushed_engine()
     tables = open_tables(env)
     with env.read() as txn:
         return {
@@ -259,7 +259,7 @@ class Log:
 
     def reopen(self) -> None:
         """Load machine and reader again from what a fold leaves."""
-        self.machine.fold()
+        self.machine.flush_tree()
         self.reader.close()
         self.env = WriteBehind(self.engine)
         self.machine = StateMachine(self.env, self.limits)

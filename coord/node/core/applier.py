@@ -140,7 +140,7 @@ class Applier:
         while waiters:
             is_flushed = self._store.tree.flushed_index >= waiters[0][0]
             if not is_flushed and not self._apply_failures:
-                machine.begin_fold()
+                machine.begin_flush()
                 return
             waiters.popleft()[1]()
 
@@ -148,7 +148,7 @@ class Applier:
         """Abandon the batch and the flush in progress, and apply nothing until ``resume``."""
         self._suspended = True
         self._put_back()
-        self._store.machine.drop_fold()
+        self._store.machine.abort_flush()
 
     def resume(self) -> None:
         """Apply entries again."""
@@ -208,7 +208,7 @@ class Applier:
         """Entries are waiting to be applied, or the tree needs flushing."""
         if self._committed or self._applying is not None or self._flush_waiters:
             return True
-        return self._store.tree.has_fold_work()
+        return self._store.tree.has_flush_work()
 
     def _apply_step(self) -> bool:
         """Take a step of the current batch, or between batches one of the flush. Returns True if
@@ -218,10 +218,10 @@ class Applier:
             self._serve_flush_waiters()
             if not self.has_work():
                 return True
-        if self._applying is None and self._store.tree.has_fold_work():
-            machine.fold_step()
-            if not self._committed or machine.must_fold:
-                return not machine.must_fold or self._store.tree.is_waiting
+        if self._applying is None and self._store.tree.has_flush_work():
+            machine.flush_step()
+            if not self._committed or machine.must_flush:
+                return not machine.must_flush or self._store.tree.is_waiting
         if self._applying is None:
             self._current = self._take_committed()
             self._applying = machine.apply_steps(self._current, APPLY_CHANGES_MAX)

@@ -39,7 +39,7 @@ class Housekeeping:
         self._is_settling = False
         self.has_more_to_reap = False
         """The last look found as many as it takes on: look again soon."""
-        self._folds = self._applied = 0
+        self._flushes = self._applied = 0
         """Of the machine, at the last check."""
         self._unflushed_checks = 0
         self._awaits_flush = False
@@ -53,15 +53,15 @@ class Housekeeping:
         has outgrown the last one."""
         machine = self._store.machine
         self._store.size_write_buffer()
-        is_waiting = self._store.tree.has_pending and machine.folds == self._folds
+        is_waiting = self._store.tree.has_pending and machine.flushes == self._flushes
         self._unflushed_checks = self._unflushed_checks + 1 if is_waiting else 0
         is_idle = machine.applied_index == self._applied and not self._driver.applier.has_work()
         is_late = self._unflushed_checks >= UNFLUSHED_CHECKS_MAX
         # On a full disk, deletes and dropped history free their pages only in a flush.
         if self._store.tree.has_pending and (is_idle or is_late or self._store.space.disk_is_short):
-            machine.begin_fold()
+            machine.begin_flush()
             self._driver.applier.wake()
-        self._folds, self._applied = machine.folds, machine.applied_index
+        self._flushes, self._applied = machine.flushes, machine.applied_index
         if self._store.space.disk_is_short:
             self._store.snapshots.make_room()
         if self._store.snapshots.should_take():

@@ -22,7 +22,7 @@ from coord.store.tables.journal_rows import block_end, block_key, block_of, rows
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, GRAVE_BLOB, U64, unseal
 from coord.store.tables.sessions import session_key
 
-_FOLD_MASK: Final = SESSION_FOLD_ENTRIES - 1
+_CHECKPOINT_MASK: Final = SESSION_FOLD_ENTRIES - 1
 _FORGOTTEN_MAX: Final = 1_000
 """Ended sessions forgotten at a block's end; entries of one block end 64 by themselves."""
 EARLY_TRIM_LEVEL: Final = 2
@@ -32,9 +32,9 @@ _OPERATION_BYTES: Final = 4_096
 _PAGE_BYTES: Final = 32 * _OPERATION_BYTES
 
 
-def last_fold(index: int) -> int:
+def last_checkpoint(index: int) -> int:
     """Index of the newest fold at or before ``index``."""
-    return index & ~_FOLD_MASK
+    return index & ~_CHECKPOINT_MASK
 
 
 def floor_of(first_block: int) -> int:
@@ -46,8 +46,8 @@ def end_block(run: Run) -> Steps[None]:
     """The entry just applied was the last of its journal block."""
     index = run.index
     run.journal.end_block(index)
-    if not index & _FOLD_MASK or _is_oversized(run):
-        yield from _fold(run)
+    if not index & _CHECKPOINT_MASK or _is_oversized(run):
+        yield from _checkpoint_sessions(run)
         if run.oldest_ms is None:
             run.oldest_ms = _oldest_ms(run)
         yield from _trim(run)
@@ -59,7 +59,9 @@ def drop_history(run: Run, through: int) -> Steps[None]:
     """Drop the complete blocks that start at or before revision ``through``."""
     stop = min(block_of(through) + 1, block_of(run.index))
     if run.first_block < stop:
-        yield from _fold(run)  # A restart could no longer recover the sessions from these rows.
+        yield from _checkpoint_sessions(
+            run
+        )  # A restart could no longer recover the sessions from these rows.
         # The next trim finds it again. Not every replica has stored the incomplete block yet.
         run.oldest_ms = None
     while run.first_block < stop:
@@ -74,9 +76,9 @@ def _is_oversized(run: Run) -> bool:
     return record is not None and int(msgpack.unpackb(record[CRC_BYTES:])) >= EARLY_TRIM_LEVEL
 
 
-def _fold(run: Run) -> Steps[None]:
+def _checkpoint_sessions(run: Run) -> Steps[None]:
     """Write the sessions that changed since the last fold."""
-    for row in run.sessions.fold(run.index):
+    for row in run.sessions.checkpoint(run.index):
         run.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
         yield from _worked(run, 1)
 

@@ -36,7 +36,7 @@ from coord.store.apply.long_acls import may_have_long_acl
 from coord.store.apply.long_commands import is_transaction, takes_long
 from coord.store.apply.published_members import publish_members
 from coord.store.apply.quotas import limited_paths
-from coord.store.apply.retention import end_block, floor_of, last_fold
+from coord.store.apply.retention import end_block, floor_of, last_checkpoint
 from coord.store.apply.writes import apply_writes
 from coord.store.engine.kv import ReadTxn
 from coord.store.engine.layers import Layer
@@ -87,7 +87,7 @@ class StateMachine:
         Raises CorruptionError, NewerFormatError.
         """
         self._env = env
-        env.before_fold = self._store_state
+        env.before_flush = self._store_state
         self._tables = open_tables(env)
         self._limits = limits or ApplyLimits()
         self._keys = PathKeys()
@@ -108,7 +108,7 @@ class StateMachine:
         self._state = state or initialise(env, self._tables)
         env.head, env.flushed_index = self._state, self._state.applied
         if state is None:
-            self.fold()
+            self.flush_tree()
         else:
             env.totals = Totals(state.digest, state.size)
         with env.read() as txn:
@@ -224,7 +224,7 @@ class StateMachine:
             packed: bytes = msgpack.packb((cluster_id, history_id))
             self._run.put("facts", CLUSTER, packed)
             txn.commit()
-        self.fold()
+        self.flush_tree()
         self.cluster_id, self.history_id = cluster_id, history_id
 
     def apply(self, slices: list[LogSlice]) -> AppliedBatch:
@@ -236,8 +236,8 @@ class StateMachine:
         batch: AppliedBatch | None = None
         rest = slices
         while rest:
-            if self.must_fold:
-                self.fold()
+            if self.must_flush:
+                self.flush_tree()
             now, rest = cut_batch(rest)
             applied = to_end(self.apply_steps(now))
             if batch is None:
@@ -287,49 +287,49 @@ class StateMachine:
     # -- folding ----------------------------------------------------------------------------------
 
     @property
-    def must_fold(self) -> bool:
+    def must_flush(self) -> bool:
         """No more may be applied before a fold begins, because much has gathered. After one that
         failed: before one succeeds."""
-        return self._env.is_fold_due()
+        return self._env.is_flush_due()
 
     @property
-    def is_folding(self) -> bool:
+    def is_flushing(self) -> bool:
         """A fold is under way; entries may be applied meanwhile."""
-        return self._env.is_folding
+        return self._env.is_flushing
 
     @property
-    def folds(self) -> int:
+    def flushes(self) -> int:
         """Folds so far."""
-        return self._env.folds
+        return self._env.flushes
 
-    def fold(self) -> None:
+    def flush_tree(self) -> None:
         """Write what was applied to the engine, at once.
 
         Raises StorageError: then what is there is as it was.
         """
-        self._env.fold()
+        self._env.flush()
 
-    def fold_step(self) -> None:
-        """Begin a fold, or take a step of the one under way. Raises as ``fold`` does."""
-        if not self._env.is_folding:
-            self._env.begin_fold()
-        self._env.fold_step()
+    def flush_step(self) -> None:
+        """Begin a fold, or take a step of the one under way. Raises as ``flush_tree`` does."""
+        if not self._env.is_flushing:
+            self._env.begin_flush()
+        self._env.flush_step()
 
-    def begin_fold(self) -> None:
+    def begin_flush(self) -> None:
         """Begin one, if anything is to be folded and none is under way."""
-        if self._env.has_pending and not self._env.is_folding:
-            self._env.begin_fold()
+        if self._env.has_pending and not self._env.is_flushing:
+            self._env.begin_flush()
 
-    def drop_fold(self) -> None:
+    def abort_flush(self) -> None:
         """Stop the fold under way, if there is one. The next one repeats it."""
-        self._env.drop_fold()
+        self._env.abort_flush()
 
-    def fold_steps(self) -> Steps[None]:
-        """``fold`` in steps; entries may be applied between them."""
-        self.fold_step()
-        while self._env.is_folding:
+    def flush_steps(self) -> Steps[None]:
+        """``flush_tree`` in steps; entries may be applied between them."""
+        self.flush_step()
+        while self._env.is_flushing:
             yield
-            self.fold_step()
+            self.flush_step()
 
     def _store_state(self) -> None:
         """Add the state record and the samples to the flush that begins."""
@@ -415,7 +415,7 @@ class StateMachine:
             self._read_facts(facts)
         state, batch = run.end_batch(term)
         if state.format != self._state.format:
-            self._env.request_fold()  # An older release then refuses the tree's file at once.
+            self._env.request_flush()  # An older release then refuses the tree's file at once.
         self._state = self._env.head = state
         if self._is_sampled(state):
             self._sampled_ms = state.log_ms
@@ -484,8 +484,8 @@ class StateMachine:
                 raise missing("journal", key, "part of a row")
             return unseal("journal", key, record)
 
-        rows, unfolded = self.sessions.rows, self.sessions.unfolded
-        first = block_key(block_of(last_fold(self.applied_index) + 1))
+        rows, dirty = self.sessions.rows, self.sessions.dirty
+        first = block_key(block_of(last_checkpoint(self.applied_index) + 1))
         for key, record in txn.scan(journal, first):
             if len(key) != U64.size:
                 continue
@@ -496,7 +496,7 @@ class StateMachine:
                 body = body_of(row, changes_of(row, spilled))
                 result = (row.code, row.revision, body)
                 rows[row.session] = session.finish(row.seq, row.acked, result)
-                unfolded[row.session] = None
+                dirty[row.session] = None
 
 
 def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:

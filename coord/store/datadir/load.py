@@ -220,7 +220,7 @@ class Loader:
                 for raw in self._quota_paths:
                     quotas.node_came(tree, raw)
                 txn.commit()
-            machine.fold()
+            machine.flush_tree()
 
 
 @lru_cache(maxsize=1_024)

@@ -36,7 +36,7 @@ from coord.raft.types import (
     Term,
 )
 from coord.store.apply.applied import ApplyLimits
-from coord.store.apply.retention import last_fold
+from coord.store.apply.retention import last_checkpoint
 from coord.store.apply.state_machine import StateMachine
 from coord.store.datadir import former_cluster, modes
 from coord.store.datadir.examine import last_write_ms
@@ -308,9 +308,11 @@ def _replay(scratch: Path, log: RaftLog | None) -> _Source:
             max((session.timeout_ms for session in machine.sessions), default=0),
         )
         term, first = Term(machine.applied_term), Index(machine.applied_index + 1)
-        count = last_fold(machine.applied_index) + SESSION_FOLD_ENTRIES - machine.applied_index
+        count = (
+            last_checkpoint(machine.applied_index) + SESSION_FOLD_ENTRIES - machine.applied_index
+        )
         machine.apply([LogSlice(first, term, EntryKind.NOOP, [b""] * count)])
-        machine.fold()
+        machine.flush_tree()
     return found
 
 
@@ -372,7 +374,7 @@ def first_snapshot(
                 LogSlice(Index(index + 1), term, EntryKind.NORMAL, entries),
             ]
         )
-        engine = env.folded()
+        engine = env.flushed_engine()
         with engine.read() as txn:
             meta = shelf.write(engine, txn)
     try:

@@ -35,7 +35,7 @@ from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, 
 
 _META: Final = "meta"
 _CRC_BYTES: Final = 4
-EARLY_FOLD_BYTES: Final = 1 * MIB
+EARLY_CHECKPOINT_BYTES: Final = 1 * MIB
 """This much in records is checkpointed without waiting for half of the file to fill. All servers
 reach a checkpoint together, and their commits wait less behind several small ones."""
 LARGE_RECORD_BYTES: Final = 512 * KIB
@@ -88,7 +88,7 @@ class RedoEnvironment:
         self._tables: dict[str, RedoTable] = {}
         self._turn = Lock()
         """Held by the write transaction."""
-        self._folding: Layers = {}
+        self._checkpointing: Layers = {}
         """Being written into LMDB: under ``_dirty``, over what LMDB holds."""
         self._folder: Thread | None = None
         self._dirty_bytes = 0
@@ -144,7 +144,7 @@ class RedoEnvironment:
             self.file = RedoFile(self._path, half_bytes)
             sync_directory(self._path.parent)
         self._base = self._base._replace(salt=os.urandom(SALT_BYTES))
-        self._fold(self._dirty, self._number, self._witness)
+        self._checkpoint(self._dirty, self._number, self._witness)
         self._raise_failure()
         self._dirty = {}
         if not is_new:
@@ -188,10 +188,10 @@ class RedoEnvironment:
 
     def close(self) -> None:
         """Write what is left into LMDB and close. If that fails, the redo file has it."""
-        self._wait_folded()
+        self._wait_for_checkpoint()
         if self.file is not None:
             if self._failure is None and self._dirty:
-                self._fold(self._dirty, self._number, self._witness)
+                self._checkpoint(self._dirty, self._number, self._witness)
             self.file.close()
             self.file = None
         self._floor.close()
@@ -203,7 +203,7 @@ class RedoEnvironment:
         """A copy of what lies over LMDB. What a commit or a fold moves meanwhile is seen in both
         places rather than in none: the newer layer is read first, and LMDB after this."""
         dirty = [(name, dict(layer)) for name, layer in list(self._dirty.items())]
-        found = {name: dict(layer) for name, layer in self._folding.items()}
+        found = {name: dict(layer) for name, layer in self._checkpointing.items()}
         for name, layer in dirty:
             found.setdefault(name, {}).update(layer)
         return found
@@ -243,12 +243,12 @@ class RedoEnvironment:
         self._floor.reached(staged.number, staged.witness)
         size = len(staged.record)
         self._dirty_bytes += size
-        is_due = size >= LARGE_RECORD_BYTES or self._dirty_bytes >= EARLY_FOLD_BYTES
-        if is_due and not self._folding and self._failure is None:
-            self._wait_folded()
+        is_due = size >= LARGE_RECORD_BYTES or self._dirty_bytes >= EARLY_CHECKPOINT_BYTES
+        if is_due and not self._checkpointing and self._failure is None:
+            self._wait_for_checkpoint()
             if size >= LARGE_RECORD_BYTES:
                 self._cached_bytes += size
-            self._begin_fold()
+            self._begin_checkpoint()
 
     def fail(self, error: BaseException) -> None:
         """A commit has failed: no other follows."""
@@ -257,33 +257,33 @@ class RedoEnvironment:
     def _turn_over(self) -> None:
         """Go on in the other half, and let a thread write this one's commits into LMDB."""
         assert self.file is not None
-        self._wait_folded()
+        self._wait_for_checkpoint()
         self._raise_failure()
         self.file.turn()
         if self._dirty:
-            self._begin_fold()
+            self._begin_checkpoint()
 
-    def _begin_fold(self) -> None:
-        self._folding = self._dirty
+    def _begin_checkpoint(self) -> None:
+        self._checkpointing = self._dirty
         self._dirty, self._dirty_bytes = {}, 0
-        arguments = (self._folding, self._number, self._witness)
-        folder = Thread(target=self._fold, args=arguments, name="log-folder", daemon=True)
+        arguments = (self._checkpointing, self._number, self._witness)
+        thread = Thread(target=self._checkpoint, args=arguments, name="log-checkpoint", daemon=True)
         try:
-            folder.start()
+            thread.start()
         except RuntimeError:  # The process has reached its thread limit.
-            self._fold(*arguments)
+            self._checkpoint(*arguments)
         else:
-            self._folder = folder
+            self._folder = thread
 
     def _through(self, staged: Staged) -> None:
         """A commit larger than half of the file goes into LMDB at once, behind all others."""
-        self._wait_folded()
+        self._wait_for_checkpoint()
         layers: Layers = {}
         lay(layers, staged.changes)
-        self._fold(layers, staged.number, staged.witness)
+        self._checkpoint(layers, staged.number, staged.witness)
         self._raise_failure()
 
-    def _wait_folded(self) -> None:
+    def _wait_for_checkpoint(self) -> None:
         if self._folder is not None:
             self._folder.join()
             self._folder = None
@@ -299,7 +299,7 @@ class RedoEnvironment:
             raise CorruptionError(f"{self.name}: {failure}")
         raise StorageError(f"{self.name}: an earlier commit failed: {failure}")
 
-    def _fold(self, layers: Layers, number: int, witness: int) -> None:
+    def _checkpoint(self, layers: Layers, number: int, witness: int) -> None:
         """Write into LMDB, durably. A failure is that of the next commit."""
         base: bytes = msgpack.packb(Base(number, witness, self._base.salt))
         try:
@@ -315,7 +315,7 @@ class RedoEnvironment:
         if self._cached_bytes >= CACHED_BYTES_MAX:
             self._cached_bytes = 0
             drop_cache(Path(self.name))
-        self._folding = {}
+        self._checkpointing = {}
 
 
 def _write(txn: WriteTxn, table: Table, layer: Layer) -> None:

@@ -173,7 +173,7 @@ class SnapshotStore:
             on_done(StorageError(f"not enough space to take a snapshot: {shortage}; {advice}"))
             return True
         try:
-            env = self._keeper.env.folded() if flush else self._keeper.env.engine
+            env = self._keeper.env.flushed_engine() if flush else self._keeper.env.engine
         except StorageError as error:
             on_done(error)
             return True

@@ -226,7 +226,7 @@ class TreeKeeper:
         """``clean``: sync the tree and say so; else it is as after a kill. ``keep_open``: somebody
         still reads it (the process is about to end)."""
         if clean:
-            self.machine.fold()
+            self.machine.flush_tree()
             self.env.sync()
             if self._next is not None:  # The trust record may name it already.
                 self._next[0].sync()

@@ -161,11 +161,11 @@ _new: Final = tuple.__new__
 class SessionTable:
     """All open sessions as of the last committed batch."""
 
-    __slots__ = ("rows", "unfolded")
+    __slots__ = ("dirty", "rows")
 
     def __init__(self) -> None:
         self.rows: dict[int, SessionRow] = {}
-        self.unfolded: dict[int, None] = {}
+        self.dirty: dict[int, None] = {}
         """Sessions whose row has changed since it was written; insertion-ordered."""
 
     def get(self, session: int) -> SessionRow | None:
@@ -189,35 +189,35 @@ class SessionTable:
 
     def publish(self, batch: SessionBatch) -> None:
         """Take over what a committed batch changed. That leaves ``batch`` ready for the next."""
-        rows, folded = self.rows, batch.folded
-        if folded:
-            self.unfolded = {}
-        unfolded = self.unfolded
+        rows, checkpoint_index = self.rows, batch.checkpoint_index
+        if checkpoint_index:
+            self.dirty = {}
+        dirty = self.dirty
         for session, row in batch.live.items():
             if row is NOBODY:
                 rows.pop(session, None)
-                unfolded.pop(session, None)
+                dirty.pop(session, None)
                 continue
             rows[session] = row
-            if row[6] > folded:
-                unfolded[session] = None
-        batch.live, batch.folded = {}, 0
+            if row[6] > checkpoint_index:
+                dirty[session] = None
+        batch.live, batch.checkpoint_index = {}, 0
 
 
 class SessionBatch:
     """The session table as one batch of commands sees and changes it; nothing until published.
 
     ``rows``: the committed ones. ``live``: those this batch has made; NOBODY where it has ended a
-    session. ``folded``: index of the last fold in this batch, 0 without.
+    session. ``checkpoint_index``: index of the last fold in this batch, 0 without.
     """
 
-    __slots__ = ("_table", "count", "folded", "live", "rows")
+    __slots__ = ("_table", "checkpoint_index", "count", "live", "rows")
 
     def __init__(self, table: SessionTable) -> None:
         self._table = table
         self.rows = table.rows
         self.live: dict[int, SessionRow] = {}
-        self.folded = 0
+        self.checkpoint_index = 0
         self.count = len(table)
 
     def get(self, session: int) -> SessionRow | None:
@@ -252,11 +252,11 @@ class SessionBatch:
         rows = {**self.rows, **self.live}
         return sorted(session for session, row in rows.items() if row is not NOBODY)
 
-    def fold(self, index: int) -> list[SessionRow]:
+    def checkpoint(self, index: int) -> list[SessionRow]:
         """Rows changed since the last fold, which now is at ``index``."""
-        unfolded = {} if self.folded else self._table.unfolded
-        rows = [self.get(session) for session in {**unfolded, **self.live}]
-        last, self.folded = self.folded, index
+        dirty = {} if self.checkpoint_index else self._table.dirty
+        rows = [self.get(session) for session in {**dirty, **self.live}]
+        last, self.checkpoint_index = self.checkpoint_index, index
         return [row for row in rows if row is not None and row.touched > last]
 
 

@@ -1,4 +1,4 @@
-"""Buffers the tree's commits in memory and flushes them to the engine together (``fold``).
+"""Buffers the tree's commits in memory and flushes them to the engine together (``flush``).
 
 The file may lag because the log can replay the missing entries after a crash. One engine
 transaction thus covers thousands of entries, and a page that changes often is written once. A flush
@@ -10,7 +10,7 @@ its layer and is retried. A commit computes the records' checksums and their sha
 a flush only copies records, and nothing that readers see depends on it.
 
 The buffer is not thread-safe, and its views always show the latest commit. ``pinned`` returns a
-stable view. For access from another thread, use the engine that ``folded`` returns.
+stable view. For access from another thread, use the engine that ``flushed_engine`` returns.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ from coord.store.tables.schema import (
 if TYPE_CHECKING:
     from coord.store.tables.state import State
 
-FOLD_CHANGES: Final = 98_304
+FLUSH_CHANGES: Final = 98_304
 """A flush is due after so many entries or changes, because a restart has to replay them."""
 HIDDEN_MAX: Final = 4_096
 """A flush is due when scans of a table may have to pass so many deleted records."""
 _SCANNED: Final = ("nodes", "reap")
 """The tables in which the same ranges are scanned again and again."""
 PAGE_BYTES: Final = 4 * KIB
-EARLY_FOLD_BYTES: Final = 2 * MIB
+EARLY_FLUSH_BYTES: Final = 2 * MIB
 """A flush is due at this size plus a page per change. Large values share no pages, so gathering
 them would only lengthen the commit."""
 THREAD_BYTES: Final = 12 * MIB
@@ -226,9 +226,9 @@ class WriteBehind:
         self.totals = Totals(0, 0)
         """The digest and size after the last commit. The state machine sets them at its start, and
         accounts for the tables that it seals itself."""
-        self.before_fold: Callable[[], None] = _nothing
+        self.before_flush: Callable[[], None] = _nothing
         """Lets the state machine add its state record."""
-        self.folds = 0
+        self.flushes = 0
         self.flushed_index = 0
         """The applied index in the engine."""
         self._engine = engine
@@ -292,7 +292,7 @@ class WriteBehind:
 
     def sync(self) -> None:
         """Make what was folded durable. Raises StorageError."""
-        assert not self.has_pending, "fold first"
+        assert not self.has_pending, "flush first"
         self._engine.sync()
 
     def used_bytes(self) -> int:
@@ -303,13 +303,13 @@ class WriteBehind:
         """Close without folding: what is not folded is in the log. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
-            self.drop_fold()
+            self.abort_flush()
             for view in list(self.pins):
                 view.close()
             self._txn.close()
             self._engine.close()
             # These refer to the state machine. The cycles would keep it until a full collection.
-            self.before_fold = _nothing
+            self.before_flush = _nothing
             for table in self._tables.values():
                 table.late = None
 
@@ -326,20 +326,20 @@ class WriteBehind:
         return self._bytes + (0 if self._flush is None else self._flush.size)
 
     @property
-    def is_folding(self) -> bool:
+    def is_flushing(self) -> bool:
         """A fold is under way."""
         return self._steps is not None
 
-    def is_fold_due(self) -> bool:
+    def is_flush_due(self) -> bool:
         """Enough has gathered, and nothing may be committed before a fold of it has begun; or the
         last fold has failed, and nothing before one has succeeded."""
         return self._is_due or self._has_failed
 
-    def has_fold_work(self) -> bool:
+    def has_flush_work(self) -> bool:
         """A fold is under way or due."""
         return self._steps is not None or self._is_due or self._has_failed
 
-    def request_fold(self) -> None:
+    def request_flush(self) -> None:
         """Make a fold of what has been committed due, however little that is."""
         self._is_requested = self._is_due = True
 
@@ -350,10 +350,10 @@ class WriteBehind:
         quarters = 3 if self._flush is None else 1
         if self._bytes + RECORD_BYTES * self._records >= self.buffer_bytes // 4 * quarters:
             return True
-        if self._bytes >= EARLY_FOLD_BYTES + PAGE_BYTES * self._changes:
+        if self._bytes >= EARLY_FLUSH_BYTES + PAGE_BYTES * self._changes:
             return True
         since = self.flushed_index if self._flush is None else self._flush.applied
-        if self._changes >= FOLD_CHANGES or self._applied() - since >= FOLD_CHANGES:
+        if self._changes >= FLUSH_CHANGES or self._applied() - since >= FLUSH_CHANGES:
             return True
         for name in _SCANNED:
             if name in self._tables and len(self._tables[name].committed.hidden) >= HIDDEN_MAX:
@@ -371,11 +371,11 @@ class WriteBehind:
     def _applied(self) -> int:
         return 0 if self.head is None else self.head.applied
 
-    def begin_fold(self) -> None:
+    def begin_flush(self) -> None:
         """Begin to write what was committed until now, or repeat a flush that did not end."""
-        assert self._steps is None, "one fold at a time"
+        assert self._steps is None, "one flush at a time"
         if self._flush is None:
-            self.before_fold()
+            self.before_flush()
             for table in self._tables.values():
                 self.complete(table)
             size = self._bytes
@@ -386,20 +386,20 @@ class WriteBehind:
                     table.flushing, table.committed, table.merged = table.committed, Overlay(), None
             self._changes = self._records = self._bytes = 0
             self._is_requested = self._is_due = False
-        self._steps = self._fold(self._flush)
+        self._steps = self._flush_steps(self._flush)
 
-    def fold_step(self) -> None:
+    def flush_step(self) -> None:
         """One step of the fold under way. After the last nothing of it is pending.
 
         Raises StorageError, CorruptionError: then nothing has changed, and none is under way.
         """
-        assert self._steps is not None, "a fold has begun"
+        assert self._steps is not None, "a flush has begun"
         try:
             next(self._steps)
         except StopIteration:
             self._steps, self._has_failed = None, False
         except BaseException as error:
-            self.drop_fold()
+            self.abort_flush()
             self._has_failed = True
             if isinstance(error, self.damage):
                 raise CorruptionError(f"{self.name}: {error}") from error
@@ -407,28 +407,28 @@ class WriteBehind:
                 raise StorageError(f"{self.name}: cannot be written: {error}") from error
             raise
 
-    def drop_fold(self) -> None:
+    def abort_flush(self) -> None:
         """Stop the fold under way, if there is one. The next one repeats it."""
         if self._steps is not None:
             self._steps.close()
             self._steps = None
 
-    def fold(self) -> None:
-        """Write everything that was committed, at once. Raises as ``fold_step`` does."""
-        self._end_fold()
+    def flush(self) -> None:
+        """Write everything that was committed, at once. Raises as ``flush_step`` does."""
+        self._finish_flush()
         while self.has_pending:
-            self.begin_fold()
-            self._end_fold()
+            self.begin_flush()
+            self._finish_flush()
 
-    def _end_fold(self) -> None:
+    def _finish_flush(self) -> None:
         self._is_urgent = True
         try:
             while self._steps is not None:
-                self.fold_step()
+                self.flush_step()
         finally:
             self._is_urgent = False
 
-    def _fold(self, flush: _Flush) -> Steps[None]:
+    def _flush_steps(self, flush: _Flush) -> Steps[None]:
         steps = self._write([(it.base, it.flushing.records) for it in self._tables.values()])
         if hasattr(self._engine, "in_thread"):
             is_large = flush.written >= THREAD_BYTES
@@ -442,7 +442,7 @@ class WriteBehind:
             table.flushing = Overlay()
         self._flush, self.flushed_index = None, flush.applied
         self._is_due = self._has_enough()
-        self.folds += 1
+        self.flushes += 1
 
     def _on_thread(self, steps: Steps[None], *, after_writeback: bool) -> Steps[None]:
         engine: Any = self._engine
@@ -466,9 +466,9 @@ class WriteBehind:
                     yield
             txn.commit()
 
-    def folded(self) -> Environment:
-        """The engine, holding everything that was committed. Raises as ``fold`` does."""
-        self.fold()
+    def flushed_engine(self) -> Environment:
+        """The engine, holding everything that was committed. Raises as ``flush`` does."""
+        self.flush()
         return self._engine
 
     def _renew(self) -> None:

@@ -42,7 +42,7 @@ def bloat(store):
     run = LogSlice(Index(store.log.last_index() + 1), Term(1), EntryKind.NORMAL, payloads)
     store.log.write([LogWrite([run])])
     catch_up(store)
-    store.machine.fold()
+    store.machine.flush_tree()
     engine = store.tree.engine
     blobs = engine.table("blobs")
     with engine.write() as txn:

@@ -38,11 +38,11 @@ def test_writes_are_applied_at_once_meanwhile():
     single, peer, may_end = waiting_server()
 
     assert peer.call(put("/0", b"x")).code == 0
-    assert single.store.machine.is_folding
+    assert single.store.machine.is_flushing
 
     may_end.set()
     single.pass_ms(10)
-    assert not single.store.machine.is_folding
+    assert not single.store.machine.is_flushing
 
 
 def test_apply_resumes_after_it_had_to_wait_for_the_thread():
@@ -51,7 +51,7 @@ def test_apply_resumes_after_it_had_to_wait_for_the_thread():
     single.store.tree.buffer_bytes = 8 * MIB
     xids = peer.send(*[put("/0", bytes(15_000))] * 250)
     assert not all(iterate(single) for _ in range(1_000)), "the loop spins"
-    assert single.store.machine.must_fold
+    assert single.store.machine.must_flush
     assert peer.reply(xids[-1]) is None
 
     may_end.set()
@@ -72,7 +72,7 @@ def test_large_values_are_flushed_by_a_thread(tmp_path, monkeypatch, size, threa
     )
     monkeypatch.setattr(log.env.engine, "is_writing_back", lambda: pytest.fail("it was asked"))
 
-    list(log.machine.fold_steps())
+    list(log.machine.flush_steps())
 
     assert threads == [thread]
     assert not log.env.is_waiting

@@ -116,17 +116,17 @@ def test_damage_in_the_tree_ends_the_node_at_once(
 
 
 @pytest.mark.uncompiled
-def test_a_fold_that_meets_damage_ends_the_node(
+def test_a_flush_that_meets_damage_ends_the_node(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also one that only housekeeping asks for."""
     error = CorruptionError("page 3")
 
-    def fold_step() -> None:
+    def flush_step() -> None:
         raise error
 
     single.client().call(put("/a", b"1"))
-    monkeypatch.setattr(single.store.machine, "fold_step", fold_step)
+    monkeypatch.setattr(single.store.machine, "flush_step", flush_step)
     single.pass_ms(2_100)
     assert single.fatal is error
 

@@ -249,7 +249,7 @@ def test_a_large_value_is_read_for_one_client_at_a_time(is_flushed):
     peers, reader = [roomy_client(single) for _ in range(3)], single.client()
     peers[0].ok(zk.create("/a", VALUE))
     if is_flushed:
-        single.store.machine.fold()
+        single.store.machine.flush_tree()
 
     sent = [peer.send(zk.get("/a"), zk.exists("/a")) for peer in peers]
     pairs = list(zip(peers, sent, strict=True))
@@ -285,7 +285,7 @@ def test_streams_receive_large_values():
     single = Single(step_ms=ONE_STEP, feature_level=2)
     writer, live, late = roomy_client(single), [single.client(), single.client()], single.client()
     start = writer.ok(zk.create("/a", VALUE)).zxid
-    single.store.machine.fold()
+    single.store.machine.flush_tree()
     for peer in live:
         peer.call(rq.Watch("/a", 1, True, None))
 
@@ -334,9 +334,9 @@ def test_nothing_between_two_steps_changes_a_large_commit(tmp_path, monkeypatch,
 def disturb(log, how, steps):
     """What a server can do while a batch pauses."""
     if how == "flush":
-        log.machine.fold()
+        log.machine.flush_tree()
     elif how == "begin flush":
-        log.machine.fold_step()
+        log.machine.flush_step()
     elif how == "pin":
         pinned = log.reader.pin()
         assert pinned.children("/")[0] == ["kept", "old", "zookeeper"]

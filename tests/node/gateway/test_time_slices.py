@@ -194,7 +194,7 @@ def test_long_pages_and_multi_reads_are_read_in_slices(scanned):
     single = Single(step_ms=ONE_STEP)
     peer, other = single.client(), zk.zoo(single)
     names = fill(peer, 5_000)
-    folds = single.store.machine.folds
+    flushes = single.store.machine.flushes
     page, _, more, revision = peer.call(rq.Children("/d", False, 1, "", 300, 0)).body
     write(peer, rq.Delete("/d/04000", -1))
     (xid,) = peer.send(rq.Children("/d", False, 1, page[-1], 10_000, revision))
@@ -204,7 +204,7 @@ def test_long_pages_and_multi_reads_are_read_in_slices(scanned):
     assert max(steps) < len(names)
     assert (more, page + peer.reply(xid).body[0]) == (True, names)
     assert other.reply(read).err == 0
-    assert (single.store.machine.folds, single.store.tree.pins) == (folds, set())
+    assert (single.store.machine.flushes, single.store.tree.pins) == (flushes, set())
 
 
 def test_deleted_values_are_not_read_unless_watched(monkeypatch):
@@ -264,13 +264,13 @@ def test_a_large_value_reaches_a_crowd_in_slices():
 
 def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
     """It was bounded by 128 records, which can be 128 MB."""
-    monkeypatch.setattr(write_behind, "EARLY_FOLD_BYTES", 8 * MIB)
+    monkeypatch.setattr(write_behind, "EARLY_FLUSH_BYTES", 8 * MIB)
     single = Single(step_ms=ONE_STEP)
     writer = single.client()
     for number in range(5):
         writer.call(create(f"/{number}", MEGABYTE))
     summed = flushed_sizes(monkeypatch)
-    single.store.machine.begin_fold()
+    single.store.machine.begin_flush()
     single.node.driver.applier.wake()
 
     steps = growth(single, lambda: sum(summed))
@@ -408,7 +408,7 @@ def test_a_busy_server_snapshots_without_flushing_in_one_step():
     writer, snapshots = single.client(), single.store.snapshots
     due = writer.call(create("/a", MEGABYTE)).revision
     snapshots.should_take = lambda: snapshots.newest() is None
-    single.store.tree.fold = None
+    single.store.tree.flush = None
     for _ in range(2):
         single.node.housekeeping.check()
         single.run()

@@ -92,11 +92,11 @@ def test_a_long_batch_pauses_every_five_hundred_operations(log: Log) -> None:
     committing = 4 * STEP_OPERATIONS // STEP_RECORDS
     assert steps_of(log, *creating(4 * STEP_OPERATIONS, "/m")) == 3 + committing
     paused, engine = 0, contents(log.engine)
-    for _ in log.machine.fold_steps():
+    for _ in log.machine.flush_steps():
         paused += 1
         assert contents(log.engine) == engine
     assert paused >= 4 * STEP_OPERATIONS // STEP_RECORDS
-    assert not log.machine.must_fold
+    assert not log.machine.must_flush
     assert contents(log.engine) != engine
 
 
@@ -132,11 +132,11 @@ def test_a_long_account_change_is_decoded_once_and_in_steps(
     assert len(log.machine.accounts.roles) == count // 2 + 1
 
 
-def test_entries_are_applied_between_the_steps_of_a_fold(log: Log) -> None:
+def test_entries_are_applied_between_the_steps_of_a_flush(log: Log) -> None:
     """What is written is the state after the entry with which it began; the rest stays pending."""
     log.apply_all(*creating(1_000))
     begun = log.machine.applied_index
-    for number, _ in enumerate(log.machine.fold_steps()):
+    for number, _ in enumerate(log.machine.flush_steps()):
         log.apply_all(commands.encode_write(requests.Set(f"/n{number}", b"", -1), 0, 0, 0, 0, None))
     lost = StateMachine(WriteBehind(log.engine))
     assert lost.applied_index == begun < log.machine.applied_index
@@ -154,46 +154,46 @@ def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
         assert list(log.machine.digests) == [(sampled, digest_of(log.env, txn)[0])]
     assert StateMachine(WriteBehind(log.engine)).applied_index == 0
     assert isinstance(log.engine, FailingEnvironment)
-    must_fold = [log.machine.must_fold]
+    must_flush = [log.machine.must_flush]
     log.engine.left = STEP_RECORDS + 1
-    next(log.machine.fold_steps())
-    must_fold.append(log.machine.must_fold)
+    next(log.machine.flush_steps())
+    must_flush.append(log.machine.must_flush)
     with pytest.raises(StorageError, match="disk failed"):
-        log.machine.fold()
-    must_fold.append(log.machine.must_fold)
+        log.machine.flush_tree()
+    must_flush.append(log.machine.must_flush)
     log.engine.left = None
-    steps = log.machine.fold_steps()
+    steps = log.machine.flush_steps()
     next(steps)
-    must_fold.append(log.machine.must_fold)
+    must_flush.append(log.machine.must_flush)
     for _ in steps:
         pass
-    must_fold.append(log.machine.must_fold)
-    assert must_fold == [False, False, True, True, False]
+    must_flush.append(log.machine.must_flush)
+    assert must_flush == [False, False, True, True, False]
     log.apply_all(*creating(1, "/m"))
     whole = Log(MemoryEnvironment())
     whole.apply_all(*creating(DIGEST_SAMPLE_ENTRIES))
     assert list(log.machine.digests) == [(sampled, whole.machine.digest)]
 
 
-def test_whoever_needs_all_of_it_folded_does_not_wait(log: Log) -> None:
+def test_whoever_needs_all_of_it_flushed_does_not_wait(log: Log) -> None:
     """The fold under way is ended at once, and another made of what came since."""
     log.apply_all(*creating(1_000))
-    next(log.machine.fold_steps())
+    next(log.machine.flush_steps())
     log.apply_all(*creating(10, "/m"))
-    log.machine.fold()
-    assert not log.machine.is_folding
+    log.machine.flush_tree()
+    assert not log.machine.is_flushing
     assert StateMachine(WriteBehind(log.engine)).applied_index == log.machine.applied_index
 
 
-def test_a_fold_that_is_dropped_changes_nothing(log: Log) -> None:
+def test_a_flush_that_is_aborted_changes_nothing(log: Log) -> None:
     """The driver may drop it half-way too."""
     log.apply_all(*creating(2_000))
     engine, view = contents(log.engine), log.reader.subtree("/")
-    next(log.machine.fold_steps())
-    log.machine.drop_fold()
+    next(log.machine.flush_steps())
+    log.machine.abort_flush()
     assert contents(log.engine) == engine
     assert log.reader.subtree("/") == view
-    log.machine.fold()
+    log.machine.flush_tree()
     assert contents(log.engine) != engine
 
 
@@ -231,7 +231,7 @@ def test_history_of_many_deletes_is_dropped_in_steps() -> None:
         log.multi(*[requests.Create(f"/n{n}", b"", OPEN, 0, 0) for n in part])
     for part in parts:
         log.multi(*[requests.Delete(f"/n{n}", -1) for n in part])
-    log.machine.fold()
+    log.machine.flush_tree()
     tables = [cast("BehindTable", table) for table in open_tables(log.env)]
     first = log.machine.applied_index + 1
     empty = [(EntryKind.NOOP, b"")] * (DIGEST_SAMPLE_ENTRIES - first + 1)
@@ -302,12 +302,12 @@ def test_a_failing_disk_leaves_everything_as_it_was(log: Log, left: int) -> None
     assert [one.code for one in log.machine.apply(slices).results] == [0] * 103
     log.engine.left = left
     with pytest.raises(StorageError, match="disk failed"):
-        log.machine.fold()
+        log.machine.flush_tree()
     assert contents(log.engine) == before
     lost = StateMachine(WriteBehind(log.engine))
     assert kept == (lost.sessions.get(session), lost.digest, lost.applied_index)
     log.engine.left = None
-    log.machine.fold()
+    log.machine.flush_tree()
     other = Log(MemoryEnvironment())
     other.create("/a", b"x" * 2_000, session=other.open_session())
     other.machine.apply(slices)
@@ -416,12 +416,12 @@ def test_a_flush_during_the_end_of_a_session_does_not_fail_it(log):
     create = requests.Create("/e", b"", OPEN, int(CreateMode.EPHEMERAL_SEQUENTIAL), 0)
     for _ in range(3):
         assert log.multi(*[create] * 1_000, session=session).code == 0
-    log.machine.fold()
+    log.machine.flush_tree()
     log.create("/unflushed")
     closing = entries(commands.close_session(session, 1, 4, 0))
 
     for _ in log.machine.apply_steps(slices_of(log.machine.applied_index + 1, closing)):
-        log.machine.fold()
+        log.machine.flush_tree()
 
     assert len(log.machine.ended_session(session)["ephemerals"]) == 3_000
 

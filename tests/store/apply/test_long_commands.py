@@ -45,12 +45,12 @@ def test_a_dropped_flush_is_completed_by_the_next(tmp_path):
     for log in logs:
         log.multi(*CREATES)
     machine = logs[0].machine
-    machine.fold_step()
-    assert machine.is_folding
+    machine.flush_step()
+    assert machine.is_flushing
 
     for log in logs:
         log.set("/899", b"new")
-        log.machine.drop_fold()
+        log.machine.abort_flush()
 
     assert logs[0].machine.digest == logs[1].machine.digest
     assert contents(logs[0].env) == contents(logs[1].env)
@@ -136,7 +136,7 @@ def test_the_history_of_one_entry_is_stored_in_bounded_records(tmp_path, level, 
     expected = [b"%d" % n for n in range(38)]
     assert [it.data for it in log.reader.changes_after(applied.index - 1)] == expected
     assert [it.data for it in log.reader.changes_at(applied.index, {})] == expected
-    log.machine.fold()
+    log.machine.flush_tree()
     log.reopen()
     assert log.machine.result_of(applied.session, applied.seq) == (0, applied.index, applied.body)
     check_structure(log.env)
@@ -154,13 +154,13 @@ def test_a_large_flush_is_written_by_a_thread(tmp_path, monkeypatch, is_dropped)
         LmdbWriteTxn, "commit", lambda it: (threads.append(current_thread().name), commit(it))
     )
 
-    logs[0].machine.fold_step()
+    logs[0].machine.flush_step()
     for log in logs:
         log.set("/a", b"later")
     if is_dropped:
-        logs[0].machine.drop_fold()
+        logs[0].machine.abort_flush()
 
-    logs[0].machine.fold()
+    logs[0].machine.flush_tree()
     assert logs[0].machine.digest == logs[1].machine.digest
     assert threads[0] == "tree-writer"
     assert contents(logs[0].env) == contents(logs[1].env)
@@ -181,11 +181,11 @@ def test_a_large_flush_waits_for_writeback_unless_its_caller_is_blocked(tmp_path
     monkeypatch.setattr(log.env.engine, "is_writing_back", lambda: True)
 
     for _ in range(100):
-        log.machine.fold_step()
-    assert (log.machine.is_folding, threads) == (True, [])
+        log.machine.flush_step()
+    assert (log.machine.is_flushing, threads) == (True, [])
 
-    log.machine.fold()
-    assert (log.machine.is_folding, threads[0]) == (False, "tree-writer")
+    log.machine.flush_tree()
+    assert (log.machine.is_flushing, threads[0]) == (False, "tree-writer")
     log.env.close()
 
 
@@ -199,12 +199,12 @@ def test_a_large_flush_stops_waiting_for_writeback_when_changes_collect(tmp_path
     log.apply(log.command(0, Multi(tuple(creates[:200]))))
     monkeypatch.setattr(LmdbWriteTxn, "commit", lambda it: (committing.set(), commit(it)))
     monkeypatch.setattr(log.env.engine, "is_writing_back", lambda: True)
-    log.machine.fold_step()
+    log.machine.flush_step()
     assert log.env.is_waiting
     assert log.env.engine.writeback.expected_bytes >= write_behind.THREAD_BYTES
 
     log.apply(log.command(0, Multi(tuple(creates[200:]))))
-    log.machine.fold_step()
+    log.machine.flush_step()
 
     assert committing.wait(30)
     log.env.close()

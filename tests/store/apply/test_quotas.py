@@ -387,7 +387,7 @@ def test_the_stats_are_always_what_is_there(
     found, _ = log.reader.subtree("/q")
     data = sum(len(data) for _, data, _ in found)
     assert stats(log, "/q") == f"count={len(found)},bytes={data}".encode()
-    log.machine.fold()
+    log.machine.flush_tree()
     with env.read() as txn:
         assert digest_of(env, txn) == (log.machine.digest, log.machine.replicated_bytes)
     other = Log(MemoryEnvironment())

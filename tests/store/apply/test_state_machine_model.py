@@ -294,9 +294,9 @@ class TreeAgainstModel(RuleBasedStateMachine):
             self.take(self.machine.apply(self.slices(self.applied, self.applied + count)))
 
     @rule()
-    def fold(self) -> None:
+    def flush_tree(self) -> None:
         """What has gathered is written."""
-        self.machine.fold()
+        self.machine.flush_tree()
 
     @rule(left=st.integers(0, 40), killed=st.booleans())
     def fail(self, left: int, killed: bool) -> None:
@@ -304,7 +304,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         before = self.sessions()
         self.engine.left = left
         with suppress(StorageError):
-            self.machine.fold()
+            self.machine.flush_tree()
         assert self.sessions() == before
         self.engine.left = None
         if killed:
@@ -317,9 +317,9 @@ class TreeAgainstModel(RuleBasedStateMachine):
         self.engine = FailingEnvironment(self.reopened())
         self.env = WriteBehind(self.engine)
         self.machine = StateMachine(self.env, LIMITS)
-        folded = self.machine.applied_index
-        if folded < applied:
-            again = self.machine.apply(self.slices(folded, applied))
+        flushed = self.machine.applied_index
+        if flushed < applied:
+            again = self.machine.apply(self.slices(flushed, applied))
             said = [told(result) for result in again.results]
             assert not said or self.told[-len(said) :] == said, "results are the log's"
         self.reader = TreeReader(self.env)

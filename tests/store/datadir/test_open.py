@@ -260,7 +260,7 @@ def test_a_tree_ahead_of_its_log_is_not_trusted(machine: Machine) -> None:
     before it is durable, so the node must not take part any more."""
     store = founded(machine)
     grow(store, 50)
-    store.machine.fold()
+    store.machine.flush_tree()
     rewrite_log(store, 40, 2)
     machine.kill(store)
     because = open_after_lost_entries(machine, "51 of term 1 was applied, but the log ends at 40")
@@ -271,7 +271,7 @@ def test_a_tree_of_another_term_is_not_trusted(machine: Machine) -> None:
     """The entry that was applied is not the one in the log."""
     store = founded(machine)
     grow(store, 50)
-    store.machine.fold()
+    store.machine.flush_tree()
     rewrite_log(store, 51, 2)
     machine.kill(store)
     because = open_after_lost_entries(machine, "51 of term 1 was applied, but the log .* term 2")

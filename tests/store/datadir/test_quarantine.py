@@ -133,7 +133,7 @@ def test_a_tree_that_knows_more_than_its_log_loses_the_directory(
     """Each is sound by itself; together they prove that durable entries are gone."""
     store = machine.open()
     grow(store, 20)
-    store.machine.fold()
+    store.machine.flush_tree()
     entries = store.log.slices(Index(115), Index(115), 1 << 20)
     store.log.write([LogWrite(entries)])
     store.close(clean=True)

@@ -225,7 +225,7 @@ def test_an_earlier_write_under_a_wrong_clock_does_not_count_as_the_newest():
     log.now_ms = 5
     log.create("/right")
     for _ in range(2):  # With history, and without.
-        log.machine.fold()
+        log.machine.flush_tree()
         with log.env.read() as txn:
             assert last_write_ms(txn, open_tables(log.env)) == log.stat("/right").mtime_ms
         log.skip_to(64)

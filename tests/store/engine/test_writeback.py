@@ -102,7 +102,7 @@ def test_large_values_in_reused_pages_are_written_back(tmp_path, monkeypatch):
         with env.write() as txn:
             txn.put(b"a", bytes(2 * MIB), db=table)
             txn.commit()
-        env.fold()
+        env.flush()
         finish(engine.writeback)
     env.close()
 

@@ -217,7 +217,7 @@ def test_large_commits_are_checkpointed_before_their_half_is_full(tmp_path: Path
     env = open_log(tmp_path / "log", map_bytes=MAP_BYTES)
     for number in range(1, 21):
         put(env, number, size=333_333 if number % 2 else 10)
-        env._wait_folded()
+        env._wait_for_checkpoint()
         with env.look() as txn:
             assert txn.count(env.table("t").base) >= number - 3
     shutil.copytree(tmp_path / "log", tmp_path / "copy")
@@ -234,7 +234,7 @@ def test_many_medium_commits_are_checkpointed_a_mib_at_a_time(tmp_path: Path) ->
     env, waiting = open_log(tmp_path / "log", map_bytes=MAP_BYTES), []
     for number in range(100, 200):
         put(env, number, size=33_333)
-        env._wait_folded()
+        env._wait_for_checkpoint()
         with env.look() as txn:
             waiting.append(number - 99 - txn.count(env.table("t").base))
     shutil.copytree(tmp_path / "log", tmp_path / "copy")
@@ -256,7 +256,7 @@ def test_large_commits_do_not_fill_the_page_cache(tmp_path, monkeypatch) -> None
     for size, expected in ((100_000, []), (333_333, [tmp_path / "log" / DATA_FILE])):
         for number in range(1, 31):
             put(env, number, size)
-            env._wait_folded()
+            env._wait_for_checkpoint()
         assert dropped == expected
     assert numbers(env) == list(range(1, 31))
     env.close()

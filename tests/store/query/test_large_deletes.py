@@ -60,7 +60,7 @@ def most_per_step(log, steps, results):
     for _ in steps:
         most = max(most, len(results))
         log.set("/", b"")
-        log.machine.fold()
+        log.machine.flush_tree()
         log.reader.refresh()
         results.clear()
     return max(most, len(results))

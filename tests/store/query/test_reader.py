@@ -105,7 +105,7 @@ def test_a_listing_with_too_few_names_is_damage(
     """A page that is not found takes its nodes along, and no checksum is wrong."""
     for path in ("/a", "/a/b", "/a/c"):
         log.create(path)
-    engine = log.env.folded()
+    engine = log.env.flushed_engine()
     with engine.write() as txn:
         assert txn.delete(PathKeys().key(b"/a/b"), db=open_tables(engine).nodes)
         txn.commit()
@@ -123,7 +123,7 @@ def test_a_pinned_reader_stays_where_it_is_until_refreshed(log: Log) -> None:
     first = other.get("/a")
     assert first is not None
     assert (first[0], other.revision) == (b"1", 1)
-    log.machine.fold()
+    log.machine.flush_tree()
     other.refresh()
     second = other.get("/a")
     assert second is not None

@@ -145,7 +145,7 @@ def test_the_old_tree_is_open_until_told_and_gone_afterwards(tmp_path: Path) -> 
     kind = Kind("directory", tmp_path)
     leader, (machine, store) = Leader(kind), follower(kind)
     assert isinstance(machine, DirectoryMachine)
-    store.machine.fold()
+    store.machine.flush_tree()
     reader, old = store.reader().pin(), store.tree
     seen: list[int] = []
     leader.send(store)
@@ -153,7 +153,7 @@ def test_the_old_tree_is_open_until_told_and_gone_afterwards(tmp_path: Path) -> 
     settle(machine, store)
     assert seen == [31]
     with pytest.raises(StorageError, match="cannot read"):
-        old.folded().read()
+        old.flushed_engine().read()
     assert [path.name for path in machine.directory.glob("tree-*")] == ["tree-2"]
     store.close(clean=True)
 

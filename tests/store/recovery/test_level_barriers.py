@@ -49,7 +49,7 @@ def test_a_raise_without_a_barrier_is_followed_by_one_snapshot(level, has_barrie
     assert not store.snapshots.should_take()
     _apply(store, commands.raise_feature_level(level))
     if restart:
-        store.machine.fold()
+        store.machine.flush_tree()
         restart(machine, store)
         store = machine.open()
         catch_up(store)

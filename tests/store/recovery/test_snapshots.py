@@ -238,7 +238,7 @@ def test_a_copy_that_cannot_be_written_ends(tmp_path: Path) -> None:
     """Whoever reads it fails with its own error, and the thread that copies is gone."""
     store = founded(DirectoryMachine(tmp_path / "data"))
     grow(store, 2_000)
-    env = store.tree.folded()
+    env = store.tree.flushed_engine()
     assert isinstance(env, LmdbEnvironment)
 
     def copy() -> None:
@@ -336,7 +336,7 @@ def test_a_stop_during_the_check_leaves_nothing_for_good(tmp_path: Path) -> None
     machine = DirectoryMachine(tmp_path / "data")
     store = founded(machine)
     grow(store, 20)
-    env = store.tree.folded()
+    env = store.tree.flushed_engine()
     with env.read() as txn:
         store.snapshots._shelf.write(env, txn)
     machine.kill(store)
@@ -367,7 +367,7 @@ def test_a_tree_that_differs_from_its_digest_is_not_snapshotted(machine: Machine
     """A record that apply did not write is found, although its own checksum is right."""
     store = founded(machine)
     grow(store, 30)
-    engine = store.tree.folded()
+    engine = store.tree.flushed_engine()
     nodes, key = engine.table("nodes"), bytes(16) + b"stray"
     with engine.write() as txn:
         txn.put(key, seal(key, b"body"), db=nodes)

@@ -103,7 +103,7 @@ def test_history_does_not_count_against_the_quota(tmp_path: Path) -> None:
         payloads = [stamp + commands.encode_write(each, 0, 0, 0, 0, None) for each in writes]
         first = Index(store.machine.applied_index + 1)
         store.machine.apply([LogSlice(first, Term(1), EntryKind.NORMAL, payloads)])
-        store.machine.fold()
+        store.machine.flush_tree()
         store.space.look()
         return store.writes_allowed()
 

@@ -101,7 +101,7 @@ def test_samples_are_taken_at_fixed_indexes(monkeypatch: pytest.MonkeyPatch) -> 
     exact = StateMachine(WriteBehind(MemoryEnvironment()))
     exact.apply(slices_of(1, entries[: 2 * DIGEST_SAMPLE_ENTRIES]))
     assert exact.digest == machine.digests[-1][1]
-    cut.fold()
+    cut.flush_tree()
     assert list(StateMachine(WriteBehind(other)).digests) == list(machine.digests)
 
 
@@ -118,10 +118,10 @@ def test_fast_logs_are_sampled_less_often() -> None:
         for member in members:
             member.apply(slices_of(turn * DIGEST_SAMPLE_ENTRIES + 1, entries))
         if turn == 4:
-            members[0].fold()
+            members[0].flush_tree()
             members.append(StateMachine(WriteBehind(MemoryEnvironment(env.image()))))
     for member in members:
-        member.fold()
+        member.flush_tree()
     sampled = [[at // DIGEST_SAMPLE_ENTRIES for at, _ in member.digests] for member in members]
     assert sampled == [[1, 4, 7, 8, 11], [1, 4, 6, 8, 11]]
 
@@ -134,7 +134,7 @@ def test_the_last_samples_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = StateMachine(WriteBehind(env))
     count = (DIGEST_SAMPLES_KEPT + 2) * DIGEST_SAMPLE_ENTRIES
     machine.apply(slices_of(1, [(EntryKind.NOOP, b"")] * count))
-    machine.fold()
+    machine.flush_tree()
     for found in (machine.digests, StateMachine(WriteBehind(env)).digests):
         assert len(found) == DIGEST_SAMPLES_KEPT
         assert found[0][0] == 3 * DIGEST_SAMPLE_ENTRIES

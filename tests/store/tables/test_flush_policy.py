@@ -28,7 +28,7 @@ def flushed_tree(count, data=b""):
     """A tree with so many znodes, all in the file."""
     log = Log(MemoryEnvironment())
     assert log.multi(*(Create(f"/{n}", data, OPEN, 0, 0) for n in range(count))).code == 0
-    log.machine.fold()
+    log.machine.flush_tree()
     return log
 
 
@@ -41,7 +41,7 @@ def test_only_the_current_records_take_room():
         commit(env, b"lock-%d" % number, bytes(100))
         commit(env, b"lock-%d" % number, None)
 
-    assert (env.unflushed_bytes, env.is_fold_due()) == (1_000, False)
+    assert (env.unflushed_bytes, env.is_flush_due()) == (1_000, False)
 
 
 def test_the_buffer_also_bounds_what_arrives_during_a_flush():
@@ -50,16 +50,16 @@ def test_the_buffer_also_bounds_what_arrives_during_a_flush():
     env.buffer_bytes = MIB
 
     def fill():
-        while not env.is_fold_due():
+        while not env.is_flush_due():
             commit(env, b"%d" % next(keys), bytes(1_000))
         return env.unflushed_bytes
 
     first = fill()
-    env.begin_fold()
+    env.begin_flush()
     assert MIB // 2 < first < fill() <= MIB
-    while env.is_folding:
-        env.fold_step()
-    assert not env.is_fold_due()
+    while env.is_flushing:
+        env.flush_step()
+    assert not env.is_flush_due()
 
 
 @pytest.mark.parametrize(("znodes", "is_due"), [(300, False), (1_000, True)])
@@ -69,13 +69,13 @@ def test_the_same_changes_are_flushed_sooner_in_a_larger_tree(znodes, is_due):
     log.env.buffer_bytes = MIB
     log.multi(*(Set(f"/{n}", b"", -1) for n in range(300)))
 
-    assert log.machine.must_fold == is_due
+    assert log.machine.must_flush == is_due
 
 
 @pytest.mark.uncompiled
 def test_a_restart_replays_a_bounded_number_of_entries(monkeypatch):
     """That includes entries which change no record."""
-    monkeypatch.setattr(write_behind, "FOLD_CHANGES", 1_000)
+    monkeypatch.setattr(write_behind, "FLUSH_CHANGES", 1_000)
     log = flushed_tree(1)
     for index in range(100, 5_001, 100):
         log.skip_to(index)
@@ -89,7 +89,7 @@ def test_deleted_znodes_do_not_pile_up_in_front_of_a_listing(monkeypatch):
     log = flushed_tree(100)
     log.multi(*(Delete(f"/{n}", -1) for n in range(50)))
 
-    assert log.machine.must_fold
+    assert log.machine.must_flush
 
 
 def test_a_light_load_is_flushed_rarely_and_once_more_when_it_stops():
@@ -97,12 +97,12 @@ def test_a_light_load_is_flushed_rarely_and_once_more_when_it_stops():
     single = Single()
     peer, store = single.client(), single.store
     peer.call(create("/a"))
-    folds, size = store.machine.folds, store.machine.data_bytes
+    flushes, size = store.machine.flushes, store.machine.data_bytes
     for number in range(200):
         assert peer.call(put("/a", bytes(number))).code == 0
         assert store.machine.data_bytes == size + number
         single.pass_ms(500)
-    assert 1 <= store.machine.folds - folds <= 3
+    assert 1 <= store.machine.flushes - flushes <= 3
 
     single.pass_ms(3_000)
     assert store.tree.flushed_index == store.machine.applied_index

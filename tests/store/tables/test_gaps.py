@@ -24,12 +24,12 @@ KEPT = NAMES[100::300]
 def advance_flush(env, draw):
     """Begin, continue or drop a flush, or do nothing."""
     if draw.random() < 0.1:
-        env.drop_fold()
-    elif not env.is_folding and draw.random() < 0.3:
-        env.begin_fold()
+        env.abort_flush()
+    elif not env.is_flushing and draw.random() < 0.3:
+        env.begin_flush()
     for _ in range(draw.randrange(8)):
-        if env.is_folding:
-            env.fold_step()
+        if env.is_flushing:
+            env.flush_step()
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -78,7 +78,7 @@ def emptied(tmp_path, monkeypatch):
     log = Log(make_lmdb(tmp_path / "env"))
     log.create("/d")
     log.multi(*(Create(f"/d/{it}", b"", OPEN, 0, 0) for it in NAMES))
-    log.machine.fold()
+    log.machine.flush_tree()
     log.multi(*(Delete(f"/d/{it}", -1) for it in NAMES if it not in KEPT))
     yield log
     log.env.close()
@@ -108,6 +108,6 @@ def test_counts_are_exact_without_a_flush_or_a_scan(emptied, monkeypatch):
         assert counts.tree_counts(emptied.machine)[:2] == expected
     assert emptied.env.has_pending
 
-    emptied.machine.fold()
+    emptied.machine.flush_tree()
     emptied.reopen()
     assert counts.tree_counts(emptied.machine)[:2] == expected

@@ -18,7 +18,7 @@ from tests.store.tree_fixtures import Log, changes_of, check_structure, contents
 
 __all__ = ["log"]
 
-FOLD = 1_024
+CHECKPOINT = 1_024
 
 
 def limited(entries: int = HISTORY_ENTRIES_MAX, size: int = 2**40, age_ms: int = 2**40) -> Log:
@@ -167,14 +167,14 @@ def test_only_entries_beyond_the_limit_are_trimmed() -> None:
     """Whole blocks go once all their entries are too old, when session rows are folded."""
     log = limited(entries=100)
     log.create("/a", b"0")
-    log.skip_to(FOLD - 1)
+    log.skip_to(CHECKPOINT - 1)
     log.set("/a", b"1")
-    assert log.reader.floor == (FOLD - 100) // 64 * 64
+    assert log.reader.floor == (CHECKPOINT - 100) // 64 * 64
     assert [one["data"] for one in changes_of(log.reader, "/a")] == [b"1"]
-    log.skip_to(2 * FOLD - 1)
-    assert log.reader.floor == (FOLD - 100) // 64 * 64, "nothing goes between the folds"
-    log.skip_to(2 * FOLD)
-    assert log.reader.floor == (2 * FOLD - 100) // 64 * 64
+    log.skip_to(2 * CHECKPOINT - 1)
+    assert log.reader.floor == (CHECKPOINT - 100) // 64 * 64, "nothing goes between the checkpoints"
+    log.skip_to(2 * CHECKPOINT)
+    assert log.reader.floor == (2 * CHECKPOINT - 100) // 64 * 64
     assert changes_of(log.reader, "/a") == []
 
 
@@ -182,7 +182,7 @@ def test_nothing_is_trimmed_within_the_limits() -> None:
     """With room for all, the floor stays at 0."""
     log = limited()
     log.create("/a")
-    log.skip_to(3 * FOLD)
+    log.skip_to(3 * CHECKPOINT)
     assert log.reader.floor == 0
     assert len(changes_of(log.reader, "/a")) == 1
 
@@ -191,15 +191,15 @@ def test_history_is_trimmed_by_its_size() -> None:
     """Blocks go, oldest first, until the journal is small enough."""
     log = limited(size=20_000)
     log.create("/a")
-    while log.machine.applied_index < FOLD:
+    while log.machine.applied_index < CHECKPOINT:
         log.set("/a", b"x" * 100)
         log.skip_to(log.machine.applied_index + 7)
     size = sum(len(key) + len(record) for key, record in contents(log.env)["journal"].items())
     assert 15_000 < size <= 20_000
-    assert 0 < log.reader.floor < FOLD
+    assert 0 < log.reader.floor < CHECKPOINT
 
 
-@pytest.mark.parametrize(("level", "least", "most"), [(1, 900, FOLD), (2, 200, 225 + 64)])
+@pytest.mark.parametrize(("level", "least", "most"), [(1, 900, CHECKPOINT), (2, 200, 225 + 64)])
 def test_history_far_over_its_size_is_trimmed_at_once(level: int, least: int, most: int) -> None:
     """From feature level 2; level 1 must keep what release 0.1.0 keeps. Results survive it."""
     value = bytes(2_000)
@@ -227,12 +227,12 @@ def test_replaced_data_that_lies_apart_counts_as_history() -> None:
     log.create("/a", value)
     write = log.command(0, requests.Set("/a", value, -1))
     for _ in range(3):
-        log.skip_to(log.machine.applied_index // FOLD * FOLD + FOLD - 500)
+        log.skip_to(log.machine.applied_index // CHECKPOINT * CHECKPOINT + CHECKPOINT - 500)
         log.apply_all(*[write] * 500)
-        log.machine.fold()
+        log.machine.flush_tree()
         assert limit // 2 < log.machine.replicated_bytes < limit + 2 * len(value)
         log.apply_all(*[write] * 100)
-        log.machine.fold()
+        log.machine.flush_tree()
         assert log.machine.replicated_bytes < limit + 110 * len(value)
     assert changes_of(log.reader, "/a")[-1]["data"] == value
     check_structure(log.env)
@@ -245,15 +245,15 @@ def test_history_is_trimmed_by_log_time() -> None:
     log.skip_to(640)
     log.now_ms = 600
     log.set("/a", b"")
-    log.skip_to(FOLD)
+    log.skip_to(CHECKPOINT)
     assert log.reader.floor == 0
     log.now_ms = 1_001
     log.set("/a", b"")
-    log.skip_to(2 * FOLD)
+    log.skip_to(2 * CHECKPOINT)
     assert log.reader.floor == 64
     log.now_ms = 1_601
     log.set("/a", b"")
-    log.skip_to(3 * FOLD)
+    log.skip_to(3 * CHECKPOINT)
     assert log.reader.floor == 704
 
 
@@ -261,7 +261,7 @@ def test_resuming_below_the_floor_is_refused() -> None:
     """At the floor all later changes are known, one below it some may be missing."""
     log = limited(entries=100)
     log.create("/a")
-    log.skip_to(FOLD)
+    log.skip_to(CHECKPOINT)
     assert list(log.reader.changes_after(log.reader.floor)) == []
     with pytest.raises(CompactedError, match="list again"):
         next(log.reader.changes_after(log.reader.floor - 1))
@@ -275,7 +275,7 @@ def test_tombstones_and_old_data_go_with_the_history_that_names_them() -> None:
     log.set("/a", b"y" * 2_000)
     log.create("/gone")
     log.delete("/gone")
-    log.skip_to(FOLD)
+    log.skip_to(CHECKPOINT)
     assert log.reader.floor == 896
     (kept,) = changes_of(log.reader, "/a")
     assert kept["data"] == b"y" * 2_000
@@ -283,7 +283,7 @@ def test_tombstones_and_old_data_go_with_the_history_that_names_them() -> None:
     assert change.prev_data == b"x" * 2_000
     assert len(changes_of(log.reader, "/gone")) == 2
     assert len(contents(log.env)["blobs"]) == 2
-    log.skip_to(2 * FOLD)
+    log.skip_to(2 * CHECKPOINT)
     found = log.reader.get("/a")
     assert found is not None
     assert found[0] == b"y" * 2_000
@@ -299,7 +299,7 @@ def test_a_tombstone_goes_with_the_last_row_that_can_name_it(revision: int, kept
     log.create("/gone", b"x" * 2_000)
     log.skip_to(revision - 1)
     log.delete("/gone")
-    log.skip_to(FOLD)
+    log.skip_to(CHECKPOINT)
     assert log.reader.floor == 896
     tables = contents(log.env)
     assert [len(tables[name]) for name in ("gone", "blobs", "graves")] == [kept, kept, 2 * kept]
@@ -311,7 +311,7 @@ def test_spilled_rows_are_trimmed_with_their_block() -> None:
     log = limited(entries=100)
     log.multi(*[requests.Create("/n", b"", OPEN, 2, 0)] * 9)
     assert len(contents(log.env)["journal"]) == 2
-    log.skip_to(FOLD)
+    log.skip_to(CHECKPOINT)
     assert not contents(log.env)["journal"]
 
 
@@ -389,7 +389,7 @@ def test_dropped_history_takes_no_session_results_with_it(log: Log, flushes: boo
     log.skip_to(130)
     log.multi(*[requests.Set("/a", bytes(2_000), -1)] * 20)
     if flushes:
-        log.machine.fold()
+        log.machine.flush_tree()
 
     log.apply_all(commands.drop_history(10_000))
 

@@ -305,7 +305,7 @@ def end_all() -> bytes:
 
 
 @pytest.mark.parametrize("at", [SESSION_FOLD_ENTRIES - 2, SESSION_FOLD_ENTRIES, 1_100])
-def test_sessions_are_recovered_around_a_fold(log: Log, at: int) -> None:
+def test_sessions_are_recovered_around_a_checkpoint(log: Log, at: int) -> None:
     """Rows are written every 1,024 entries, the journal brings what came after."""
     session, quiet = log.open_session(), log.open_session()
     log.create("/a")

@@ -25,7 +25,7 @@ STEPS = st.lists(
     st.one_of(
         st.tuples(st.just("put"), KEYS, st.binary(min_size=4, max_size=7)),
         st.tuples(st.just("delete"), KEYS),
-        st.tuples(st.sampled_from(["commit", "abort", "fold", "step", "step", "drop"])),
+        st.tuples(st.sampled_from(["commit", "abort", "flush", "step", "step", "drop"])),
     ),
     max_size=30,
 )
@@ -67,7 +67,7 @@ def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> 
     committed: dict[bytes, bytes] = {}
     writing: dict[bytes, bytes] = {}
     begun: dict[bytes, bytes] | None = None
-    folded: dict[bytes, bytes] = {}
+    flushed: dict[bytes, bytes] = {}
     txn = env.write()
     for what, *arguments in steps:
         if what == "put":
@@ -83,20 +83,20 @@ def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> 
             txn.abort()
             writing, txn = dict(committed), env.write()
         elif what == "drop":
-            env.drop_fold()
+            env.abort_flush()
         elif what == "step":
-            if not env.is_folding:
-                env.begin_fold()
+            if not env.is_flushing:
+                env.begin_flush()
                 begun = committed if begun is None else begun  # A dropped flush is repeated.
-            env.fold_step()
-            if not env.is_folding:
-                folded, begun = begun, None
+            env.flush_step()
+            if not env.is_flushing:
+                flushed, begun = begun, None
         else:
-            env.fold()
+            env.flush()
             assert not env.has_pending
-            folded, begun = committed, None
+            flushed, begun = committed, None
         with engine.read() as stable:
-            assert shown(stable, engine.table(name), is_lazy=is_lazy) == folded
+            assert shown(stable, engine.table(name), is_lazy=is_lazy) == flushed
         with env.read() as view:
             assert shown(view, table, is_lazy=is_lazy) == committed
         assert shown(txn, table, is_lazy=is_lazy) == writing
@@ -106,7 +106,7 @@ def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> 
                 loaded = records.load(key)
                 assert (None if loaded is None else loaded[4:]) == writing.get(key)
     txn.abort()
-    with env.folded().read() as stable:
+    with env.flushed_engine().read() as stable:
         assert shown(stable, engine.table(name), is_lazy=is_lazy) == committed
 
 
@@ -124,7 +124,7 @@ def test_scattered_creates_and_deletes_are_listed_in_order():
         model ^= keys
         assert list(env.read().scan_keys(table, b"")) == sorted(model)
         if number % 30 == 10:
-            env.fold()
+            env.flush()
 
 
 class CountedKey(bytes):
@@ -161,7 +161,7 @@ def test_a_scan_does_not_walk_what_has_changed_elsewhere(is_committed: bool) -> 
     assert [key for key, _ in view.scan(table, b"1234+", b"1235")] == [b"1234,"]
 
 
-def test_a_fold_that_fails_may_be_tried_again() -> None:
+def test_a_flush_that_fails_may_be_tried_again() -> None:
     """Nothing has changed meanwhile: neither what is shown nor what the engine holds."""
     engine = FailingEnvironment(MemoryEnvironment())
     env = WriteBehind(cast("Environment", engine))
@@ -173,24 +173,24 @@ def test_a_fold_that_fails_may_be_tried_again() -> None:
     for left in range(4):
         engine.left = left
         with pytest.raises(StorageError, match="disk failed"):
-            env.fold()
+            env.flush()
         assert env.has_pending
         with engine.inner.read() as stable:
             assert list(stable.scan(engine.inner.table("nodes"), b"")) == []
         with env.read() as view:
             assert shown(view, table, is_lazy=True) == {b"a": b"a", b"b": b"b", b"c": b"c"}
     engine.left = None
-    env.fold()
+    env.flush()
     with engine.inner.read() as stable:
         assert len(list(stable.scan(engine.inner.table("nodes"), b""))) == 3
 
 
-def test_large_records_make_a_fold_due_sooner() -> None:
+def test_large_records_make_a_flush_due_sooner() -> None:
     """The commit of 8 MiB blocked the event loops of all servers at the same moment."""
     for size, least, most in ((1 << 20, 2 << 20, 3 << 20), (1_000, 5 << 20, 8 << 20)):
         env = WriteBehind(MemoryEnvironment())
         env.buffer_bytes, table, keys = 8 << 20, env.table("blobs"), count()
-        while not env.is_fold_due():
+        while not env.is_flush_due():
             with env.write() as txn:
                 txn.put(b"%d" % next(keys), bytes(size - 16), db=table)
                 txn.commit()
@@ -214,20 +214,20 @@ def test_a_large_record_is_removed_without_reading_it(replacement, is_dropped_on
             txn.commit()
 
     store(bytes(write_behind.LARGE_RECORD_BYTES))
-    env.fold()
+    env.flush()
     if is_dropped_once:
         store(b"1" * write_behind.LARGE_RECORD_BYTES)
-        env.begin_fold()
-        env.fold_step()
-        env.drop_fold()
+        env.begin_flush()
+        env.flush_step()
+        env.abort_flush()
     else:
         with engine.write() as txn:  # Reading this instead would spoil the totals.
             txn.put(b"a", b"not to be read", db=table.base)
             txn.commit()
     store(replacement)
-    env.fold()
+    env.flush()
     store(None)
-    env.fold()
+    env.flush()
 
     assert (env.totals.digest, env.totals.size) == (0, 0)
     assert not table.large
