@@ -56,7 +56,7 @@ _TRANSFER = "coord.node.core.snapshot_transfer"
 _LOG = "coord.store.log.raft_log"
 _IN_ANY_ORDER: Final = Edit(
     "coord.store.apply.state_machine",
-    'assert piece.first == run.index + 1, "entries',
+    'assert piece.first == ctx.index + 1, "entries',
     'assert piece.first >= 1, "entries',
 )
 """Without the assertion that would end the process before anybody could notice."""

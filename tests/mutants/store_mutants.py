@@ -7,7 +7,7 @@ from typing import Final
 from tests.mutants.mutant import Edit, Mutant, one
 
 _WRITES = "coord.store.apply.writes"
-_RUN = "coord.store.apply.batch"
+_BATCH = "coord.store.apply.batch"
 _TREE = "coord.store.apply.tree"
 _MULTI = "coord.store.apply.multi"
 _ENDS = "coord.store.apply.session_commands"
@@ -112,8 +112,8 @@ TREES: Final = (
         (36,),
         "what an entry does depends on the log alone",
         _WRITES,
-        "run.tree.wall_packed = stamp[:8]",
-        "run.tree.wall_packed = (wall_ms + run.batch.first % 2).to_bytes(8)",
+        "ctx.tree.wall_packed = stamp[:8]",
+        "ctx.tree.wall_packed = (wall_ms + ctx.batch.first % 2).to_bytes(8)",
     ),
     one(
         "acl-not-asked",

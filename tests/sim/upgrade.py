@@ -25,7 +25,7 @@ from coord.store.tables.sessions import SessionRow, session_key
 
 if TYPE_CHECKING:
     from coord.node.node import Node
-    from coord.store.apply.batch import Run, Steps
+    from coord.store.apply.batch import ApplyContext, Steps
     from coord.store.engine.kv import ReadTxn, Table
     from coord.store.tables.write_behind import WriteBehind
     from tests.sim.member import Member
@@ -57,24 +57,24 @@ def mark(text: str) -> bytes:
     return packed
 
 
-def apply_command(run: Run, index: int, payload: bytes) -> Steps:
+def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps:
     """As the version that applies knows it: an older one refuses marks like any unknown kind."""
     at = commands.STAMP.size
     is_mark = payload[at : at + len(_HEAD)] == _HEAD
-    is_next = isinstance(run.limits, NextLimits)
+    is_next = isinstance(ctx.limits, NextLimits)
     if not is_mark or not is_next:
-        yield from dispatch.apply_command(run, index, payload)
+        yield from dispatch.apply_command(ctx, index, payload)
         if is_next:
-            _rewrite_attached(run, payload)
+            _rewrite_attached(ctx, payload)
         return
     wall_ms, log_ms, fields = commands.decode(payload)
-    run.enter(index, wall_ms, log_ms, 0, None)
-    record = run.others("facts").load(_RECORD)
+    ctx.enter(index, wall_ms, log_ms, 0, None)
+    record = ctx.others("facts").load(_RECORD)
     count = 0 if record is None else msgpack.unpackb(record[CRC_BYTES:])[0]
     packed: bytes = msgpack.packb((count + 1, index, fields[-1]))
-    run.put("facts", _RECORD, packed)
-    run.keep(MARK, 0, 0, 0, (OK, None, ()))
-    run.answer(MARK, 0, 0, 0, OK, (count + 1,))
+    ctx.put("facts", _RECORD, packed)
+    ctx.keep(MARK, 0, 0, 0, (OK, None, ()))
+    ctx.answer(MARK, 0, 0, 0, OK, (count + 1,))
 
 
 # --- the wider record ---------------------------------------------------------------------------
@@ -82,39 +82,39 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
 _fold_narrow: Final = retention._checkpoint_sessions
 
 
-def fold_sessions(run: Run) -> Steps:
+def fold_sessions(ctx: ApplyContext) -> Steps:
     """Write the sessions that changed since the last fold, as the version that applies does.
 
     The next one writes exactly those that changed since the last regular fold. Replicas of this
     version may differ in which rows they write once more, which would change their width there.
     """
-    if not isinstance(run.limits, NextLimits):
-        yield from _fold_narrow(run)
+    if not isinstance(ctx.limits, NextLimits):
+        yield from _fold_narrow(ctx)
         return
-    last = retention.last_checkpoint(run.index - 1)
-    run.sessions.checkpoint(run.index)
-    for row in map(run.sessions.get, run.sessions.open_ids()):
+    last = retention.last_checkpoint(ctx.index - 1)
+    ctx.sessions.checkpoint(ctx.index)
+    for row in map(ctx.sessions.get, ctx.sessions.open_ids()):
         if row is not None and row.touched > last:
-            _write_row(run, row)
+            _write_row(ctx, row)
 
 
-def _rewrite_attached(run: Run, payload: bytes) -> None:
+def _rewrite_attached(ctx: ApplyContext, payload: bytes) -> None:
     """A session that was just opened or attached has been written as the level before does."""
     _, _, (kind, session, *_) = commands.decode(payload)
     if kind in {commands.OPEN_SESSION, commands.ATTACH_SESSION}:
-        row = run.sessions.get(session or run.index)
-        if row is not None and row.touched == run.index:
-            _write_row(run, row)
+        row = ctx.sessions.get(session or ctx.index)
+        if row is not None and row.touched == ctx.index:
+            _write_row(ctx, row)
 
 
-def _write_row(run: Run, row: SessionRow) -> None:
+def _write_row(ctx: ApplyContext, row: SessionRow) -> None:
     """What decides is the level at this entry: the members cut their batches differently."""
     packed = row.encode()[CRC_BYTES:]
-    level = run.others("facts").load(FEATURE_LEVEL)
-    assert isinstance(run.limits, NextLimits)
-    if level is not None and msgpack.unpackb(level[CRC_BYTES:]) >= run.limits.level:
-        packed = msgpack.packb((*msgpack.unpackb(packed), run.index))
-    run.put("sessions", session_key(row.id), packed)
+    level = ctx.others("facts").load(FEATURE_LEVEL)
+    assert isinstance(ctx.limits, NextLimits)
+    if level is not None and msgpack.unpackb(level[CRC_BYTES:]) >= ctx.limits.level:
+        packed = msgpack.packb((*msgpack.unpackb(packed), ctx.index))
+    ctx.put("sessions", session_key(row.id), packed)
 
 
 class _BothWidths:

@@ -39,7 +39,7 @@ Outcome = tuple[int, Any, tuple[Any, ...]]
 """(code, detail for the journal row, reply body)."""
 
 
-class Run:
+class ApplyContext:
     """The state after the committed one plus the entries applied so far.
 
     ``index`` is the entry being applied, ``log_ms`` the newest stamp seen. Tables that only some

@@ -13,7 +13,7 @@ from coord.model.features import HISTORY_DROP_LEVEL, LIMITS_LEVEL, bounds_at
 from coord.model.steps import Steps
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
-from coord.store.apply.batch import Run, obstacle
+from coord.store.apply.batch import ApplyContext, obstacle
 from coord.store.apply.long_acls import may_have_long_acl, split_off_acl, with_acl_loaded
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES, decode_in_steps
 from coord.store.apply.multi import SHORT_BYTES, apply_multi
@@ -32,7 +32,7 @@ from coord.store.apply.writes import apply_write, apply_writes
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL
 
 
-def apply_command(run: Run, index: int, payload: bytes) -> Steps[None]:
+def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps[None]:
     """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
     a newer member may have known it, so that skipping it would make the members differ."""
     packed_acl = b""
@@ -40,103 +40,107 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps[None]:
         wall_ms, log_ms, fields = commands.decode(payload)
     else:
         if may_have_long_acl(payload):
-            payload, packed_acl = yield from split_off_acl(payload, run.tree.bounds)
+            payload, packed_acl = yield from split_off_acl(payload, ctx.tree.bounds)
         wall_ms, log_ms, fields = yield from decode_in_steps(payload)
     kind, session, generation, seq, acked, who, *arguments = fields
-    run.enter(index, wall_ms, log_ms, session, who)
+    ctx.enter(index, wall_ms, log_ms, session, who)
     match kind:
         case requests.MULTI:
-            yield from _transaction(run, fields, is_short=len(payload) <= SHORT_BYTES)
+            yield from _transaction(ctx, fields, is_short=len(payload) <= SHORT_BYTES)
         case requests.CREATE | requests.DELETE | requests.SET | requests.SET_ACL:
-            yield from _single_write(run, fields, payload, packed_acl)
+            yield from _single_write(ctx, fields, payload, packed_acl)
         case commands.OPEN_SESSION:
-            open_session(run, *arguments)
+            open_session(ctx, *arguments)
         case commands.ATTACH_SESSION:
-            attach_session(run, session, *arguments)
+            attach_session(ctx, session, *arguments)
         case commands.CLOSE_SESSION:
-            yield from close_session(run, session, generation, seq, acked)
+            yield from close_session(ctx, session, generation, seq, acked)
         case commands.EXPIRE_SESSION:
-            yield from expire_session(run, session, generation, *arguments)
+            yield from expire_session(ctx, session, generation, *arguments)
         case commands.END_ALL_SESSIONS:
-            yield from end_all_sessions(run)
+            yield from end_all_sessions(ctx)
         case commands.REAP_NODE:
-            apply_reap(run, *arguments)
+            apply_reap(ctx, *arguments)
         case commands.WRITE_PART:
-            keep_part(run, session, generation, seq, *arguments)
+            keep_part(ctx, session, generation, seq, *arguments)
         case commands.JOIN_PARTS:
-            yield from _joined_write(run, session, generation, seq, *arguments)
+            yield from _joined_write(ctx, session, generation, seq, *arguments)
         case _:
-            yield from _cluster_command(run, kind, arguments)
+            yield from _cluster_command(ctx, kind, arguments)
 
 
-def _cluster_command(run: Run, kind: int, arguments: list[Any]) -> Steps[None]:
+def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Steps[None]:
     match kind:
         case commands.RAISE_FEATURE_LEVEL:
-            _raise_feature_level(run, *arguments)
+            _raise_feature_level(ctx, *arguments)
         case commands.EDIT_ACCOUNTS:
-            yield from edit_accounts(run, *arguments)
+            yield from edit_accounts(ctx, *arguments)
         # The next two also serve as `commands.level_barrier`. A tree that has passed the barrier
         # must keep out the same releases, even if it is stored before the raise.
         case commands.DROP_HISTORY:
-            run.require_level(HISTORY_DROP_LEVEL)
-            yield from drop_history(run, *arguments)
+            ctx.require_level(HISTORY_DROP_LEVEL)
+            yield from drop_history(ctx, *arguments)
         case commands.COUNT_SUBTREE:
-            run.require_level(LIMITS_LEVEL)
+            ctx.require_level(LIMITS_LEVEL)
         case _:
             raise NewerFormatError(
-                f"entry {run.index} is of kind {kind}, which this version does not support: "
+                f"entry {ctx.index} is of kind {kind}, which this version does not support: "
                 "upgrade coord"
             )
 
 
-def _single_write(run: Run, fields: list[Any], payload: bytes, packed_acl: bytes) -> Steps[None]:
+def _single_write(
+    ctx: ApplyContext, fields: list[Any], payload: bytes, packed_acl: bytes
+) -> Steps[None]:
     if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
-        yield from measure_ahead(run.tree, fields[6])
-    run.tree.packed_acl = packed_acl
-    piece = LogSlice(Index(run.index), Term(0), EntryKind.NORMAL, [payload])
-    count = yield from with_acl_loaded(partial(apply_writes, run, piece, 0, 1))
+        yield from measure_ahead(ctx.tree, fields[6])
+    ctx.tree.packed_acl = packed_acl
+    piece = LogSlice(Index(ctx.index), Term(0), EntryKind.NORMAL, [payload])
+    count = yield from with_acl_loaded(partial(apply_writes, ctx, piece, 0, 1))
     assert count == 1, "a skipped entry would make the replicas differ"
-    run.tree.measured, run.tree.packed_acl = None, b""
+    ctx.tree.measured, ctx.tree.packed_acl = None, b""
 
 
-def _joined_write(run: Run, session: int, generation: int, seq: int, count: int) -> Steps[None]:
-    fields = yield from join_parts(run, session, generation, seq, count)
+def _joined_write(
+    ctx: ApplyContext, session: int, generation: int, seq: int, count: int
+) -> Steps[None]:
+    fields = yield from join_parts(ctx, session, generation, seq, count)
     if fields is None:
         return
-    kind, run.tree.who = fields[0], fields[5]
+    kind, ctx.tree.who = fields[0], fields[5]
     if kind == requests.MULTI:
-        yield from _transaction(run, fields, is_short=False)
+        yield from _transaction(ctx, fields, is_short=False)
     else:
-        yield from with_acl_loaded(partial(apply_write, run, fields, run.operations[kind]))
+        yield from with_acl_loaded(partial(apply_write, ctx, fields, ctx.operations[kind]))
         yield
 
 
-def _transaction(run: Run, fields: list[Any], *, is_short: bool) -> Steps[None]:
+def _transaction(ctx: ApplyContext, fields: list[Any], *, is_short: bool) -> Steps[None]:
     kind, session, generation, seq, acked, _, operations, *more = fields
     if session:
-        row = run.sessions.get(session)
-        refused = obstacle(row, generation, seq, acked, run.limits.writes_in_flight)
+        row = ctx.sessions.get(session)
+        refused = obstacle(row, generation, seq, acked, ctx.limits.writes_in_flight)
         if refused is not None:
-            run.answer(kind, session, generation, seq, *refused)
+            ctx.answer(kind, session, generation, seq, *refused)
             return
-    outcome = yield from apply_multi(run, operations, more[0] if more else 0, is_short=is_short)
-    run.finish(kind, session, generation, seq, acked, outcome)
+    outcome = yield from apply_multi(ctx, operations, more[0] if more else 0, is_short=is_short)
+    ctx.finish(kind, session, generation, seq, acked, outcome)
 
 
-def _raise_feature_level(run: Run, level: int) -> None:
+def _raise_feature_level(ctx: ApplyContext, level: int) -> None:
     """The level only grows. Body: (level in force,)."""
-    if level > run.limits.feature_level:
+    if level > ctx.limits.feature_level:
         raise NewerFormatError(
-            f"entry {run.index} raises the feature level to {level}, but this version supports"
-            f" only level {run.limits.feature_level}: upgrade coord"
+            f"entry {ctx.index} raises the feature level to {level}, but this version supports"
+            f" only level {ctx.limits.feature_level}: upgrade coord"
         )
-    record = run.others("facts").load(FEATURE_LEVEL)
+    record = ctx.others("facts").load(FEATURE_LEVEL)
     current = 0 if record is None else int(msgpack.unpackb(record[CRC_BYTES:]))
     if level > current:
         packed: bytes = msgpack.packb(level)
-        run.put("facts", FEATURE_LEVEL, packed)
+        ctx.put("facts", FEATURE_LEVEL, packed)
         current = level
-        run.tree.bounds = bounds_at(level)
-        run.require_level(level)
-    run.keep(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, (OK, None, ()))
-    run.answer(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, OK, (current,))
+        ctx.tree.bounds = bounds_at(level)
+        ctx.require_level(level)
+    ctx.keep(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, (OK, None, ()))
+    ctx.answer(commands.RAISE_FEATURE_LEVEL, 0, 0, 0, OK, (current,))

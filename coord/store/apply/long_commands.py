@@ -11,7 +11,7 @@ from coord.model import commands, requests
 from coord.model.commands import STAMP, decode
 from coord.model.errors import CorruptionError
 from coord.model.limits import KIB
-from coord.store.apply.batch import STEP_OPERATIONS, Run
+from coord.store.apply.batch import STEP_OPERATIONS, ApplyContext
 
 LONG_COMMAND_BYTES: Final = 64 * KIB
 _STEP_BYTES: Final = 32 * STEP_OPERATIONS
@@ -54,7 +54,7 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
     return found[0]
 
 
-def takes_long(run: Run, payload: bytes) -> bool:
+def takes_long(ctx: ApplyContext, payload: bytes) -> bool:
     """Whether applying a command that is no simple write takes several steps."""
     if is_transaction(payload):
         return len(payload) > _STEP_BYTES
@@ -62,7 +62,7 @@ def takes_long(run: Run, payload: bytes) -> bool:
         return False
     kind, session = decode(payload)[2][:2]
     if kind in (commands.CLOSE_SESSION, commands.EXPIRE_SESSION):
-        row = run.sessions.get(session)
+        row = ctx.sessions.get(session)
         return row is not None and row.ephemerals > STEP_OPERATIONS
     return bool(kind == commands.JOIN_PARTS)
 

@@ -19,8 +19,8 @@ from coord.model.features import LEVEL_1, Bounds
 from coord.store.apply.batch import (
     STEP_ACL_BYTES,
     STEP_OPERATIONS,
+    ApplyContext,
     Outcome,
-    Run,
 )
 from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.lock_grants import grant_released_locks
@@ -57,15 +57,19 @@ _LIGHT_STEP: Final = 3 * STEP_OPERATIONS
 
 
 def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
-    run: Run, operations: list[list[Any]], history_bytes: int = 0, *, is_short: bool = False
+    ctx: ApplyContext,
+    operations: list[list[Any]],
+    history_bytes: int = 0,
+    *,
+    is_short: bool = False,
 ) -> Generator[None, None, Outcome]:
-    """Run a transaction against the tree of ``run``; on failure the tree is as it was.
+    """Run a transaction against the tree of ``ctx``; on failure the tree is as it was.
 
     The outcome of a failure is TransactionError's code with (message, one code per operation): 0
     before the one that failed, its own, −2 behind it. ``history_bytes``: the limit of the server
     that proposed it, if not the default. ``is_short``: the command has at most SHORT_BYTES.
     """
-    tree = run.tree
+    tree = ctx.tree
     if not is_short or len(operations) > tree.bounds.txn_operations:
         too_large = yield from _excess(operations, tree.bounds)
         if too_large is not None:
@@ -83,7 +87,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             kind = operation[0]
             tree.write_parent()
         if unloaded or (kind != _SET and kind in _ACL_AT and _takes_steps(operation)):
-            yield from _prepare(run, operation, unloaded)
+            yield from _prepare(ctx, operation, unloaded)
             unloaded = b""
         try:
             if tree.who is not None:
@@ -118,9 +122,9 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if counted:
             grant_released_locks(tree)
         if kept > SPILL_BYTES:
-            yield from run.spill_ahead()
+            yield from ctx.spill_ahead()
         return OK, bytes([operation[0] for operation in operations]), tuple(results)
-    _restore(run, undo, copies, counted)
+    _restore(ctx, undo, copies, counted)
     del tree.changes[changes:]
     tree.limited, tree.buried, tree.added_nodes = before
     tree.row = []
@@ -169,9 +173,11 @@ def _takes_steps(operation: list[Any]) -> bool:
     return (type(acl) is list and len(acl) > ENTRIES_AT_ONCE) or operation[1].endswith(STATS_SUFFIX)
 
 
-def _prepare(run: Run, operation: list[Any], unloaded: bytes) -> Generator[None, None, None]:
+def _prepare(
+    ctx: ApplyContext, operation: list[Any], unloaded: bytes
+) -> Generator[None, None, None]:
     """The long parts of an operation. ``unloaded``: the ACL that has stopped its first attempt."""
-    kind, tree = operation[0], run.tree
+    kind, tree = operation[0], ctx.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
         tree.write_parent()  # The count skips the children of a znode that claims to have none.
         yield from measure_ahead(tree, operation[1])
@@ -183,14 +189,17 @@ def _prepare(run: Run, operation: list[Any], unloaded: bytes) -> Generator[None,
 
 
 def _restore(
-    run: Run, undo: Undo, copies: list[tuple[BehindTable, Layer]], counted: list[tuple[int, int]]
+    ctx: ApplyContext,
+    undo: Undo,
+    copies: list[tuple[BehindTable, Layer]],
+    counted: list[tuple[int, int]],
 ) -> None:
     roll_back(undo)
     for table, records in copies:
         table.restore(records)
     for session, change in counted:
-        run.sessions.count_ephemerals(session, -change)
-        run.tree.added_ephemerals -= change
+        ctx.sessions.count_ephemerals(session, -change)
+        ctx.tree.added_ephemerals -= change
 
 
 def _too_much_history(kept: int, kept_max: int) -> TooLargeError:

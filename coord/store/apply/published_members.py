@@ -17,7 +17,7 @@ from coord.model.acl import SUPER
 from coord.model.errors import OK, CorruptionError
 from coord.model.paths import CONFIG
 from coord.raft.types import Member, MemberRole, Membership
-from coord.store.apply.batch import Run
+from coord.store.apply.batch import ApplyContext
 from coord.store.tables.znode_record import Node
 
 _ADDRESS: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(?P<port>[1-9][0-9]{0,4})")
@@ -26,23 +26,23 @@ _PORT_MAX: Final = 65_535
 _VERSION: Final = b"version="
 
 
-def publish_members(run: Run, payload: bytes) -> None:
+def publish_members(ctx: ApplyContext, payload: bytes) -> None:
     """A membership was applied: write the node if the list of servers differs, as an ordinary
     change of data. Its time is 0: the entry carries none. Raises CorruptionError."""
     try:
         listed = _servers(Membership.decode(payload))
     except ValueError as error:
-        raise CorruptionError(f"membership {run.index} does not decode: {error}") from error
-    tree = run.tree
+        raise CorruptionError(f"membership {ctx.index} does not decode: {error}") from error
+    tree = ctx.tree
     _, record = tree.find(CONFIG)
     before = tree.data_of(record, Node.of(record))
     if before.rpartition(_VERSION)[0] == listed:
         return
-    data = listed + _VERSION + f"{run.index:x}".encode() if listed else b""
-    run.enter(run.index, 0, run.log_ms, 0, [SUPER])
+    data = listed + _VERSION + f"{ctx.index:x}".encode() if listed else b""
+    ctx.enter(ctx.index, 0, ctx.log_ms, 0, [SUPER])
     tree.set(CONFIG, data, -1)
     tree.who = None
-    run.keep(requests.RECONFIG, 0, 0, 0, (OK, None, ()))
+    ctx.keep(requests.RECONFIG, 0, 0, 0, (OK, None, ()))
 
 
 def _servers(membership: Membership) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coord.model import commands
 from coord.model.errors import OK, BadVersionError, NoNodeError
-from coord.store.apply.batch import Run
+from coord.store.apply.batch import ApplyContext
 from coord.store.engine.kv import ReadTxn
 from coord.store.tables.schema import U64, Tables, missing, unseal, verify
 from coord.store.tables.znode_record import TTL_FIELDS, Node
@@ -50,19 +50,19 @@ def _indexed(txn: ReadTxn, tables: Tables, node_key: bytes, path: str) -> bytes:
     return record
 
 
-def apply_reap(run: Run, path: str, mzxid: int, pzxid: int) -> None:
+def apply_reap(ctx: ApplyContext, path: str, mzxid: int, pzxid: int) -> None:
     """Delete the node if it still is as the leader saw it and its time is over. Body: ()."""
     kind = commands.REAP_NODE
     try:
-        key, record = run.tree.find(path)
+        key, record = ctx.tree.find(path)
     except NoNodeError as error:
-        run.refuse(kind, 0, 0, 0, error)
+        ctx.refuse(kind, 0, 0, 0, error)
         return
     node = Node.of(record)
-    due = run.tree.due_of(record, node)
-    if (node.mzxid, node.pzxid) != (mzxid, pzxid) or due is None or due > run.log_ms:
-        run.refuse(kind, 0, 0, 0, BadVersionError(f"{path} has changed: it is not reaped"))
+    due = ctx.tree.due_of(record, node)
+    if (node.mzxid, node.pzxid) != (mzxid, pzxid) or due is None or due > ctx.log_ms:
+        ctx.refuse(kind, 0, 0, 0, BadVersionError(f"{path} has changed: it is not reaped"))
         return
-    run.tree.remove(path, key, record)
-    run.keep(kind, 0, 0, 0, (OK, None, ()))
-    run.answer(kind, 0, 0, 0, OK, ())
+    ctx.tree.remove(path, key, record)
+    ctx.keep(kind, 0, 0, 0, (OK, None, ()))
+    ctx.answer(kind, 0, 0, 0, OK, ())

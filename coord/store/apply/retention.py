@@ -16,7 +16,7 @@ from coord.model.limits import (
     SESSION_FOLD_ENTRIES,
 )
 from coord.model.steps import Steps
-from coord.store.apply.batch import STEP_OPERATIONS, Run
+from coord.store.apply.batch import STEP_OPERATIONS, ApplyContext
 from coord.store.engine.kv import Table
 from coord.store.tables.journal_rows import block_end, block_key, block_of, rows_of
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, GRAVE_BLOB, U64, unseal
@@ -42,78 +42,78 @@ def floor_of(first_block: int) -> int:
     return first_block * JOURNAL_BLOCK_ENTRIES
 
 
-def end_block(run: Run) -> Steps[None]:
+def end_block(ctx: ApplyContext) -> Steps[None]:
     """The entry just applied was the last of its journal block."""
-    index = run.index
-    run.journal.end_block(index)
-    if not index & _CHECKPOINT_MASK or _is_oversized(run):
-        yield from _checkpoint_sessions(run)
-        if run.oldest_ms is None:
-            run.oldest_ms = _oldest_ms(run)
-        yield from _trim(run)
-    if run.ended_due is not None and run.ended_due <= run.log_ms:
-        _forget_ended(run)
+    index = ctx.index
+    ctx.journal.end_block(index)
+    if not index & _CHECKPOINT_MASK or _is_oversized(ctx):
+        yield from _checkpoint_sessions(ctx)
+        if ctx.oldest_ms is None:
+            ctx.oldest_ms = _oldest_ms(ctx)
+        yield from _trim(ctx)
+    if ctx.ended_due is not None and ctx.ended_due <= ctx.log_ms:
+        _forget_ended(ctx)
 
 
-def drop_history(run: Run, through: int) -> Steps[None]:
+def drop_history(ctx: ApplyContext, through: int) -> Steps[None]:
     """Drop the complete blocks that start at or before revision ``through``."""
-    stop = min(block_of(through) + 1, block_of(run.index))
-    if run.first_block < stop:
+    stop = min(block_of(through) + 1, block_of(ctx.index))
+    if ctx.first_block < stop:
         yield from _checkpoint_sessions(
-            run
+            ctx
         )  # A restart could no longer recover the sessions from these rows.
         # The next trim finds it again. Not every replica has stored the incomplete block yet.
-        run.oldest_ms = None
-    while run.first_block < stop:
-        yield from _drop_block(run)
+        ctx.oldest_ms = None
+    while ctx.first_block < stop:
+        yield from _drop_block(ctx)
 
 
-def _is_oversized(run: Run) -> bool:
+def _is_oversized(ctx: ApplyContext) -> bool:
     """The entries between two regular folds can add a gigabyte of history."""
-    if run.history_size <= run.limits.history_bytes * 9 // 8:
+    if ctx.history_size <= ctx.limits.history_bytes * 9 // 8:
         return False
-    record = run.others("facts").load(FEATURE_LEVEL)
+    record = ctx.others("facts").load(FEATURE_LEVEL)
     return record is not None and int(msgpack.unpackb(record[CRC_BYTES:])) >= EARLY_TRIM_LEVEL
 
 
-def _checkpoint_sessions(run: Run) -> Steps[None]:
+def _checkpoint_sessions(ctx: ApplyContext) -> Steps[None]:
     """Write the sessions that changed since the last fold."""
-    for row in run.sessions.checkpoint(run.index):
-        run.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
-        yield from _worked(run, 1)
+    for row in ctx.sessions.checkpoint(ctx.index):
+        ctx.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
+        yield from _worked(ctx, 1)
 
 
-def _trim(run: Run) -> Steps[None]:
+def _trim(ctx: ApplyContext) -> Steps[None]:
     """Drop the oldest blocks, one by one: by count, age and size. Right after a fold, as unfolded
     ones are needed."""
-    limits = run.limits
-    while block_end(run.first_block) <= run.index and (
-        block_end(run.first_block) <= run.index - limits.history_entries
-        or run.history_size > limits.history_bytes
-        or (run.oldest_ms is not None and run.oldest_ms < run.log_ms - limits.history_age_ms)
+    limits = ctx.limits
+    while block_end(ctx.first_block) <= ctx.index and (
+        block_end(ctx.first_block) <= ctx.index - limits.history_entries
+        or ctx.history_size > limits.history_bytes
+        or (ctx.oldest_ms is not None and ctx.oldest_ms < ctx.log_ms - limits.history_age_ms)
     ):
-        yield from _drop_block(run)
-        run.oldest_ms = _oldest_ms(run)
+        yield from _drop_block(ctx)
+        ctx.oldest_ms = _oldest_ms(ctx)
 
 
-def _drop_block(run: Run) -> Steps[None]:
+def _drop_block(ctx: ApplyContext) -> Steps[None]:
     """Delete the oldest block. Its checksums were verified on becoming the oldest, and a wrong one
     would show in the digest."""
-    block = run.first_block
+    block = ctx.first_block
     start, stop = block_key(block), block_key(block + 1)
-    while page := _journal_page(run, start, stop):
+    while page := _journal_page(ctx, start, stop):
         for key, record in page:
-            run.journal.forget(key, record)
+            ctx.journal.forget(key, record)
         start = page[-1][0] + b"\0"
-        yield from _worked(run, sum([1 + len(record) // _OPERATION_BYTES for _, record in page]))
-    yield from _empty_graves(run, floor_of(block), floor_of(block + 1))
-    run.first_block = block + 1
+        yield from _worked(ctx, sum([1 + len(record) // _OPERATION_BYTES for _, record in page]))
+    yield from _empty_graves(ctx, floor_of(block), floor_of(block + 1))
+    ctx.first_block = block + 1
 
 
-def _journal_page(run: Run, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
+def _journal_page(ctx: ApplyContext, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
     """The first records of a range. A block of 64 transactions can hold 256 MiB."""
     page, room = [], _PAGE_BYTES
-    for found in run.txn.scan(run.tables.journal, start, stop):
+    for found in ctx.txn.scan(ctx.tables.journal, start, stop):
         page.append(found)
         room -= len(found[1])
         if room <= 0:
@@ -121,25 +121,25 @@ def _journal_page(run: Run, start: bytes, stop: bytes) -> list[tuple[bytes, byte
     return page
 
 
-def _worked(run: Run, operations: int) -> Steps[None]:
-    run.work += operations
-    if run.work >= STEP_OPERATIONS:
-        run.work = 0
+def _worked(ctx: ApplyContext, operations: int) -> Steps[None]:
+    ctx.work += operations
+    if ctx.work >= STEP_OPERATIONS:
+        ctx.work = 0
         yield
 
 
-def _oldest_ms(run: Run) -> int | None:
+def _oldest_ms(ctx: ApplyContext) -> int | None:
     """log_ms of the first row that is kept."""
-    for key, record in run.txn.scan(run.tables.journal, block_key(run.first_block)):
+    for key, record in ctx.txn.scan(ctx.tables.journal, block_key(ctx.first_block)):
         return next(rows_of(unseal("journal", key, record))).log_ms
     return None
 
 
-def _empty_graves(run: Run, before: int, floor: int) -> Steps[None]:
+def _empty_graves(ctx: ApplyContext, before: int, floor: int) -> Steps[None]:
     """Delete tombstones and superseded blobs that no kept row can name, now that the history floor
     moves from ``before``. One transaction may have left a thousand."""
-    tree, table = run.tree, run.tables.graves
-    for grave, record in in_pages(run, table, U64.pack(before + 1), U64.pack(floor + 1)):
+    tree, table = ctx.tree, ctx.tables.graves
+    for grave, record in in_pages(ctx, table, U64.pack(before + 1), U64.pack(floor + 1)):
         tree.graves.store(grave, None)
         what, key = grave[8:9], grave[9:]
         if what == GRAVE_BLOB:
@@ -147,30 +147,30 @@ def _empty_graves(run: Run, before: int, floor: int) -> Steps[None]:
             tree.buried -= U64.unpack(unseal("graves", grave, record))[0]
         else:
             tree.gone.store(key, None)
-        yield from _worked(run, 1)
+        yield from _worked(ctx, 1)
 
 
 def in_pages(
-    run: Run, table: Table, start: bytes, stop: bytes | None
+    ctx: ApplyContext, table: Table, start: bytes, stop: bytes | None
 ) -> Iterator[tuple[bytes, bytes]]:
     """A scan that stays valid across writes and pauses."""
-    while page := list(islice(run.txn.scan(table, start, stop), 4 * STEP_OPERATIONS)):
+    while page := list(islice(ctx.txn.scan(table, start, stop), 4 * STEP_OPERATIONS)):
         yield from page
         start = page[-1][0] + b"\0"
 
 
-def _forget_ended(run: Run) -> None:
+def _forget_ended(ctx: ApplyContext) -> None:
     """Drop the post-mortems whose time is over, and the rest at the next blocks' ends: all sessions
     may have ended at once."""
-    table = run.tables.ended_order
-    run.ended_due = None
+    table = ctx.tables.ended_order
+    ctx.ended_due = None
     due: list[bytes] = []
-    for key, _ in run.txn.scan(table, b""):
+    for key, _ in ctx.txn.scan(table, b""):
         due_ms = U64.unpack_from(key)[0]
-        if due_ms > run.log_ms or len(due) == _FORGOTTEN_MAX:
-            run.ended_due = due_ms
+        if due_ms > ctx.log_ms or len(due) == _FORGOTTEN_MAX:
+            ctx.ended_due = due_ms
             break
         due.append(key)
     for key in due:
-        run.drop("ended_order", key)
-        run.drop("ended", key[8:])
+        ctx.drop("ended_order", key)
+        ctx.drop("ended", key[8:])

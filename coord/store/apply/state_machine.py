@@ -29,7 +29,7 @@ from coord.model.steps import Steps, to_end
 from coord.raft.types import EntryKind, Index, LogSlice
 from coord.raft.unstable import sub_run
 from coord.store.apply.applied import AppliedBatch, ApplyLimits
-from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, Run
+from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, ApplyContext
 from coord.store.apply.dispatch import apply_command
 from coord.store.apply.empty_tree import initialise
 from coord.store.apply.long_acls import may_have_long_acl
@@ -119,7 +119,7 @@ class StateMachine:
             self.node_count = txn.count(self._tables.nodes)
             self.ephemeral_count = txn.count(self._tables.ephemerals)
         cast("BehindTable", self._tables.journal).late = self._late_tail
-        self._run = self._new_run()
+        self._ctx = self._new_context()
 
     # -- what it stands at ------------------------------------------------------------------------
 
@@ -222,7 +222,7 @@ class StateMachine:
             raise MisuseError("a tree that belongs to a cluster cannot be given to another")
         with self._env.write() as txn:
             packed: bytes = msgpack.packb((cluster_id, history_id))
-            self._run.put("facts", CLUSTER, packed)
+            self._ctx.put("facts", CLUSTER, packed)
             txn.commit()
         self.flush_tree()
         self.cluster_id, self.history_id = cluster_id, history_id
@@ -258,28 +258,28 @@ class StateMachine:
         much history, and before a long one, so that earlier results do not wait for it.
         """
         assert not self._is_applying, "batches are applied one after the other"
-        run, term = self._run, slices[0].term
-        run.tree.limited, run.tree.accounts = self.limited, self.accounts
+        ctx, term = self._ctx, slices[0].term
+        ctx.tree.limited, ctx.tree.accounts = self.limited, self.accounts
         self._is_applying = True
         try:
             for piece in slices:
-                assert piece.first == run.index + 1, "entries are applied in order"
-                is_full = yield from self._piece(run, piece, changes_max)
-                if run.index >= piece.first:
+                assert piece.first == ctx.index + 1, "entries are applied in order"
+                is_full = yield from self._piece(ctx, piece, changes_max)
+                if ctx.index >= piece.first:
                     term = piece.term
                 if is_full:
                     break
-            run.journal.write()
+            ctx.journal.write()
             since_sample = self._state.applied % DIGEST_SAMPLE_ENTRIES
-            count = run.index - self._state.applied
+            count = ctx.index - self._state.applied
             assert since_sample + count <= DIGEST_SAMPLE_ENTRIES, "a sampled index ends its batch"
             facts = self._facts.fresh.copy()
             yield from self._env.prepare_commit()
             self._env.commit()
-            return self._adopt(run, term, facts)
+            return self._adopt(ctx, term, facts)
         except BaseException:  # This includes closing the generator.
             self._env.abort()
-            self._run = self._new_run()
+            self._ctx = self._new_context()
             raise
         finally:
             self._is_applying = False
@@ -341,9 +341,9 @@ class StateMachine:
             packed: bytes = msgpack.packb(list(self.digests))
             self._env.amend(self._tables.meta, SAMPLES, seal(SAMPLES, packed))
 
-    def _new_run(self) -> Run:
+    def _new_context(self) -> ApplyContext:
         """Working state for entries that follow the applied ones."""
-        run = Run(
+        ctx = ApplyContext(
             self._env.write(),
             self._tables,
             self._limits,
@@ -354,46 +354,48 @@ class StateMachine:
             self.limited,
             self.accounts,
         )
-        run.tree.bounds = bounds_at(self.feature_level)
-        run.require_level(self.feature_level)
-        return run
+        ctx.tree.bounds = bounds_at(self.feature_level)
+        ctx.require_level(self.feature_level)
+        return ctx
 
-    def _piece(self, run: Run, piece: LogSlice, changes_max: int) -> Generator[None, None, bool]:
+    def _piece(
+        self, ctx: ApplyContext, piece: LogSlice, changes_max: int
+    ) -> Generator[None, None, bool]:
         """Apply one slice. True if the batch is full, which may leave a part of the slice."""
         if piece.kind is not EntryKind.NORMAL:
-            yield from _apply_other(run, piece)
+            yield from _apply_other(ctx, piece)
             return False
         is_full = False
         at, count, first = 0, len(piece.payloads), piece.first
         while at < count and not is_full:
-            if run.work >= STEP_OPERATIONS:
-                run.work = 0
+            if ctx.work >= STEP_OPERATIONS:
+                ctx.work = 0
                 yield
             start, stop = at, min(count, block_end(block_of(first + at)) - first + 1)
             payload, is_long = piece.payloads[at], False
             if not is_transaction(payload) and not may_have_long_acl(payload):  # Decoded in steps.
                 try:
-                    at = apply_writes(run, piece, at, stop)
+                    at = apply_writes(ctx, piece, at, stop)
                 except UnloadedAclError:
-                    at, is_long = run.index - first, True
-                    run.index -= 1
-            run.work += at - start
-            if at == start or (at < stop and run.tree.acl_bytes <= STEP_ACL_BYTES):
-                payload, changed = piece.payloads[at], len(run.tree.changes)
-                if changes_max and run.batch.results and (is_long or takes_long(run, payload)):
+                    at, is_long = ctx.index - first, True
+                    ctx.index -= 1
+            ctx.work += at - start
+            if at == start or (at < stop and ctx.tree.acl_bytes <= STEP_ACL_BYTES):
+                payload, changed = piece.payloads[at], len(ctx.tree.changes)
+                if changes_max and ctx.batch.results and (is_long or takes_long(ctx, payload)):
                     return True
-                yield from apply_command(run, first + at, payload)
-                run.work += 1 + max(len(payload) // 32, len(run.tree.changes) - changed)
+                yield from apply_command(ctx, first + at, payload)
+                ctx.work += 1 + max(len(payload) // 32, len(ctx.tree.changes) - changed)
                 at += 1
                 is_full = changes_max > 0 and (
-                    len(run.tree.changes) >= changes_max or run.totals.size > SPILL_BYTES
+                    len(ctx.tree.changes) >= changes_max or ctx.totals.size > SPILL_BYTES
                 )
-                if len(run.tree.changes) - changed > STEP_OPERATIONS:
+                if len(ctx.tree.changes) - changed > STEP_OPERATIONS:
                     yield  # Writing its journal row has taken a step.
-            if run.tree.acl_bytes > STEP_ACL_BYTES:
-                run.tree.acl_bytes, run.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
-            if not run.index % JOURNAL_BLOCK_ENTRIES:
-                yield from end_block(run)
+            if ctx.tree.acl_bytes > STEP_ACL_BYTES:
+                ctx.tree.acl_bytes, ctx.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
+            if not ctx.index % JOURNAL_BLOCK_ENTRIES:
+                yield from end_block(ctx)
         return is_full
 
     def _is_sampled(self, state: State) -> bool:
@@ -403,17 +405,17 @@ class StateMachine:
         is_late = state.log_ms - self._sampled_ms >= DIGEST_SAMPLE_MS
         return is_late or not state.applied & _SAMPLE_MAX_MASK
 
-    def _adopt(self, run: Run, term: int, facts: Layer) -> AppliedBatch:
+    def _adopt(self, ctx: ApplyContext, term: int, facts: Layer) -> AppliedBatch:
         """The transaction is committed: its state is the state."""
-        tree = run.tree
+        tree = ctx.tree
         self.node_count += tree.added_nodes
         self.ephemeral_count += tree.added_ephemerals
         self.limited, self.accounts = tree.limited, tree.accounts
-        self._tail = run.journal.tail
-        self.sessions.publish(run.sessions)
+        self._tail = ctx.journal.tail
+        self.sessions.publish(ctx.sessions)
         if facts:
             self._read_facts(facts)
-        state, batch = run.end_batch(term)
+        state, batch = ctx.end_batch(term)
         if state.format != self._state.format:
             self._env.request_flush()  # An older release then refuses the tree's file at once.
         self._state = self._env.head = state
@@ -514,12 +516,12 @@ def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
     return now, rest
 
 
-def _apply_other(run: Run, piece: LogSlice) -> Steps[None]:
+def _apply_other(ctx: ApplyContext, piece: LogSlice) -> Steps[None]:
     """Entries that are no commands: a new leader's empty one, a membership."""
     for index, payload in enumerate(piece.payloads, piece.first):
-        run.index = index
+        ctx.index = index
         if piece.kind is EntryKind.CONFIG:
-            run.put("facts", MEMBERSHIP, payload)
-            publish_members(run, payload)
+            ctx.put("facts", MEMBERSHIP, payload)
+            publish_members(ctx, payload)
         if not index % JOURNAL_BLOCK_ENTRIES:
-            yield from end_block(run)
+            yield from end_block(ctx)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from coord.model import requests
 from coord.model.errors import SequenceGapError
-from coord.store.apply.batch import Run, obstacle
+from coord.store.apply.batch import ApplyContext, obstacle
 from coord.store.apply.long_commands import fields_in_steps
 from coord.store.tables.schema import CRC_BYTES
 
@@ -22,39 +22,41 @@ _WRITE: Final = struct.Struct(">QQ")
 """Generation and seq, in front of each part."""
 
 
-def keep_part(run: Run, session: int, generation: int, seq: int, number: int, part: bytes) -> None:
+def keep_part(
+    ctx: ApplyContext, session: int, generation: int, seq: int, number: int, part: bytes
+) -> None:
     """Store a part if it is the next one missing. A resent or stray part has no effect."""
-    run.batch.parts.append((session, generation, seq, number))
-    row = run.sessions.get(session)
+    ctx.batch.parts.append((session, generation, seq, number))
+    row = ctx.sessions.get(session)
     if row is None or (row.generation, row.last_seq + 1) != (generation, seq):
         return
-    if _stored_part(run, session, generation, seq, number) is not None:
+    if _stored_part(ctx, session, generation, seq, number) is not None:
         return
     if number == 0:
-        drop_parts(run, session)
-    elif _stored_part(run, session, generation, seq, number - 1) is None:
+        drop_parts(ctx, session)
+    elif _stored_part(ctx, session, generation, seq, number - 1) is None:
         return
-    run.put("facts", _key(session, number), _WRITE.pack(generation, seq) + part)
+    ctx.put("facts", _key(session, number), _WRITE.pack(generation, seq) + part)
 
 
 def join_parts(
-    run: Run, session: int, generation: int, seq: int, count: int
+    ctx: ApplyContext, session: int, generation: int, seq: int, count: int
 ) -> Generator[None, None, list[Any] | None]:
     """The fields of the whole write. None if it cannot be applied; its result is then reported."""
-    row = run.sessions.get(session)
+    row = ctx.sessions.get(session)
     # The write's own acknowledgement is in its parts, and is checked when it is applied.
-    refused = obstacle(row, generation, seq, seq - 1, run.limits.writes_in_flight)
-    if refused is None and _stored_part(run, session, generation, seq, count - 1) is None:
+    refused = obstacle(row, generation, seq, seq - 1, ctx.limits.writes_in_flight)
+    if refused is None and _stored_part(ctx, session, generation, seq, count - 1) is None:
         refused = SequenceGapError.code, (f"parts of write {seq} are missing",)
     if refused is not None:
-        run.answer(requests.MULTI, session, generation, seq, *refused)
+        ctx.answer(requests.MULTI, session, generation, seq, *refused)
         return None
     parts: list[memoryview] = []
     for number in range(count):
-        part = _stored_part(run, session, generation, seq, number)
+        part = _stored_part(ctx, session, generation, seq, number)
         assert part is not None, "parts are stored in order"
         parts.append(part)
-        run.drop("facts", _key(session, number))
+        ctx.drop("facts", _key(session, number))
         yield
     whole = b"".join(parts)
     parts.clear()
@@ -63,20 +65,20 @@ def join_parts(
 
 
 def _stored_part(
-    run: Run, session: int, generation: int, seq: int, number: int
+    ctx: ApplyContext, session: int, generation: int, seq: int, number: int
 ) -> memoryview | None:
     """A part of a write, if it is stored."""
-    record = run.others("facts").load(_key(session, number))
+    record = ctx.others("facts").load(_key(session, number))
     if record is None or not record.startswith(_WRITE.pack(generation, seq), CRC_BYTES):
         return None
     return memoryview(record)[CRC_BYTES + _WRITE.size :]
 
 
-def drop_parts(run: Run, session: int) -> None:
+def drop_parts(ctx: ApplyContext, session: int) -> None:
     """Delete the parts of a write that was never completed."""
     number = 0
-    while run.others("facts").load(_key(session, number)) is not None:
-        run.drop("facts", _key(session, number))
+    while ctx.others("facts").load(_key(session, number)) is not None:
+        ctx.drop("facts", _key(session, number))
         number += 1
 
 

@@ -17,7 +17,7 @@ from coord.model.commands import STAMP
 from coord.model.errors import OK, CorruptionError, RequestError
 from coord.raft.types import LogSlice
 from coord.store.apply.applied import Applied
-from coord.store.apply.batch import STEP_ACL_BYTES, Outcome, Run, obstacle
+from coord.store.apply.batch import STEP_ACL_BYTES, ApplyContext, Outcome, obstacle
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES, has_list
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.apply.tree import Tree
@@ -32,14 +32,14 @@ _new: Final = tuple.__new__
 _unpackb: Final = msgpack.unpackb
 
 
-def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
+def apply_writes(ctx: ApplyContext, piece: LogSlice, start: int, stop: int) -> int:
     """Apply payloads start … stop − 1, all of one journal block. Returns where it stopped: at
     ``stop``, after large ACLs, or at a payload that is no simple write. Raises CorruptionError if
-    one does not decode, and UnloadedAclError with ``run.index`` at the unapplied entry."""
-    tree, sessions, most = run.tree, run.sessions, run.limits.writes_in_flight
-    kinds, has_accounts = run.operations, tree.accounts.version > 0
+    one does not decode, and UnloadedAclError with ``ctx.index`` at the unapplied entry."""
+    tree, sessions, most = ctx.tree, ctx.sessions, ctx.limits.writes_in_flight
+    kinds, has_accounts = ctx.operations, tree.accounts.version > 0
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
-    answer, keep = run.batch.results.append, run.journal.rows.append
+    answer, keep = ctx.batch.results.append, ctx.journal.rows.append
     payloads, first, stamp, kept_stamp = piece.payloads, piece.first, b"", b""
     acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)  # A retry must apply its first write.
     changes: list[bytes] = []
@@ -52,7 +52,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
                 if len(payload) > LONG_COMMAND_BYTES and has_list(payload):
                     return at
                 stamp = payload[:16]
-                kept_stamp = _enter_stamp(run, stamp)
+                kept_stamp = _enter_stamp(ctx, stamp)
             fields = _unpackb(payload[16:])
             kind, session, seq, acked, who = fields[0], fields[1], fields[3], fields[4], fields[5]
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
@@ -60,14 +60,14 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
             raise CorruptionError(message) from error
         if tree.acl_bytes > acl_bytes_max or (kind != SET and _takes_steps(tree, fields, kinds)):
             return at
-        run.index = tree.index = index = first + at
+        ctx.index = tree.index = index = first + at
         tree.index_packed = packed = index.to_bytes(8, "big")
         facts, current, last, known, results, ephemerals, _ = (
             live.get(session) or rows.get(session) or NOBODY
         )
         tree.session, tree.who = session, who
         if fields[2] != current or seq != last + 1 or seq - known > most:
-            apply_write(run, fields, kinds[kind])
+            apply_write(ctx, fields, kinds[kind])
             tree.row = changes
             continue
         detail, code, apart = None, 0, 0
@@ -81,7 +81,7 @@ def apply_writes(run: Run, piece: LogSlice, start: int, stop: int) -> int:
                 ephemerals = (row_of(session) or NOBODY).ephemerals
             change = changes.pop()
             if len(change) > CHANGE_INLINE_BYTES_MAX:
-                apart, change = run.journal.spill(index, [change])
+                apart, change = ctx.journal.spill(index, [change])
         except RequestError as error:
             code, detail, change = error.code, tree.bounds.message_of(error), b""
             body = (detail,)
@@ -111,32 +111,34 @@ def _takes_steps(tree: Tree, fields: list[Any], operations: Container[int]) -> b
     return fields[0] not in operations
 
 
-def apply_write(run: Run, fields: list[Any], operation: Callable[..., tuple[Any, ...]]) -> None:
+def apply_write(
+    ctx: ApplyContext, fields: list[Any], operation: Callable[..., tuple[Any, ...]]
+) -> None:
     """The general path: for a write that is refused, repeated, not sequenced or sent in parts."""
     kind, session, generation, seq, acked, _, *arguments = fields
-    run.tree.row = []
+    ctx.tree.row = []
     refused = None
     if session:
-        row = run.sessions.get(session)
-        refused = obstacle(row, generation, seq, acked, run.limits.writes_in_flight)
+        row = ctx.sessions.get(session)
+        refused = obstacle(row, generation, seq, acked, ctx.limits.writes_in_flight)
     if refused is not None:
-        run.answer(kind, session, generation, seq, *refused)
+        ctx.answer(kind, session, generation, seq, *refused)
     else:
         outcome: Outcome
         try:
-            run.tree.require_role(kind, arguments)
+            ctx.tree.require_role(kind, arguments)
             outcome = (OK, None, operation(*arguments))
         except RequestError as error:
-            message = run.tree.bounds.message_of(error)
+            message = ctx.tree.bounds.message_of(error)
             outcome = (error.code, message, (message,))
-        run.finish(kind, session, generation, seq, acked, outcome)
+        ctx.finish(kind, session, generation, seq, acked, outcome)
 
 
-def _enter_stamp(run: Run, stamp: bytes) -> bytes:
+def _enter_stamp(ctx: ApplyContext, stamp: bytes) -> bytes:
     """Entries from here on carry this stamp; returns the one that applies: log_ms never
     decreases."""
     wall_ms, log_ms = STAMP.unpack(stamp)
-    run.wall_ms = run.tree.wall_ms = wall_ms
-    run.tree.wall_packed = stamp[:8]
-    run.log_ms = run.tree.log_ms = max(run.log_ms, log_ms)
-    return STAMP.pack(wall_ms, run.log_ms)
+    ctx.wall_ms = ctx.tree.wall_ms = wall_ms
+    ctx.tree.wall_packed = stamp[:8]
+    ctx.log_ms = ctx.tree.log_ms = max(ctx.log_ms, log_ms)
+    return STAMP.pack(wall_ms, ctx.log_ms)

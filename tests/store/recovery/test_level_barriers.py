@@ -7,7 +7,7 @@ import pytest
 from coord.model import commands
 from coord.model.features import FEATURE_LEVEL
 from coord.raft.types import EntryKind, Index, LogSlice, Term
-from coord.store.apply.batch import Run
+from coord.store.apply.batch import ApplyContext
 from coord.store.log.raft_log import LogWrite
 from coord.store.tables.schema import open_tables
 from coord.store.tables.state import load_state
@@ -71,7 +71,7 @@ def test_a_tree_that_an_older_release_applied_is_rebuilt_once(level, has_snapsho
     machine = SimMachine()
     store = founded(machine)
     with monkeypatch.context() as older_release:
-        older_release.setattr(Run, "require_level", lambda _run, _level: None)
+        older_release.setattr(ApplyContext, "require_level", lambda _ctx, _level: None)
         _apply(store, commands.raise_feature_level(level))
         if has_snapshot:
             take(machine, store)
