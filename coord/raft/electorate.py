@@ -92,18 +92,18 @@ def recover(log: RaftLog, storage: Storage) -> list[Electorate]:
 def _scan(storage: Storage, first: Index, last: Index) -> list[Electorate]:
     found: list[Electorate] = []
     while first <= last:
-        for run in storage.slices(first, last, _SCAN_BYTES):
-            if run.kind is EntryKind.CONFIG:
-                found += configurations_in(run)
-            first = Index(run.last + 1)
+        for entries in storage.slices(first, last, _SCAN_BYTES):
+            if entries.kind is EntryKind.CONFIG:
+                found += configurations_in(entries)
+            first = Index(entries.last + 1)
     return found
 
 
-def configurations_in(run: LogSlice) -> list[Electorate]:
+def configurations_in(entries: LogSlice) -> list[Electorate]:
     """Decode a batch of CONFIG entries."""
     return [
-        Electorate(Membership.decode(payload), Index(run.first + offset))
-        for offset, payload in enumerate(run.payloads)
+        Electorate(Membership.decode(payload), Index(entries.first + offset))
+        for offset, payload in enumerate(entries.payloads)
     ]
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from coord.raft.election import leader_is_alive
 from coord.raft.messages import AppendAccepted, AppendRejected, HeartbeatResponse
 from coord.raft.types import Index, Term
-from coord.raft.unstable import sub_run
+from coord.raft.unstable import sub_slice
 from coord.raft.violation import ForgottenEntryError
 
 if TYPE_CHECKING:
@@ -25,11 +25,11 @@ def on_append_entries(raft: Raft, message: AppendEntries) -> None:
     previous = message.prev_index
     if previous < log.commit:
         # Committed entries equal the leader's; they may even be compacted away here.
-        run = message.entries
-        if run is None:
+        entries = message.entries
+        if entries is None:
             require_remembered(raft, previous, message.prev_term)
         else:
-            require_remembered(raft, Index(min(run.last, log.commit)), run.term)
+            require_remembered(raft, Index(min(entries.last, log.commit)), entries.term)
         acknowledge(raft, message.frm, log.commit)
         return
     if not log.matches(previous, message.prev_term):
@@ -55,17 +55,17 @@ def require_remembered(raft: Raft, index: Index, term: Term) -> None:
         raise ForgottenEntryError(index, own or 0, raft.leader, term)
 
 
-def _append(raft: Raft, run: LogSlice) -> None:
+def _append(raft: Raft, entries: LogSlice) -> None:
     log = raft.log
-    if run.first == log.last + 1:
-        raft.append(run)
+    if entries.first == log.last + 1:
+        raft.append(entries)
         return
-    conflict = log.first_conflict(run)
+    conflict = log.first_conflict(entries)
     if conflict is None:
         return  # all here already: a delayed message must not truncate what followed it
     if conflict <= log.last:
         raft.truncate(conflict)
-    raft.append(sub_run(run, conflict, run.last))
+    raft.append(sub_slice(entries, conflict, entries.last))
 
 
 def _reject(raft: Raft, message: AppendEntries) -> None:

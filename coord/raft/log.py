@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord.raft.types import Index, LogSlice, Term
-from coord.raft.unstable import Tail, cut_to_bytes, joined, payload_bytes, sub_run
+from coord.raft.unstable import Tail, cut_to_bytes, joined, payload_bytes, sub_slice
 from coord.raft.violation import InvariantViolation, require
 
 if TYPE_CHECKING:
@@ -71,15 +71,15 @@ class RaftLog:
         if index == self.last:
             return self.last_term
         if index >= self.tail.first:
-            return self.tail.run_at(index).term if index <= self.tail.last else None
+            return self.tail.slice_at(index).term if index <= self.tail.last else None
         if index < self.first:
             return self.marker_term if index == self.first - 1 else None
         return self._storage.term(index)
 
-    def append(self, run: LogSlice) -> int:
+    def append(self, entries: LogSlice) -> int:
         """Add entries at the end; gives their size in memory."""
-        size = self.tail.append(run)
-        self.last, self.last_term = self.tail.last, run.term
+        size = self.tail.append(entries)
+        self.last, self.last_term = self.tail.last, entries.term
         return size
 
     def truncate(self, index: Index) -> None:
@@ -141,30 +141,30 @@ class RaftLog:
                 high = middle - 1
         return Index(low)
 
-    def first_conflict(self, run: LogSlice) -> Index | None:
-        """The first entry of ``run`` that differs from what the log holds at its index, or lies
+    def first_conflict(self, entries: LogSlice) -> Index | None:
+        """The first entry of ``entries`` that differs from what the log holds at its index, or lies
         beyond the end; None if all are here. The entry before the run must match already.
 
         Where the log agrees it agrees on a prefix of the run (Log Matching).
         """
-        low, high = int(run.first), int(min(run.last, self.last)) + 1
-        if low < high and self.term(Index(high - 1)) == run.term:
+        low, high = int(entries.first), int(min(entries.last, self.last)) + 1
+        if low < high and self.term(Index(high - 1)) == entries.term:
             low = high
         while low < high:
             middle = (low + high) // 2
-            if self.term(Index(middle)) == run.term:
+            if self.term(Index(middle)) == entries.term:
                 low = middle + 1
             else:
                 high = middle
-        return None if low > run.last else Index(low)
+        return None if low > entries.last else Index(low)
 
     def entries(self, first: Index, max_bytes: int) -> tuple[LogSlice, int]:
         """As many entries from ``first`` as fit, of one term and kind, at least one; and about
         how many bytes that is."""
         if first >= self.tail.first:
             return self.tail.gather(first, max_bytes)
-        run = joined(self._storage.slices(first, Index(self.tail.first - 1), max_bytes))
-        return run, payload_bytes(run)
+        entries = joined(self._storage.slices(first, Index(self.tail.first - 1), max_bytes))
+        return entries, payload_bytes(entries)
 
     def is_cached(self, index: Index) -> bool:
         """Reading this entry needs no storage."""
@@ -174,9 +174,9 @@ class RaftLog:
         """Entries the driver has not been told to write yet, in order."""
         if self.handed == self.tail.last:
             return []
-        runs = self.tail.read(Index(self.handed + 1), self.tail.last)
+        slices = self.tail.read(Index(self.handed + 1), self.tail.last)
         self.handed = self.tail.last
-        return runs
+        return slices
 
     @property
     def applicable(self) -> Index:
@@ -193,7 +193,7 @@ class RaftLog:
     def take_committed(self, max_bytes: int) -> list[LogSlice]:
         """The next entries to apply, cut at about ``max_bytes``; none if there are none."""
         limit = self.applicable
-        runs: list[LogSlice] = []
+        slices: list[LogSlice] = []
         while self.cursor < limit and max_bytes > 0:
             first = Index(self.cursor + 1)
             if first < self.tail.first:
@@ -201,14 +201,14 @@ class RaftLog:
                 batch = self._storage.slices(first, last, max_bytes)
                 max_bytes -= sum(map(payload_bytes, batch))
             else:
-                run = self.tail.run_at(first)
-                run = sub_run(run, first, Index(min(run.last, limit)))
-                size = payload_bytes(run)
-                batch = [run if size <= max_bytes else cut_to_bytes(run, max_bytes)]
+                entries = self.tail.slice_at(first)
+                entries = sub_slice(entries, first, Index(min(entries.last, limit)))
+                size = payload_bytes(entries)
+                batch = [entries if size <= max_bytes else cut_to_bytes(entries, max_bytes)]
                 max_bytes -= size
-            runs += batch
+            slices += batch
             self.cursor = batch[-1].last
-        return runs
+        return slices
 
     def commit_to(self, index: Index) -> bool:
         """Raise the commit index; True if it moved. It never goes back."""

@@ -78,8 +78,8 @@ class RaftStatistics:
 def bootstrap_entries(membership: Membership) -> tuple[HardState, LogSlice]:
     """What the durable log of every initial member starts with: term 1, and the membership as the
     entry (term 1, index 1), the same everywhere and therefore committed."""
-    run = LogSlice(Index(1), Term(1), EntryKind.CONFIG, [membership.encode()])
-    return HardState(Term(1), NO_NODE), run
+    entries = LogSlice(Index(1), Term(1), EntryKind.CONFIG, [membership.encode()])
+    return HardState(Term(1), NO_NODE), entries
 
 
 class RaftNode:

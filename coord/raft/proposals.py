@@ -37,8 +37,8 @@ def append_configuration(raft: Raft, membership: Membership) -> Index:
 def _append(raft: Raft, kind: EntryKind, payloads: list[bytes]) -> Index:
     assert raft.is_leader
     first = Index(raft.log.last + 1)
-    run = LogSlice(first, raft.term, kind, payloads)
-    size = raft.append(run)
+    entries = LogSlice(first, raft.term, kind, payloads)
+    size = raft.append(entries)
     raft.uncommitted.append((raft.log.last, size))
     raft.uncommitted_bytes += size
     raft.must_replicate = True

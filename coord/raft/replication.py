@@ -10,7 +10,7 @@ from coord.raft.messages import AppendEntries
 from coord.raft.progress import Progress, ProgressState
 from coord.raft.proposals import release
 from coord.raft.read_index import on_heartbeat_round
-from coord.raft.state import Parcel
+from coord.raft.state import AppendBatch
 from coord.raft.types import Index
 from coord.raft.violation import InvariantViolation
 
@@ -53,7 +53,7 @@ def replicate(raft: Raft, progress: Progress) -> None:
             durable_reads += 1
             if durable_reads > _DURABLE_READS_MAX:
                 return
-        _send_append(raft, progress, _parcel(raft, progress.next))
+        _send_append(raft, progress, _append_batch(raft, progress.next))
 
 
 def _can_send(raft: Raft, progress: Progress) -> bool:
@@ -63,20 +63,20 @@ def _can_send(raft: Raft, progress: Progress) -> bool:
     )
 
 
-def _parcel(raft: Raft, first: Index) -> Parcel:
+def _append_batch(raft: Raft, first: Index) -> AppendBatch:
     """Entries from ``first``; followers abreast of each other share them."""
-    log, parcel = raft.log, raft.parcel
-    if parcel is not None and parcel.first == first and parcel.log_last == log.last:
-        return parcel
+    log, batch = raft.log, raft.append_batch
+    if batch is not None and batch.first == first and batch.log_last == log.last:
+        return batch
     previous = Index(first - 1)
     term = log.term(previous)
     assert term is not None, "the entry before one in the log has no term"
-    run, size = log.entries(first, raft.config.max_slice_bytes)
-    raft.parcel = parcel = Parcel(first, log.last, term, run, size)
-    return parcel
+    entries, size = log.entries(first, raft.config.max_slice_bytes)
+    raft.append_batch = batch = AppendBatch(first, log.last, term, entries, size)
+    return batch
 
 
-def _send_append(raft: Raft, progress: Progress, parcel: Parcel) -> None:
+def _send_append(raft: Raft, progress: Progress, batch: AppendBatch) -> None:
     commit = raft.log.commit
     raft.send(
         AppendEntries(
@@ -84,14 +84,14 @@ def _send_append(raft: Raft, progress: Progress, parcel: Parcel) -> None:
             raft.id,
             raft.incarnation,
             raft.term,
-            Index(parcel.first - 1),
-            parcel.previous_term,
+            Index(batch.first - 1),
+            batch.previous_term,
             commit,
-            parcel.run,
+            batch.entries,
         )
     )
-    last = parcel.run.last
-    progress.sent(last, parcel.bytes)
+    last = batch.entries.last
+    progress.sent(last, batch.bytes)
     progress.commit_sent = max(progress.commit_sent, min(commit, last))
 
 

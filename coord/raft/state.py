@@ -63,14 +63,14 @@ class Outstanding:
 
 
 @dataclass(slots=True)
-class Parcel:
+class AppendBatch:
     """The entries an AppendEntries carried, kept to be shared by the next follower's."""
 
     first: Index
     log_last: Index
     """End of the log when it was made up: later there might be more to send."""
     previous_term: Term
-    run: LogSlice
+    entries: LogSlice
     bytes: int
 
 
@@ -183,7 +183,7 @@ class Raft:
         self.uncommitted: deque[tuple[Index, int]] = deque()
         """Leader only: (last index, bytes) of its proposals beyond the commit index."""
         self.uncommitted_bytes = 0
-        self.parcel: Parcel | None = None
+        self.append_batch: AppendBatch | None = None
         """Leader only."""
         self.must_replicate = False
         """Leader only: there may be something to send at the next Ready."""
@@ -262,12 +262,12 @@ class Raft:
 
     # The log -------------------------------------------------------------------------------
 
-    def append(self, run: LogSlice) -> int:
+    def append(self, entries: LogSlice) -> int:
         """Add entries at the end of the log, and give their size in memory; a configuration
         among them takes effect."""
-        size = self.log.append(run)
-        if run.kind is EntryKind.CONFIG:
-            self._adopt_configuration(run)
+        size = self.log.append(entries)
+        if entries.kind is EntryKind.CONFIG:
+            self._adopt_configuration(entries)
         return size
 
     def truncate(self, index: Index) -> None:
@@ -282,10 +282,10 @@ class Raft:
 
     # Configurations ------------------------------------------------------------------------
 
-    def _adopt_configuration(self, run: LogSlice) -> None:
+    def _adopt_configuration(self, entries: LogSlice) -> None:
         """A run of CONFIG entries was appended: the last one is in force from now on."""
-        assert run.kind is EntryKind.CONFIG
-        self.configurations += configurations_in(run)
+        assert entries.kind is EntryKind.CONFIG
+        self.configurations += configurations_in(entries)
         self._configuration_changed()
 
     def _roll_back_configuration(self, index: Index) -> None:
@@ -359,7 +359,7 @@ class Raft:
         self.transferee = NO_NODE
         self.must_replicate = False
         self.progress = {}
-        self.parcel = None
+        self.append_batch = None
         self.uncommitted.clear()
         self.uncommitted_bytes = 0
         self.vouched = self.leader_match = Index(0)

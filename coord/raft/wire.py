@@ -79,15 +79,19 @@ def _check_naturals(values: Sequence[Any]) -> None:
             _natural(value)
 
 
-def _check_position(message: AppendEntries, run: LogSlice) -> None:
-    if run.first != message.prev_index + 1:
+def _check_position(message: AppendEntries, entries: LogSlice) -> None:
+    if entries.first != message.prev_index + 1:
         raise ValueError("entries do not follow their predecessor")
-    if not message.prev_term <= run.term <= message.term:
+    if not message.prev_term <= entries.term <= message.term:
         raise ValueError("terms of entries go backwards")
 
 
-def _slice_to_wire(run: LogSlice | None) -> tuple[Any, ...] | None:
-    return None if run is None else (run.first, run.term, int(run.kind), run.payloads)
+def _slice_to_wire(entries: LogSlice | None) -> tuple[Any, ...] | None:
+    return (
+        None
+        if entries is None
+        else (entries.first, entries.term, int(entries.kind), entries.payloads)
+    )
 
 
 def _meta_to_wire(meta: SnapshotMeta) -> tuple[Any, ...]:

@@ -44,7 +44,7 @@ LAST: Final = 1 + ROUNDS * ENTRIES_PER_ROUND + _REDONE
 MORE: Final = 40
 """Entries that a trial writes after the damage."""
 _SNAPSHOT_AFTER: Final = (2, 4)
-_RUN: Final = 7
+_SLICE_ENTRIES: Final = 7
 _KILLED: Final = "log.killed"
 
 
@@ -68,11 +68,11 @@ def _term_of(index: int) -> Term:
     return Term(1 + max(0, index - 2) // ENTRIES_PER_ROUND)
 
 
-def runs(first: int, last: int) -> Iterator[LogSlice]:
+def make_slices(first: int, last: int) -> Iterator[LogSlice]:
     """The entries as they are proposed: a few at a time, never across a term."""
     at = first
     while at <= last:
-        end = min(last, at + _RUN - 1)
+        end = min(last, at + _SLICE_ENTRIES - 1)
         while _term_of(end) != _term_of(at):
             end -= 1
         payloads = [_payload(index) for index in range(at, end + 1)]
@@ -82,10 +82,10 @@ def runs(first: int, last: int) -> Iterator[LogSlice]:
 
 def append(log: RaftLog, last: int) -> None:
     """Make the log reach ``last``, durably, with the vote that comes with each term."""
-    for run in runs(log.last_index() + 1, last):
-        state = HardState(run.term, NodeId(1))
+    for entries in make_slices(log.last_index() + 1, last):
+        state = HardState(entries.term, NodeId(1))
         changed = state != log.initial_state()[0]
-        log.write([LogWrite([run], state if changed else None)])
+        log.write([LogWrite([entries], state if changed else None)])
 
 
 class WrongAnswerError(Exception):
@@ -124,7 +124,7 @@ def _looked_up(
 def truth_at(index: int) -> tuple[int, Content]:
     """Digest and content of a tree that has applied everything up to ``index``, in memory."""
     machine, reader = _founded()
-    machine.apply(list(runs(2, index)))
+    machine.apply(list(make_slices(2, index)))
     reader.refresh()
     return machine.digest, read_content(reader)
 
@@ -134,10 +134,10 @@ def past_of(index: int) -> dict[str, set[tuple[bytes, bytes]]]:
     """(data, packed Stat) that each node has had up to ``index``."""
     machine, reader = _founded()
     past: dict[str, set[tuple[bytes, bytes]]] = {}
-    for run in runs(2, index):
-        for at, payload in enumerate(run.payloads):
-            entry = Index(run.first + at)
-            machine.apply([LogSlice(entry, run.term, run.kind, [payload])])
+    for entries in make_slices(2, index):
+        for at, payload in enumerate(entries.payloads):
+            entry = Index(entries.first + at)
+            machine.apply([LogSlice(entry, entries.term, entries.kind, [payload])])
             reader.refresh()
             for path in (ROOT, _path(entry)):
                 node = reader.get(path)
@@ -199,7 +199,7 @@ class Specimen:
         found = DirectoryTrees(place, OPTIONS.map_bytes).identity(generation)
         assert found is not None
         log.write_trust(Trust(False, BOOT, found.device, found.inode, generation))
-        append(log, LAST - _RUN)
+        append(log, LAST - _SLICE_ENTRIES)
         assert env.file is not None
         newest_at = env.file.position
         append(log, LAST)

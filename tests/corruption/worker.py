@@ -34,10 +34,10 @@ from tests.corruption.specimen import (
     Content,
     WrongAnswerError,
     append,
+    make_slices,
     open_specimen,
     past_of,
     read_content,
-    runs,
     truth_at,
 )
 from tests.store.log_fixtures import MEMBERS, UNLIMITED
@@ -119,9 +119,9 @@ class Inhabitant:
     def _compare_log(store: MemberStore, last: int) -> None:
         first = store.log.first_index()
         expected: list[tuple[int, int, bytes]] = [
-            (run.first + at, run.term, payload)
-            for run in runs(2, last)
-            for at, payload in enumerate(run.payloads)
+            (entries.first + at, entries.term, payload)
+            for entries in make_slices(2, last)
+            for at, payload in enumerate(entries.payloads)
         ]
         if first == 1:
             expected.insert(0, (1, 1, MEMBERS.encode()))

@@ -121,8 +121,8 @@ def _live_on(store: MemberStore) -> str | None:
     if log.cluster_id is None:
         return None
     term = Term(max(log.initial_state()[0].term, log.term(log.last_index()) or 1))
-    run = LogSlice(Index(log.last_index() + 1), term, EntryKind.NOOP, [b""])
-    log.write([LogWrite([run], hard_state=HardState(term))])
+    entries = LogSlice(Index(log.last_index() + 1), term, EntryKind.NOOP, [b""])
+    log.write([LogWrite([entries], hard_state=HardState(term))])
     catch_up(store)
     return None
 

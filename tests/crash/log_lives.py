@@ -27,7 +27,7 @@ def single_entries(member: Recorded) -> None:
 
 
 @workload
-def runs(member: Recorded) -> None:
+def slices(member: Recorded) -> None:
     """Runs of all lengths; one is so long that it is split."""
     founded(member)
     for count in (1, 200, 3, 40, 7):
@@ -41,9 +41,9 @@ def grouped_writes(member: Recorded) -> None:
     """Several writes in one transaction, votes among them."""
     founded(member)
     for term in range(2, 22):
-        first, second = member.run(member.sets(3)), member.sets(2)
+        first, second = member.make_slice(member.sets(3)), member.sets(2)
         state = LogWrite(hard_state=HardState(first.term, NodeId(term % 3)))
-        rest = member.run(second, first.last + 1)
+        rest = member.make_slice(second, first.last + 1)
         member.commit(LogWrite([first]), state, LogWrite([rest]))
         member.apply()
 
@@ -75,12 +75,12 @@ def truncation(member: Recorded) -> None:
         member.append(*member.sets(4))
         member.append(*member.sets(3))
         member.vote(term)
-        member.commit(LogWrite([member.run(member.sets(2), kept + 1)]))
+        member.commit(LogWrite([member.make_slice(member.sets(2), kept + 1)]))
         member.apply()
 
 
 @workload
-def truncation_inside_a_run(member: Recorded) -> None:
+def truncation_inside_a_slice(member: Recorded) -> None:
     """The cut goes through the middle of a run; its beginning stays."""
     founded(member)
     for term in range(2, 20):
@@ -90,8 +90,8 @@ def truncation_inside_a_run(member: Recorded) -> None:
         member.term = Term(term)
         first = kept + 3 + term % 6
         state = HardState(member.term, NodeId(2))
-        run = member.run(member.sets(3), first)
-        member.commit(LogWrite([run], hard_state=state))
+        entries = member.make_slice(member.sets(3), first)
+        member.commit(LogWrite([entries], hard_state=state))
 
 
 @workload
@@ -102,17 +102,17 @@ def memberships(member: Recorded) -> None:
         more = Member(NodeId(2), Incarnation(70 + term), peer="b:1")
         wider = Membership((*MEMBERS.members, more))
         kept = member.last
-        run = member.run([wider.encode()], kind=EntryKind.CONFIG)
-        member.commit(LogWrite([run], membership=wider))
+        entries = member.make_slice([wider.encode()], kind=EntryKind.CONFIG)
+        member.commit(LogWrite([entries], membership=wider))
         if term % 2:
             member.vote(term)
-            back = member.run(member.sets(2), kept + 1)
+            back = member.make_slice(member.sets(2), kept + 1)
             member.commit(LogWrite([back], membership=MEMBERS))
             member.apply()
         else:
             member.apply()
-            run = member.run([MEMBERS.encode()], kind=EntryKind.CONFIG)
-            member.commit(LogWrite([run], membership=MEMBERS))
+            entries = member.make_slice([MEMBERS.encode()], kind=EntryKind.CONFIG)
+            member.commit(LogWrite([entries], membership=MEMBERS))
             member.apply()
 
 
@@ -132,7 +132,7 @@ def grouped_by_a_thread(member: Recorded) -> None:
         submitted, first = 5, member.last + 1
         for _ in range(submitted):
             payloads = member.sets(2)
-            write = LogWrite([member.run(payloads, first)])
+            write = LogWrite([member.make_slice(payloads, first)])
             first += len(payloads)
             member.announce(write)
             writer.submit(write, report)

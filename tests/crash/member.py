@@ -101,7 +101,7 @@ class Recorded:
         self.open()
         first = [1, 1, int(EntryKind.CONFIG), [MEMBERS.encode()]]
         facts = {"cluster": cluster, "hard_state": [1, 0], "membership": MEMBERS.encode()}
-        self.mark("submitted", writes=[{**facts, "runs": [first]}])
+        self.mark("submitted", writes=[{**facts, "slices": [first]}])
         self.store.bootstrap(cluster, MEMBERS)
         self.mark("durable")
         self.history = [(1, int(EntryKind.CONFIG), MEMBERS.encode())]
@@ -151,11 +151,14 @@ class Recorded:
         return {"install": self.installing} if write.install is not None else {}
 
     def _note(self, write: LogWrite) -> None:
-        for run in write.slices:
-            entries = [(int(run.term), int(run.kind), payload) for payload in run.payloads]
-            self.history[run.first - 1 :] = entries
+        for log_slice in write.slices:
+            entries = [
+                (int(log_slice.term), int(log_slice.kind), payload)
+                for payload in log_slice.payloads
+            ]
+            self.history[log_slice.first - 1 :] = entries
 
-    def run(
+    def make_slice(
         self, payloads: list[bytes], first: int = 0, kind: EntryKind = EntryKind.NORMAL
     ) -> LogSlice:
         """Entries from ``first`` on (unless told: behind the last one) in the present term."""
@@ -163,7 +166,7 @@ class Recorded:
 
     def append(self, *payloads: bytes) -> None:
         """One transaction with one run of entries."""
-        self.commit(LogWrite([self.run(list(payloads))]))
+        self.commit(LogWrite([self.make_slice(list(payloads))]))
 
     def vote(self, term: int, vote: int = 1) -> None:
         """Make a new term and vote durable."""

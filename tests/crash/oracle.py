@@ -46,7 +46,7 @@ class LogState:
         state = self
         if write.get("cluster"):
             state = replace(state, cluster=write["cluster"])
-        for first, term, kind, payloads in write.get("runs", ()):
+        for first, term, kind, payloads in write.get("slices", ()):
             kept = state.history[: first - 1]
             state = replace(state, history=kept + tuple((term, kind, p) for p in payloads))
         if write.get("hard_state"):
@@ -88,8 +88,10 @@ def print_of_log(log: RaftLog) -> bytes:
     first, last = log.first_index(), log.last_index()
     entries = []
     if first <= last:
-        for run in log.slices(first, last, _UNLIMITED):
-            entries += [(run.term, int(run.kind), payload) for payload in run.payloads]
+        for log_slice in log.slices(first, last, _UNLIMITED):
+            entries += [
+                (log_slice.term, int(log_slice.kind), payload) for payload in log_slice.payloads
+            ]
     facts = (
         log.cluster_id or b"",
         (hard_state.term, hard_state.vote),
@@ -116,7 +118,7 @@ def tree_after(cluster: bytes, history: tuple[Entry, ...]) -> TreeState:
     if cluster:
         machine.adopt_cluster(cluster, _FIRST_HISTORY)
     if history:
-        machine.apply(runs_of(history))
+        machine.apply(slices_of(history))
     machine.flush_tree()
     return TreeState(machine.applied_index, machine.digest, contents_of(env))
 
@@ -131,21 +133,24 @@ def contents_of(env: Environment) -> bytes:
     return hashed.digest()
 
 
-def runs_of(history: tuple[Entry, ...]) -> list[LogSlice]:
+def slices_of(history: tuple[Entry, ...]) -> list[LogSlice]:
     """Entries from index 1 on as runs."""
-    runs: list[LogSlice] = []
+    slices: list[LogSlice] = []
     for index, (term, kind, payload) in enumerate(history, 1):
-        if runs and (runs[-1].term, runs[-1].kind) == (term, kind):
-            runs[-1].extend([payload])
+        if slices and (slices[-1].term, slices[-1].kind) == (term, kind):
+            slices[-1].extend([payload])
         else:
-            runs.append(LogSlice(Index(index), Term(term), EntryKind(kind), [payload]))
-    return runs
+            slices.append(LogSlice(Index(index), Term(term), EntryKind(kind), [payload]))
+    return slices
 
 
 def pack_write(write: LogWrite) -> dict[str, Any]:
     """A write of the log as a mark can hold it; an installation needs its history added."""
     packed: dict[str, Any] = {
-        "runs": [[run.first, run.term, int(run.kind), run.payloads] for run in write.slices]
+        "slices": [
+            [entries.first, entries.term, int(entries.kind), entries.payloads]
+            for entries in write.slices
+        ]
     }
     if write.hard_state is not None:
         packed["hard_state"] = [write.hard_state.term, write.hard_state.vote]

@@ -68,7 +68,7 @@ def truncation_after_a_cut(member: Recorded) -> None:
         kept = member.last
         member.append(*member.sets(6))
         member.vote(term)
-        member.commit(LogWrite([member.run(member.sets(2), kept + 1)]))
+        member.commit(LogWrite([member.make_slice(member.sets(2), kept + 1)]))
         member.apply()
 
 
@@ -121,8 +121,8 @@ def install_under_a_tail(member: Recorded) -> None:
     member.join()
     entries = source.history
     config, rest = entries[0], entries[1:]
-    membership = LogWrite([member.run([config[2]], 1, EntryKind.CONFIG)], membership=MEMBERS)
-    member.commit(membership, LogWrite([member.run([e[2] for e in rest], 2)]))
+    membership = LogWrite([member.make_slice([config[2]], 1, EntryKind.CONFIG)], membership=MEMBERS)
+    member.commit(membership, LogWrite([member.make_slice([e[2] for e in rest], 2)]))
     member.append(*member.sets(6))
     member.apply(10)
     member.receive(source.meta, source.data)

@@ -25,7 +25,7 @@ IMAGES = 20
 THEMES = (
     "founding",
     "grouped_by_a_thread",
-    "truncation_inside_a_run",
+    "truncation_inside_a_slice",
     "expiry",
     "log_cuts",
     "install_over_another_history",

@@ -42,7 +42,7 @@ FOUNDING = {
             "cluster": CLUSTER,
             "hard_state": [1, 0],
             "membership": MEMBERS.encode(),
-            "runs": [[1, 1, int(EntryKind.CONFIG), [MEMBERS.encode()]]],
+            "slices": [[1, 1, int(EntryKind.CONFIG), [MEMBERS.encode()]]],
         }
     ],
 }

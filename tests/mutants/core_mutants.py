@@ -56,8 +56,8 @@ _TRANSFER = "coord.node.core.snapshot_transfer"
 _LOG = "coord.store.log.raft_log"
 _IN_ANY_ORDER: Final = Edit(
     "coord.store.apply.state_machine",
-    'assert piece.first == ctx.index + 1, "entries',
-    'assert piece.first >= 1, "entries',
+    'assert entries.first == ctx.index + 1, "entries',
+    'assert entries.first >= 1, "entries',
 )
 """Without the assertion that would end the process before anybody could notice."""
 
@@ -208,13 +208,13 @@ LOG: Final = (
         "cut-back",
     ),
     one(
-        "straddling-run-removed",
+        "straddling-slice-removed",
         (7,),
-        "truncation in the middle of a run keeps the run's beginning",
+        "truncation in the middle of a slice keeps the slice's beginning",
         _LOG,
-        "if run.last >= index:",
-        "if run.last > index:",
-        "cut-within-a-run",
+        "if entries.last >= index:",
+        "if entries.last > index:",
+        "truncation-within-a-slice",
     ),
     one(
         "install-keeps-conflict",

@@ -173,7 +173,7 @@ _LOGS: Final = {
         is_plain=True,
         plan={**BRISK, "nodes": 3, "depth": 10, "fault_ms": 10_000},
     ),
-    "cut-within-a-run": Focus(
+    "truncation-within-a-slice": Focus(
         scripts=(
             (
                 Step("diverge", length_ms=(1_300, 1_900)),

@@ -177,8 +177,8 @@ LOGS = (
         "delayed-append-truncates",
         6,
         "follower",
-        "conflict = log.first_conflict(run)",
-        "conflict = run.first",
+        "conflict = log.first_conflict(entries)",
+        "conflict = entries.first",
         "entries that agree are not removed",
         (
             "committed-for-ever",

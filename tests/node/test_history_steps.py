@@ -319,7 +319,7 @@ def test_a_page_of_the_log_has_a_limited_number_of_entries(monkeypatch):
     peer = single.client()
     revisions = [peer.call(put("/", b"")).revision for _ in range(5)]
 
-    _, runs, applied = single.node.admin._do_log_tail(None, {"from": revisions[0]})
+    _, slices, applied = single.node.admin._do_log_tail(None, {"from": revisions[0]})
 
-    assert [run[0] + at for run in runs for at in range(len(run[3]))] == revisions[:3]
+    assert [entries[0] + at for entries in slices for at in range(len(entries[3]))] == revisions[:3]
     assert applied == revisions[-1]

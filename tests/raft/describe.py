@@ -25,17 +25,19 @@ def describe_membership(membership: Membership) -> str:
     return " ".join(parts) or "nobody"
 
 
-def describe_run(run: LogSlice) -> str:
+def describe_slice(entries: LogSlice) -> str:
     """``first..last@term`` and what is in it."""
-    span = str(run.first) if run.first == run.last else f"{run.first}..{run.last}"
-    if run.kind is EntryKind.NOOP:
-        return f"{span}@{run.term} noop"
-    if run.kind is EntryKind.CONFIG:
-        shown = ", ".join(describe_membership(Membership.decode(p)) for p in run.payloads)
-        return f"{span}@{run.term} config [{shown}]"
-    shown = " ".join(_payload(p) for p in run.payloads[:_PAYLOADS_SHOWN])
-    more = " …" if len(run.payloads) > _PAYLOADS_SHOWN else ""
-    return f"{span}@{run.term} {shown}{more}"
+    span = (
+        str(entries.first) if entries.first == entries.last else f"{entries.first}..{entries.last}"
+    )
+    if entries.kind is EntryKind.NOOP:
+        return f"{span}@{entries.term} noop"
+    if entries.kind is EntryKind.CONFIG:
+        shown = ", ".join(describe_membership(Membership.decode(p)) for p in entries.payloads)
+        return f"{span}@{entries.term} config [{shown}]"
+    shown = " ".join(_payload(p) for p in entries.payloads[:_PAYLOADS_SHOWN])
+    more = " …" if len(entries.payloads) > _PAYLOADS_SHOWN else ""
+    return f"{span}@{entries.term} {shown}{more}"
 
 
 def _payload(payload: bytes) -> str:
@@ -65,9 +67,9 @@ def _fields(message: m.Message) -> str:
         case m.PreVoteResponse() | m.VoteResponse():
             return "granted" if message.granted else "refused"
         case m.AppendEntries():
-            run = "nothing" if message.entries is None else describe_run(message.entries)
+            entries = "nothing" if message.entries is None else describe_slice(message.entries)
             at = f"prev={message.prev_index}@{message.prev_term}"
-            return f"{at} commit={message.commit} {run}"
+            return f"{at} commit={message.commit} {entries}"
         case m.AppendAccepted():
             return f"match={message.match}"
         case m.AppendRejected():
@@ -96,11 +98,11 @@ def describe_ready(ready: Ready) -> list[str]:
     lines = [f"send {describe_message(message)}" for message in ready.messages]
     if ready.hard_state is not None:
         lines.append(f"persist term={ready.hard_state.term} vote={ready.hard_state.vote}")
-    lines += [f"persist {describe_run(run)}" for run in ready.entries]
+    lines += [f"persist {describe_slice(entries)}" for entries in ready.entries]
     if ready.appended_membership is not None:
         lines.append(f"persist members [{describe_membership(ready.appended_membership)}]")
     lines += [f"then send {describe_message(message)}" for message in ready.messages_after]
-    lines += [f"apply {describe_run(run)}" for run in ready.committed]
+    lines += [f"apply {describe_slice(entries)}" for entries in ready.committed]
     lines += [f"read {state.read_id} at {state.index}" for state in ready.read_states]
     lines += [f"read {read_id} dropped" for read_id in ready.reads_dropped]
     chunk = ready.snapshot_chunk

@@ -63,14 +63,14 @@ class Machine:
     digest: int = 0
     membership: Membership = field(default_factory=Membership)
 
-    def apply(self, run: LogSlice) -> None:
+    def apply(self, entries: LogSlice) -> None:
         """Apply a run."""
-        assert run.first == self.index + 1
-        for payload in run.payloads:
+        assert entries.first == self.index + 1
+        for payload in entries.payloads:
             self.digest = zlib.crc32(payload, self.digest)
-            if run.kind is EntryKind.CONFIG:
+            if entries.kind is EntryKind.CONFIG:
                 self.membership = Membership.decode(payload)
-        self.index, self.term = run.last, run.term
+        self.index, self.term = entries.last, entries.term
 
     def copy(self) -> Machine:
         """An independent copy."""
@@ -166,9 +166,9 @@ class Cluster:
         founders = tuple(self._new_member(NodeId(i)) for i in range(1, size + 1))
         membership = Membership(founders)
         for member in founders:
-            hard_state, run = bootstrap_entries(membership)
+            hard_state, entries = bootstrap_entries(membership)
             key = (member.id, member.incarnation)
-            self.directories[key] = Directory(MemoryStorage(hard_state, [run]))
+            self.directories[key] = Directory(MemoryStorage(hard_state, [entries]))
             self.start(key)
 
     def _new_member(self, node: NodeId, role: MemberRole = MemberRole.VOTER) -> Member:
@@ -296,8 +296,8 @@ class Cluster:
             if ready.must_wait:
                 process.writes.append(ready)
                 self._write(process)
-            for run in ready.committed:
-                process.machine.apply(run)
+            for entries in ready.committed:
+                process.machine.apply(entries)
             if ready.committed:
                 node.applied(process.machine.index)
             for state in ready.read_states:
@@ -439,9 +439,9 @@ class Cluster:
         term = storage.term(index)
         assert term is not None
         membership = storage.marker.membership if storage.marker else Membership()
-        for run in storage.slices(storage.first_index(), index, 1 << 30):
-            if run.kind is EntryKind.CONFIG:
-                membership = Membership.decode(run.payloads[-1])
+        for entries in storage.slices(storage.first_index(), index, 1 << 30):
+            if entries.kind is EntryKind.CONFIG:
+                membership = Membership.decode(entries.payloads[-1])
         return SnapshotMeta(index, term, membership)
 
     def save(self, node: NodeId) -> None:

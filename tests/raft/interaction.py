@@ -46,7 +46,7 @@ from tests.raft.describe import (
     describe_membership,
     describe_message,
     describe_ready,
-    describe_run,
+    describe_slice,
 )
 from tests.raft.lab import Lab, incarnation, log_of, voters
 
@@ -283,10 +283,10 @@ class Interaction:
 
     def do_log(self, case: Case) -> list[str]:
         storage = self.lab.peers[int(case.arguments[0])].storage
-        runs: list[LogSlice] = []
-        if storage.runs:
-            runs = storage.slices(storage.first_index(), storage.last_index(), 1 << 30)
+        slices: list[LogSlice] = []
+        if storage.stored_slices:
+            slices = storage.slices(storage.first_index(), storage.last_index(), 1 << 30)
         marker = storage.marker
         head = [f"marker {marker.index}@{marker.term}"] if marker else []
         last = Index(storage.last_index())
-        return [*head, *map(describe_run, runs), f"last {last}"]
+        return [*head, *map(describe_slice, slices), f"last {last}"]

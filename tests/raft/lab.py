@@ -53,14 +53,14 @@ def voters(*nodes: int, learners: tuple[int, ...] = ()) -> Membership:
     return Membership(tuple(sorted(members, key=lambda m: m.id)))
 
 
-def run(first: int, term: int, *payloads: bytes) -> LogSlice:
+def make_slice(first: int, term: int, *payloads: bytes) -> LogSlice:
     """A run of commands."""
     return LogSlice(Index(first), Term(term), EntryKind.NORMAL, list(payloads))
 
 
 def log_of(*terms: int) -> list[LogSlice]:
     """A log given as the terms of entries 2, 3, …; entry 1 is the configuration."""
-    return [run(at, term, b"%d@%d" % (at, term)) for at, term in enumerate(terms, start=2)]
+    return [make_slice(at, term, b"%d@%d" % (at, term)) for at, term in enumerate(terms, start=2)]
 
 
 def say(cls: type[M], frm: int, to: int, term: int, *fields: Any) -> M:

@@ -20,8 +20,8 @@ from coord.raft import (
     Term,
 )
 from coord.raft.log import HANDED_OUT_MAX, RaftLog
-from coord.raft.unstable import Tail, cut_to_bytes, joined, sub_run
-from tests.raft.lab import run
+from coord.raft.unstable import Tail, cut_to_bytes, joined, sub_slice
+from tests.raft.lab import make_slice
 from tests.raft.memory_storage import MemoryStorage
 
 CONFIG = RaftConfig(NodeId(1), Incarnation(1), cache_bytes=600)
@@ -66,11 +66,11 @@ class LogMachine(RuleBasedStateMachine):
     @rule()
     def hand_out(self) -> None:
         """A Ready takes what is not written yet."""
-        runs = self.log.take_unhanded()
-        if runs:
-            assert sum(len(r.payloads) for r in runs) >= 1
-            self.storage.truncate(runs[0].first)
-            for each in runs:
+        slices = self.log.take_unhanded()
+        if slices:
+            assert sum(len(r.payloads) for r in slices) >= 1
+            self.storage.truncate(slices[0].first)
+            for each in slices:
                 self.storage.append(each)
 
     @rule()
@@ -146,64 +146,66 @@ TestLog.settings = settings(max_examples=60, stateful_step_count=40, deadline=No
 @pytest.mark.parametrize(
     ("incoming", "conflict"),
     [
-        (run(2, 1, b"a", b"b"), None),
-        (run(2, 1, b"a", b"b", b"c"), 4),
-        (run(3, 2, b"x"), 3),
-        (run(4, 2, b"x", b"y"), 4),
-        (run(6, 3, b"6"), None),
-        (run(6, 4, b"x"), 6),
-        (run(7, 3, b"x"), 7),
+        (make_slice(2, 1, b"a", b"b"), None),
+        (make_slice(2, 1, b"a", b"b", b"c"), 4),
+        (make_slice(3, 2, b"x"), 3),
+        (make_slice(4, 2, b"x", b"y"), 4),
+        (make_slice(6, 3, b"6"), None),
+        (make_slice(6, 4, b"x"), 6),
+        (make_slice(7, 3, b"x"), 7),
     ],
 )
 def test_first_conflict(incoming: LogSlice, conflict: int | None) -> None:
     """Where an incoming run differs from what is there, or goes beyond it."""
     log = RaftLog(MemoryStorage(), CONFIG, Index(0))
-    log.append(run(1, 1, b"1", b"2", b"3"))
-    log.append(run(4, 3, b"4", b"5", b"6"))
+    log.append(make_slice(1, 1, b"1", b"2", b"3"))
+    log.append(make_slice(4, 3, b"4", b"5", b"6"))
 
     assert log.first_conflict(incoming) == conflict
 
 
 def test_cutting_keeps_at_least_one_entry() -> None:
     """An entry larger than the limit travels alone."""
-    whole = run(5, 1, b"xxxx", b"y", b"z")
+    whole = make_slice(5, 1, b"xxxx", b"y", b"z")
 
     assert cut_to_bytes(whole, 3).payloads == [b"xxxx"]
     assert cut_to_bytes(whole, 5).payloads == [b"xxxx", b"y"]
     assert cut_to_bytes(whole, 6) is whole
 
 
-def test_sub_runs_are_cut_without_copying_the_whole() -> None:
+def test_sub_slices_are_made_without_copying_the_whole() -> None:
     """The run itself is given if nothing is cut off."""
-    whole = run(5, 1, b"a", b"b", b"c")
+    whole = make_slice(5, 1, b"a", b"b", b"c")
 
-    assert sub_run(whole, Index(5), Index(7)) is whole
-    assert sub_run(whole, Index(6), Index(6)) == run(6, 1, b"b")
+    assert sub_slice(whole, Index(5), Index(7)) is whole
+    assert sub_slice(whole, Index(6), Index(6)) == make_slice(6, 1, b"b")
 
 
 def test_only_commands_of_one_term_are_joined() -> None:
     """A run is of one term and kind; configurations stay alone."""
     config = LogSlice(Index(3), Term(1), EntryKind.CONFIG, [b"c"])
 
-    assert joined([run(1, 1, b"a"), run(2, 1, b"b"), config]) == run(1, 1, b"a", b"b")
-    assert joined([run(1, 1, b"a"), run(2, 2, b"b")]) == run(1, 1, b"a")
-    assert joined([config, run(4, 1, b"d")]) is config
+    assert joined([make_slice(1, 1, b"a"), make_slice(2, 1, b"b"), config]) == make_slice(
+        1, 1, b"a", b"b"
+    )
+    assert joined([make_slice(1, 1, b"a"), make_slice(2, 2, b"b")]) == make_slice(1, 1, b"a")
+    assert joined([config, make_slice(4, 1, b"d")]) is config
 
 
 def test_the_tail_refuses_holes() -> None:
     """A run must follow the last entry."""
     tail = Tail(Index(1))
-    tail.append(run(1, 1, b"a"))
+    tail.append(make_slice(1, 1, b"a"))
 
     with pytest.raises(AssertionError, match="hole"):
-        tail.append(run(3, 1, b"c"))
+        tail.append(make_slice(3, 1, b"c"))
 
 
-def settled(*runs: LogSlice) -> RaftLog:
+def settled(*slices: LogSlice) -> RaftLog:
     """A log whose entries are all handed out, committed and durable."""
     storage = MemoryStorage()
     log = RaftLog(storage, CONFIG, Index(0))
-    for each in runs:
+    for each in slices:
         log.append(each)
     for each in log.take_unhanded():
         storage.append(each)
@@ -214,8 +216,8 @@ def settled(*runs: LogSlice) -> RaftLog:
 
 def test_what_is_handed_out_and_not_applied_is_bounded() -> None:
     """A backlog stays in the log: more is handed out only as the state machine keeps up."""
-    most = run(1, 1, *[b"x"] * HANDED_OUT_MAX)
-    log = settled(most, run(HANDED_OUT_MAX + 1, 1, b"one more"))
+    most = make_slice(1, 1, *[b"x"] * HANDED_OUT_MAX)
+    log = settled(most, make_slice(HANDED_OUT_MAX + 1, 1, b"one more"))
 
     log.take_committed(HANDED_OUT_MAX)
     full = log.may_hand_out
@@ -226,7 +228,7 @@ def test_what_is_handed_out_and_not_applied_is_bounded() -> None:
 
 def test_the_cache_is_bounded() -> None:
     """What is applied leaves memory beyond the cache size; a small backlog stays."""
-    log = settled(*(run(index, 1, b"x" * 100) for index in range(1, 6)))
+    log = settled(*(make_slice(index, 1, b"x" * 100) for index in range(1, 6)))
     before = log.tail.bytes
     log.take_committed(1 << 20)
 
@@ -238,7 +240,7 @@ def test_the_cache_is_bounded() -> None:
 
 def test_a_backlog_of_a_slow_state_machine_is_read_from_storage() -> None:
     """It would grow without bound: the leader hears only of what is durable."""
-    log = settled(*(run(index, 1, b"x" * 100) for index in range(1, 1_001)))
+    log = settled(*(make_slice(index, 1, b"x" * 100) for index in range(1, 1_001)))
 
     assert log.tail.bytes <= CONFIG.cache_bytes
     assert sum(len(found.payloads) for found in log.take_committed(1 << 20)) == 1_000

@@ -584,11 +584,11 @@ def test_addresses_change_without_a_joint_configuration() -> None:
 
 def test_bootstrap_is_the_same_everywhere() -> None:
     """Every founder starts with the same entry in the same term, so it counts as committed."""
-    hard_state, run = bootstrap_entries(voters(1, 2, 3))
+    hard_state, entries = bootstrap_entries(voters(1, 2, 3))
 
     assert (hard_state.term, hard_state.vote) == (1, 0)
-    assert (run.first, run.last, run.term) == (1, 1, 1)
-    assert Membership.decode(run.payloads[0]) == voters(1, 2, 3)
+    assert (entries.first, entries.last, entries.term) == (1, 1, 1)
+    assert Membership.decode(entries.payloads[0]) == voters(1, 2, 3)
 
 
 def test_a_voter_promoted_without_knowing_it_elects_the_new_configuration() -> None:

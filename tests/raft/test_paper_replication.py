@@ -7,7 +7,7 @@ import pytest
 from coord.raft import EntryKind, Index, NodeId, Role, Term
 from coord.raft import messages as m
 from coord.raft.violation import ForgottenEntryError
-from tests.raft.lab import Lab, log_of, run, say
+from tests.raft.lab import Lab, log_of, make_slice, say
 
 
 def append(
@@ -16,7 +16,7 @@ def append(
     """AppendEntries with entries of one term, or none."""
     assert len(set(terms)) <= 1
     payloads = [b"%d@%d" % (i, t) for i, t in enumerate(terms, start=previous + 1)]
-    entries = run(previous + 1, terms[0], *payloads) if terms else None
+    entries = make_slice(previous + 1, terms[0], *payloads) if terms else None
     return say(m.AppendEntries, frm, to, term, previous, previous_term, commit, entries)
 
 
@@ -26,8 +26,8 @@ def test_8_a_new_leader_opens_its_term_with_an_empty_entry() -> None:
 
     lab.elect(1)
 
-    runs = lab.peers[1].storage.runs
-    assert [(r.first, r.term, r.kind) for r in runs][-1] == (2, 2, EntryKind.NOOP)
+    slices = lab.peers[1].storage.stored_slices
+    assert [(r.first, r.term, r.kind) for r in slices][-1] == (2, 2, EntryKind.NOOP)
     assert lab[1].commit == 2
 
 
@@ -208,7 +208,7 @@ def test_5_3_a_conflict_removes_everything_after_it() -> None:
     assert lab.peers[2].terms == [1, 2, 3]
 
 
-def test_5_3_a_conflict_inside_a_run_keeps_what_agrees() -> None:
+def test_5_3_a_conflict_inside_a_slice_keeps_what_agrees() -> None:
     """§5.3: of a run that overlaps, only what differs or is new is written."""
     lab = Lab(3)
     lab.start(2, term=3, log=log_of(2, 2, 1 + 1, 2))
@@ -390,8 +390,8 @@ def test_small_batches_travel_together_to_a_slow_follower() -> None:
     lab.deliver()
     lab.deliver()
 
-    runs = [e.entries.payloads for e in lab.sent(m.AppendEntries, to=2) if e.entries]
-    assert runs == [[b"b", b"c", b"d"]]
+    slices = [e.entries.payloads for e in lab.sent(m.AppendEntries, to=2) if e.entries]
+    assert slices == [[b"b", b"c", b"d"]]
 
 
 def test_proposals_are_refused_while_too_much_is_uncommitted() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from coord.raft import Index, Membership, SnapshotMeta, Term
 from coord.raft import messages as m
-from tests.raft.lab import Lab, Peer, log_of, run, say, voters
+from tests.raft.lab import Lab, Peer, log_of, make_slice, say, voters
 
 DATA = b"0123456789"
 
@@ -286,7 +286,7 @@ def test_7_entries_after_an_installed_snapshot_are_accepted() -> None:
     peer.storage.install(meta)
     peer.node.snapshot_installed(meta)
 
-    lab.feed(say(m.AppendEntries, 1, 2, 3, 9, 3, 10, run(10, 3, b"x")))
+    lab.feed(say(m.AppendEntries, 1, 2, 3, 9, 3, 10, make_slice(10, 3, b"x")))
 
     assert peer.applied[-1:] == [b"x"]
 
@@ -312,7 +312,7 @@ def test_the_log_stands_still_during_an_installation() -> None:
     meta = snapshot(9, 3)
     install(lab, meta, 3)
 
-    lab.feed(say(m.AppendEntries, 1, 2, 3, 4, 2, 5, run(5, 3, b"x")))
+    lab.feed(say(m.AppendEntries, 1, 2, 3, 4, 2, 5, make_slice(5, 3, b"x")))
     lab.feed(say(m.Heartbeat, 1, 2, 3, 4, 2, 1))
     lab.tick(2, count=100)
 
@@ -320,7 +320,7 @@ def test_the_log_stands_still_during_an_installation() -> None:
     assert lab.sent(m.AppendAccepted) == []
     assert lab.sent(m.PreVoteRequest) == []
     peer.node.chunk_failed(meta.checksum)
-    lab.feed(say(m.AppendEntries, 1, 2, 3, 4, 2, 5, run(5, 3, b"x")))
+    lab.feed(say(m.AppendEntries, 1, 2, 3, 4, 2, 5, make_slice(5, 3, b"x")))
     assert peer.node.last_index == 5
 
 
@@ -333,7 +333,7 @@ def test_a_last_chunk_that_was_not_taken_leaves_the_log_as_it_was() -> None:
 
     peer.node.chunk_dropped(meta.checksum)
 
-    lab.feed(say(m.AppendEntries, 1, 2, 3, 4, 2, 5, run(5, 3, b"x")))
+    lab.feed(say(m.AppendEntries, 1, 2, 3, 4, 2, 5, make_slice(5, 3, b"x")))
     assert peer.node.last_index == 5
     assert lab.sent(m.SnapshotProgress) == []
     install(lab, snapshot(12, 3), 3)
@@ -346,7 +346,7 @@ def test_entries_that_arrive_before_the_last_chunk_is_taken_make_it_superfluous(
     meta = snapshot(5, 2)
     peer.node.step(say(m.InstallSnapshot, 1, 2, 2, meta, 0, 0, b""))
 
-    peer.node.step(say(m.AppendEntries, 1, 2, 2, 4, 2, 4, run(5, 2, b"x")))
+    peer.node.step(say(m.AppendEntries, 1, 2, 2, 4, 2, 4, make_slice(5, 2, b"x")))
     lab.collect(2)
 
     assert peer.chunks == []

@@ -28,10 +28,10 @@ from coord.raft import (
 )
 from coord.raft import messages as m
 from tests.raft.describe import describe_message
-from tests.raft.lab import member, run, say, voters
+from tests.raft.lab import make_slice, member, say, voters
 
 numbers = st.integers(0, 2**63)
-runs = st.builds(
+log_slices = st.builds(
     LogSlice,
     numbers.map(lambda n: Index(n + 1)),
     numbers.map(Term),
@@ -60,7 +60,7 @@ metas = st.builds(
     numbers,
 )
 BY_FIELD: dict[str, st.SearchStrategy[Any]] = {
-    "entries": st.none() | runs,
+    "entries": st.none() | log_slices,
     "meta": metas,
     "data": st.none() | st.binary(max_size=30),
     "checksum": st.binary(max_size=32),
@@ -74,9 +74,13 @@ BY_FIELD: dict[str, st.SearchStrategy[Any]] = {
 def in_place(message: Message) -> Message:
     """Let entries follow their predecessor."""
     if isinstance(message, m.AppendEntries) and message.entries is not None:
-        run = message.entries
-        message.prev_term, term, message.term = sorted((message.prev_term, run.term, message.term))
-        message.entries = LogSlice(Index(message.prev_index + 1), term, run.kind, run.payloads)
+        make_slice = message.entries
+        message.prev_term, term, message.term = sorted(
+            (message.prev_term, make_slice.term, message.term)
+        )
+        message.entries = LogSlice(
+            Index(message.prev_index + 1), term, make_slice.kind, make_slice.payloads
+        )
     return message
 
 
@@ -246,7 +250,9 @@ def test_tags_on_the_wire_are_fixed() -> None:
     ("message", "line"),
     [
         (
-            say(m.AppendEntries, 1, 2, 3, 4, 2, 1, run(5, 3, b"a", b"a payload that is long")),
+            say(
+                m.AppendEntries, 1, 2, 3, 4, 2, 1, make_slice(5, 3, b"a", b"a payload that is long")
+            ),
             "1→2 AppendEntries t3 prev=4@2 commit=1 5..6@3 a a payload th…(22)",
         ),
         (

@@ -14,7 +14,7 @@ from queue import SimpleQueue
 from coord.raft.types import HardState, Index, Term
 from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
-from tests.store.log_fixtures import lmdb_log_env, run, snapshot
+from tests.store.log_fixtures import lmdb_log_env, make_slice, snapshot
 
 
 def payload(index: int, term: int) -> bytes:
@@ -36,7 +36,9 @@ def main() -> None:
             last = max(last - step % 7, log.first_index() - 1)
             write.hard_state = HardState(Term(term))
         count = 1 + step % 40
-        write.slices = [run(last + 1, [payload(last + 1 + i, term) for i in range(count)], term)]
+        write.slices = [
+            make_slice(last + 1, [payload(last + 1 + i, term) for i in range(count)], term)
+        ]
         last += count
         if step % 11 == 0:
             covered = last - count

@@ -55,7 +55,7 @@ def memory_log_env() -> MemoryEnvironment:
     return env
 
 
-def run(first: int, payloads: list[bytes], term: int = 1, kind: int = 0) -> LogSlice:
+def make_slice(first: int, payloads: list[bytes], term: int = 1, kind: int = 0) -> LogSlice:
     """A run of entries."""
     return LogSlice(Index(first), Term(term), EntryKind(kind), payloads)
 
@@ -67,7 +67,7 @@ def snapshot(index: int, term: int = 1, membership: Membership = MEMBERS) -> Sna
 
 def append(log: RaftLog, first: int, payloads: list[bytes], term: int = 1) -> None:
     """Write one run durably."""
-    log.write([LogWrite([run(first, payloads, term)])])
+    log.write([LogWrite([make_slice(first, payloads, term)])])
 
 
 def read_all(log: RaftLog) -> list[tuple[int, int, bytes]]:

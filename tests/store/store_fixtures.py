@@ -219,9 +219,9 @@ def write(store: MemberStore, count: int, term: int = 1) -> None:
     """Append commands to the log, durably, and apply nothing."""
     first = Index(store.log.last_index() + 1)
     payloads = [entry(first + at - 2) for at in range(count)]
-    run = LogSlice(first, Term(term), EntryKind.NORMAL, payloads)
-    hard_state = HardState(run.term) if term > store.log.initial_state()[0].term else None
-    store.log.write([LogWrite([run], hard_state)])
+    entries = LogSlice(first, Term(term), EntryKind.NORMAL, payloads)
+    hard_state = HardState(entries.term) if term > store.log.initial_state()[0].term else None
+    store.log.write([LogWrite([entries], hard_state)])
 
 
 def catch_up(store: MemberStore) -> None:

@@ -33,8 +33,8 @@ def match(
             owner,
             [
                 (stream.watch_id if stream else ONE_SHOT_ID, matching.events[position])
-                for stream, run in in_order(heard, matching.events)
-                for position in run
+                for stream, positions in in_order(heard, matching.events)
+                for position in positions
             ],
         )
         for owner, heard in matching.heard.items()

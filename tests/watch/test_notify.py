@@ -123,13 +123,13 @@ def test_a_crowd_is_encoded_once(count: int) -> None:
     assert Counting.encoded == 2 + 200
 
 
-def test_runs_of_events_are_not_mixed_up() -> None:
+def test_groups_of_events_are_not_mixed_up() -> None:
     """Two streams whose runs start alike but go on differently each get their own."""
     shared = Encodings()
     first, second, third = event(1, "/a"), event(1, "/b"), event(1, "/c")
     frames = [
-        list(pushes(NativeCodec(), 5, run, with_values=False, shared=shared))
-        for run in ([first, second], [first, third], [first])
+        list(pushes(NativeCodec(), 5, events, with_values=False, shared=shared))
+        for events in ([first, second], [first, third], [first])
     ]
     paths = [
         [one.path for one in push.changes]

@@ -444,11 +444,16 @@ class Admin:
             return [int(log.first_index()), [], applied]
         last = min(applied, log.last_index(), first + LOG_TAIL_ENTRIES_MAX - 1)
         found = log.slices(first, Index(last), LOG_TAIL_BYTES_MAX)
-        runs = [
-            [run.first, run.term, int(run.kind), [commands.redacted(it) for it in run.payloads]]
-            for run in found
+        slices = [
+            [
+                entries.first,
+                entries.term,
+                int(entries.kind),
+                [commands.redacted(it) for it in entries.payloads],
+            ]
+            for entries in found
         ]
-        return [int(log.first_index()), runs, applied]
+        return [int(log.first_index()), slices, applied]
 
     def _do_history(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps[list[Any]]:
         path = _path(arguments)

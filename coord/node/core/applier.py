@@ -296,7 +296,9 @@ class Applier:
             self._events.on_reads_confirmed(confirmed)
 
 
-def _after(piece: LogSlice, index: int) -> LogSlice:
+def _after(entries: LogSlice, index: int) -> LogSlice:
     """The entries of a slice that follow ``index``."""
-    first = max(piece.first, index + 1)
-    return LogSlice(Index(first), piece.term, piece.kind, piece.payloads[first - piece.first :])
+    first = max(entries.first, index + 1)
+    return LogSlice(
+        Index(first), entries.term, entries.kind, entries.payloads[first - entries.first :]
+    )

@@ -189,11 +189,11 @@ class Driver:
     def _propose_queued(self) -> None:
         if len(self._waiting) < WRITES_UNDER_WAY_MAX and self.accepts_proposals:
             # What is left waits for the end of the log write, or for a tick.
-            stamp, run = self._stamp(), self.proposals.next_run()
+            stamp, batch = self._stamp(), self.proposals.next_batch()
             # Raft refuses if too much is uncommitted, or while leadership moves.
-            if self.raft.propose([stamp + command for command in run]) is not None:
-                self.proposed += len(run)
-                self.proposals.proposed(run)
+            if self.raft.propose([stamp + command for command in batch]) is not None:
+                self.proposed += len(batch)
+                self.proposals.proposed(batch)
 
     def _stamp(self) -> bytes:
         """wall_ms and log_ms of a batch: log time starts at the last applied value and advances

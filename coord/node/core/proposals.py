@@ -9,7 +9,7 @@ from coord.model.limits import MIB, NODE_BYTES_IN_FLIGHT_MAX, NODE_WRITES_IN_FLI
 PROPOSALS_MAX: Final = 7 * NODE_WRITES_IN_FLIGHT_MAX
 PROPOSAL_BYTES_MAX: Final = 7 * NODE_BYTES_IN_FLIGHT_MAX
 """Past either limit, new commands are dropped and their gateways send them again."""
-RUN_BYTES_MAX: Final = 3 * MIB // 2
+PROPOSAL_BATCH_BYTES_MAX: Final = 3 * MIB // 2
 """Proposed in one flush, which copies them for the log and for each peer."""
 
 
@@ -33,17 +33,17 @@ class Proposals:
         self.commands.clear()
         self._bytes = 0
 
-    def next_run(self) -> list[bytes]:
+    def next_batch(self) -> list[bytes]:
         """The commands to propose now."""
-        if self._bytes > RUN_BYTES_MAX:
-            room = RUN_BYTES_MAX
+        if self._bytes > PROPOSAL_BATCH_BYTES_MAX:
+            room = PROPOSAL_BATCH_BYTES_MAX
             for at, command in enumerate(self.commands):
                 room -= len(command)
                 if room < 0:
                     return self.commands[: max(1, at)]
         return self.commands[:]
 
-    def proposed(self, run: list[bytes]) -> None:
-        """Remove the result of ``next_run``, which has entered the log."""
-        del self.commands[: len(run)]
-        self._bytes -= sum(map(len, run))
+    def proposed(self, batch: list[bytes]) -> None:
+        """Remove the result of ``next_batch``, which has entered the log."""
+        del self.commands[: len(batch)]
+        self._bytes -= sum(map(len, batch))

@@ -95,8 +95,8 @@ def _single_write(
     if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
         yield from measure_ahead(ctx.tree, fields[6])
     ctx.tree.packed_acl = packed_acl
-    piece = LogSlice(Index(ctx.index), Term(0), EntryKind.NORMAL, [payload])
-    count = yield from with_acl_loaded(partial(apply_writes, ctx, piece, 0, 1))
+    entries = LogSlice(Index(ctx.index), Term(0), EntryKind.NORMAL, [payload])
+    count = yield from with_acl_loaded(partial(apply_writes, ctx, entries, 0, 1))
     assert count == 1, "a skipped entry would make the replicas differ"
     ctx.tree.measured, ctx.tree.packed_acl = None, b""
 

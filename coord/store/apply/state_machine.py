@@ -27,7 +27,7 @@ from coord.model.limits import (
 )
 from coord.model.steps import Steps, to_end
 from coord.raft.types import EntryKind, Index, LogSlice
-from coord.raft.unstable import sub_run
+from coord.raft.unstable import sub_slice
 from coord.store.apply.applied import AppliedBatch, ApplyLimits
 from coord.store.apply.batch import STEP_ACL_BYTES, STEP_OPERATIONS, ApplyContext
 from coord.store.apply.dispatch import apply_command
@@ -262,11 +262,11 @@ class StateMachine:
         ctx.tree.limited, ctx.tree.accounts = self.limited, self.accounts
         self._is_applying = True
         try:
-            for piece in slices:
-                assert piece.first == ctx.index + 1, "entries are applied in order"
-                is_full = yield from self._piece(ctx, piece, changes_max)
-                if ctx.index >= piece.first:
-                    term = piece.term
+            for entries in slices:
+                assert entries.first == ctx.index + 1, "entries are applied in order"
+                is_full = yield from self._apply_slice(ctx, entries, changes_max)
+                if ctx.index >= entries.first:
+                    term = entries.term
                 if is_full:
                     break
             ctx.journal.write()
@@ -358,30 +358,30 @@ class StateMachine:
         ctx.require_level(self.feature_level)
         return ctx
 
-    def _piece(
-        self, ctx: ApplyContext, piece: LogSlice, changes_max: int
+    def _apply_slice(
+        self, ctx: ApplyContext, entries: LogSlice, changes_max: int
     ) -> Generator[None, None, bool]:
         """Apply one slice. True if the batch is full, which may leave a part of the slice."""
-        if piece.kind is not EntryKind.NORMAL:
-            yield from _apply_other(ctx, piece)
+        if entries.kind is not EntryKind.NORMAL:
+            yield from _apply_other(ctx, entries)
             return False
         is_full = False
-        at, count, first = 0, len(piece.payloads), piece.first
+        at, count, first = 0, len(entries.payloads), entries.first
         while at < count and not is_full:
             if ctx.work >= STEP_OPERATIONS:
                 ctx.work = 0
                 yield
             start, stop = at, min(count, block_end(block_of(first + at)) - first + 1)
-            payload, is_long = piece.payloads[at], False
+            payload, is_long = entries.payloads[at], False
             if not is_transaction(payload) and not may_have_long_acl(payload):  # Decoded in steps.
                 try:
-                    at = apply_writes(ctx, piece, at, stop)
+                    at = apply_writes(ctx, entries, at, stop)
                 except UnloadedAclError:
                     at, is_long = ctx.index - first, True
                     ctx.index -= 1
             ctx.work += at - start
             if at == start or (at < stop and ctx.tree.acl_bytes <= STEP_ACL_BYTES):
-                payload, changed = piece.payloads[at], len(ctx.tree.changes)
+                payload, changed = entries.payloads[at], len(ctx.tree.changes)
                 if changes_max and ctx.batch.results and (is_long or takes_long(ctx, payload)):
                     return True
                 yield from apply_command(ctx, first + at, payload)
@@ -507,20 +507,20 @@ def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
     stop = -(-slices[0].first // DIGEST_SAMPLE_ENTRIES) * DIGEST_SAMPLE_ENTRIES
     if slices[-1].last <= stop:
         return slices, []
-    at = next(at for at, piece in enumerate(slices) if piece.last > stop)
-    piece = slices[at]
+    at = next(at for at, entries in enumerate(slices) if entries.last > stop)
+    entries = slices[at]
     now, rest = slices[:at], slices[at:]
-    if piece.first <= stop:
-        now.append(sub_run(piece, piece.first, Index(stop)))
-        rest[0] = sub_run(piece, Index(stop + 1), piece.last)
+    if entries.first <= stop:
+        now.append(sub_slice(entries, entries.first, Index(stop)))
+        rest[0] = sub_slice(entries, Index(stop + 1), entries.last)
     return now, rest
 
 
-def _apply_other(ctx: ApplyContext, piece: LogSlice) -> Steps[None]:
+def _apply_other(ctx: ApplyContext, entries: LogSlice) -> Steps[None]:
     """Entries that are no commands: a new leader's empty one, a membership."""
-    for index, payload in enumerate(piece.payloads, piece.first):
+    for index, payload in enumerate(entries.payloads, entries.first):
         ctx.index = index
-        if piece.kind is EntryKind.CONFIG:
+        if entries.kind is EntryKind.CONFIG:
             ctx.put("facts", MEMBERSHIP, payload)
             publish_members(ctx, payload)
         if not index % JOURNAL_BLOCK_ENTRIES:

@@ -32,7 +32,7 @@ _new: Final = tuple.__new__
 _unpackb: Final = msgpack.unpackb
 
 
-def apply_writes(ctx: ApplyContext, piece: LogSlice, start: int, stop: int) -> int:
+def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) -> int:
     """Apply payloads start … stop − 1, all of one journal block. Returns where it stopped: at
     ``stop``, after large ACLs, or at a payload that is no simple write. Raises CorruptionError if
     one does not decode, and UnloadedAclError with ``ctx.index`` at the unapplied entry."""
@@ -40,7 +40,7 @@ def apply_writes(ctx: ApplyContext, piece: LogSlice, start: int, stop: int) -> i
     kinds, has_accounts = ctx.operations, tree.accounts.version > 0
     set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
     answer, keep = ctx.batch.results.append, ctx.journal.rows.append
-    payloads, first, stamp, kept_stamp = piece.payloads, piece.first, b"", b""
+    payloads, first, stamp, kept_stamp = entries.payloads, entries.first, b"", b""
     acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)  # A retry must apply its first write.
     changes: list[bytes] = []
     tree.row = changes

@@ -90,7 +90,7 @@ class Overlay:
             if work >= STEP_KEYS:
                 work = 0
                 yield
-            end = _end_of_run(below(keys[at], None), keys, at)
+            end = _end_of_match(below(keys[at], None), keys, at)
             if end - at >= GAP_KEYS_MIN:
                 gaps.append((keys[at], keys[end - 1] + b"\0"))
             work += end - at + GAP_KEYS_MIN
@@ -128,7 +128,7 @@ class Overlay:
             at += step
 
 
-def _end_of_run(rows: Rows, keys: list[bytes], at: int) -> int:
+def _end_of_match(rows: Rows, keys: list[bytes], at: int) -> int:
     """The first position from ``at`` on where ``keys`` differ from the rows, or a step's end."""
     limit = min(len(keys), at + STEP_KEYS)
     for key, _ in rows:

@@ -22,11 +22,11 @@ def lacks_barrier(log: RaftLog, first: int, last: int) -> bool:
     """Whether one of these entries raises the level without its barrier. Raises CorruptionError."""
     previous = b""
     while first <= last:
-        for piece in log.slices(Index(first), Index(last), MIB):
-            for payload in piece.payloads:
+        for entries in log.slices(Index(first), Index(last), MIB):
+            for payload in entries.payloads:
                 command = payload[commands.STAMP.size :]
                 if command in _BARRIERS and previous != _BARRIERS[command]:
                     return True
                 previous = command
-            first = piece.last + 1
+            first = entries.last + 1
     return False

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from coord.model.errors import CorruptionError
 from coord.raft.types import Index, LogSlice, SnapshotMeta, Term
 from coord.store.engine.kv import ReadTxn, Table
-from coord.store.log.log_records import run_head
+from coord.store.log.log_records import slice_head
 
 _new: Final = tuple.__new__
 
@@ -38,12 +38,12 @@ class LogExtent(NamedTuple):
         at = bisect_right(self.terms, index, key=_first_of)
         return self.terms[at - 1][1]
 
-    def appended(self, run: LogSlice, tail: bytes) -> LogExtent:
-        """With ``run`` at its end; ``tail`` begins the record of its last piece."""
-        last, terms = run.last, self.terms
-        if not terms or terms[-1][1] != run.term:
-            assert not terms or terms[-1][1] < run.term, "the term of entries decreases"
-            terms = (*terms, (run.first, run.term))
+    def appended(self, entries: LogSlice, tail: bytes) -> LogExtent:
+        """With ``entries`` at its end; ``tail`` begins the record of its last piece."""
+        last, terms = entries.last, self.terms
+        if not terms or terms[-1][1] != entries.term:
+            assert not terms or terms[-1][1] < entries.term, "the term of entries decreases"
+            terms = (*terms, (entries.first, entries.term))
         return _new(LogExtent, (self.first, last, terms, self.marker, tail))
 
     def truncated(self, index: Index) -> LogExtent:
@@ -83,7 +83,7 @@ def read_extent(
     begins: list[Index] = []
     tail = b""
     for key, value in txn.scan(table, b""):
-        begin, end, of_run = run_head(name, key, value)
+        begin, end, slice_term = slice_head(name, key, value)
         begins.append(begin)
         if txn.get(key, None, table) != value:
             raise CorruptionError(
@@ -95,10 +95,10 @@ def read_extent(
             raise CorruptionError(f"{name}: table log, entry {last + 1}: missing")
         if begin <= last and begin >= first:
             raise CorruptionError(f"{name}: table log, entry {begin}: duplicate entry")
-        if not terms or of_run != terms[-1][1]:
-            if terms and of_run < terms[-1][1]:
+        if not terms or slice_term != terms[-1][1]:
+            if terms and slice_term < terms[-1][1]:
                 raise CorruptionError(f"{name}: table log, entry {begin}: its term decreases")
-            terms.append((max(begin, first), of_run))
+            terms.append((max(begin, first), slice_term))
         last, tail = end, bytes(value[:TAIL_BYTES])
     recorded = txn.count(table)
     if len(begins) != recorded:

@@ -27,7 +27,7 @@ from coord.raft.types import (
     Term,
 )
 
-RUN_BYTES_MAX: Final = 1 << 20
+STORED_SLICE_BYTES_MAX: Final = 1 << 20
 """Longer runs are split: a truncation or a lookup then rewrites or decodes a bounded piece."""
 
 _KEY: Final = struct.Struct(">Q")
@@ -48,53 +48,55 @@ def index_of(key: bytes) -> Index:
     return Index(_KEY.unpack(key)[0])
 
 
-def encode_run(run: LogSlice) -> tuple[bytes, bytes]:
+def encode_slice(entries: LogSlice) -> tuple[bytes, bytes]:
     """Key and value of a run. Hot path: one pack and one checksum per run."""
-    key = key_of(run.first)
-    body = _HEAD.pack(run.term, run.kind, len(run.payloads)) + _pack(run.payloads)
+    key = key_of(entries.first)
+    body = _HEAD.pack(entries.term, entries.kind, len(entries.payloads)) + _pack(entries.payloads)
     return key, _CRC.pack(crc32(body, crc32(key))) + body
 
 
-def decode_run(name: str, key: bytes, value: bytes) -> LogSlice:
-    """Inverse of ``encode_run``. Raises CorruptionError naming the file, ``name``."""
-    _check_run(name, key, value)
+def decode_slice(name: str, key: bytes, value: bytes) -> LogSlice:
+    """Inverse of ``encode_slice``. Raises CorruptionError naming the file, ``name``."""
+    _check_slice(name, key, value)
     term, kind, count = _HEAD.unpack_from(value, _BODY_AT)
     payloads = msgpack.unpackb(memoryview(value)[_ENTRIES_AT:])
     assert len(payloads) == count, "a run with a valid checksum holds another number of entries"
     return LogSlice(index_of(key), Term(term), EntryKind(kind), payloads)
 
 
-def run_head(name: str, key: bytes, value: bytes) -> tuple[Index, Index, Term]:
+def slice_head(name: str, key: bytes, value: bytes) -> tuple[Index, Index, Term]:
     """First index, last index and term of a run, checked."""
-    _check_run(name, key, value)
+    _check_slice(name, key, value)
     term, _, count = _HEAD.unpack_from(value, _BODY_AT)
     first = index_of(key)
     return first, Index(first + count - 1), Term(term)
 
 
-def _check_run(name: str, key: bytes, value: bytes) -> None:
+def _check_slice(name: str, key: bytes, value: bytes) -> None:
     if len(key) != _KEY.size:
         raise CorruptionError(f"{name}: table log: key {key.hex()} is not a valid index")
     check_record(name, "log", f"entry {index_of(key)}", key, value)
 
 
-def split_run(run: LogSlice) -> list[LogSlice]:
-    """The run in pieces of about RUN_BYTES_MAX; itself when it is shorter."""
-    if sum(map(len, run.payloads)) <= RUN_BYTES_MAX:
-        return [run]
-    pieces: list[LogSlice] = []
+def split_slice(entries: LogSlice) -> list[LogSlice]:
+    """The run in pieces of about STORED_SLICE_BYTES_MAX; itself when it is shorter."""
+    if sum(map(len, entries.payloads)) <= STORED_SLICE_BYTES_MAX:
+        return [entries]
+    slices: list[LogSlice] = []
     begin = size = 0
-    for at, payload in enumerate(run.payloads):
-        if size and size + len(payload) > RUN_BYTES_MAX:
-            pieces.append(_piece(run, begin, at))
+    for at, payload in enumerate(entries.payloads):
+        if size and size + len(payload) > STORED_SLICE_BYTES_MAX:
+            slices.append(_sub_slice(entries, begin, at))
             begin, size = at, 0
         size += len(payload)
-    pieces.append(_piece(run, begin, len(run.payloads)))
-    return pieces
+    slices.append(_sub_slice(entries, begin, len(entries.payloads)))
+    return slices
 
 
-def _piece(run: LogSlice, begin: int, end: int) -> LogSlice:
-    return LogSlice(Index(run.first + begin), run.term, run.kind, run.payloads[begin:end])
+def _sub_slice(entries: LogSlice, begin: int, end: int) -> LogSlice:
+    return LogSlice(
+        Index(entries.first + begin), entries.term, entries.kind, entries.payloads[begin:end]
+    )
 
 
 def seal(key: bytes, body: bytes) -> bytes:

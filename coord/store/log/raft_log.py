@@ -40,10 +40,10 @@ from coord.store.log.log_records import (
     Identity,
     MetaRecord,
     Trust,
-    decode_run,
-    encode_run,
+    decode_slice,
+    encode_slice,
     key_of,
-    split_run,
+    split_slice,
 )
 
 LOG_FORMAT: Final = 1
@@ -189,10 +189,10 @@ class RaftLog:
         found: list[LogSlice] = []
         wanted = first
         with self._env.read() as txn:
-            for run in self._runs(txn, first, last):
-                if not run.first <= wanted <= run.last or run.term != view.term(wanted):
+            for entries in self._read_slices(txn, first, last):
+                if not entries.first <= wanted <= entries.last or entries.term != view.term(wanted):
                     raise CorruptionError(f"{self._name}: table log, entry {wanted}: missing")
-                part = _within(run, wanted, last)
+                part = _within(entries, wanted, last)
                 taken = _cut(part, max_bytes, at_least_one=not found)
                 if taken is not None:
                     max_bytes -= sum(map(len, taken.payloads))
@@ -326,18 +326,20 @@ class RaftLog:
         """Put the batch into its transaction."""
         txn, view, log = begun.txn, begun.view, self._log
         for write in begun.batch:
-            for run in write.slices:
-                if run.first <= view.last:
-                    view = self._truncate(txn, view, run.first)
-                assert run.first == view.last + 1, f"entry {run.first} does not follow {view.last}"
+            for entries in write.slices:
+                if entries.first <= view.last:
+                    view = self._truncate(txn, view, entries.first)
+                assert entries.first == view.last + 1, (
+                    f"entry {entries.first} does not follow {view.last}"
+                )
                 tail = b""
-                for piece in split_run(run):
-                    key, value = encode_run(piece)
+                for part in split_slice(entries):
+                    key, value = encode_slice(part)
                     txn.put(key, value, db=log)
-                    self._starts.append(piece.first)
-                    begun.sizes.append((piece.last, len(value)))
+                    self._starts.append(part.first)
+                    begun.sizes.append((part.last, len(value)))
                     tail = value[:TAIL_BYTES]
-                view = view.appended(run, tail)
+                view = view.appended(entries, tail)
             if write.hard_state is not None:
                 self._store(txn, HARD_STATE, write.hard_state)
             if write.membership is not None:
@@ -388,7 +390,7 @@ class RaftLog:
         assert self.is_empty(), "only an empty directory can found a cluster"
         state = HardState(first.term)
         with self._env.write() as txn:
-            key, value = encode_run(first)
+            key, value = encode_slice(first)
             txn.put(key, value, db=self._log)
             self._starts.append(first.first)
             self._store(txn, CLUSTER, cluster_id)
@@ -409,9 +411,11 @@ class RaftLog:
             txn.delete(key, db=self._log)
         self._starts.truncate(index)
         for key, value in txn.scan_back(self._log, b"", key_of(index)):
-            run = decode_run(self._name, key, value)
-            if run.last >= index:
-                txn.put(*encode_run(_within(run, run.first, Index(index - 1))), db=self._log)
+            entries = decode_slice(self._name, key, value)
+            if entries.last >= index:
+                txn.put(
+                    *encode_slice(_within(entries, entries.first, Index(index - 1))), db=self._log
+                )
             break
         return view.truncated(index)
 
@@ -472,14 +476,14 @@ class RaftLog:
 
     # --- reading records ------------------------------------------------------------------------
 
-    def _runs(self, txn: ReadTxn, first: Index, last: Index) -> Iterator[LogSlice]:
+    def _read_slices(self, txn: ReadTxn, first: Index, last: Index) -> Iterator[LogSlice]:
         """The runs that hold first..last, checked."""
         begin = key_of(first)
         for key, _ in txn.scan_back(self._log, b"", key_of(first + 1)):
             begin = key
             break
         for key, value in txn.scan(self._log, begin, key_of(last + 1)):
-            yield decode_run(self._name, key, value)
+            yield decode_slice(self._name, key, value)
 
     def _check_format(self, txn: ReadTxn) -> None:
         version = self._require(txn, FORMAT)
@@ -513,21 +517,21 @@ def format_records(identity: Identity) -> list[tuple[bytes, bytes]]:
     ]
 
 
-def _within(run: LogSlice, first: Index, last: Index) -> LogSlice:
-    begin = max(first, run.first)
-    if begin == run.first and run.last <= last:
-        return run
-    end = min(last, run.last)
-    payloads = run.payloads[begin - run.first : end - run.first + 1]
-    return LogSlice(Index(begin), run.term, run.kind, payloads)
+def _within(entries: LogSlice, first: Index, last: Index) -> LogSlice:
+    begin = max(first, entries.first)
+    if begin == entries.first and entries.last <= last:
+        return entries
+    end = min(last, entries.last)
+    payloads = entries.payloads[begin - entries.first : end - entries.first + 1]
+    return LogSlice(Index(begin), entries.term, entries.kind, payloads)
 
 
-def _cut(run: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | None:
-    """``run`` itself if it fits, else its longest prefix that does; None if that is empty."""
-    if sum(map(len, run.payloads)) <= max_bytes:
-        return run
+def _cut(entries: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | None:
+    """``entries`` itself if it fits, else its longest prefix that does; None if that is empty."""
+    if sum(map(len, entries.payloads)) <= max_bytes:
+        return entries
     count = 0
-    for payload in run.payloads:
+    for payload in entries.payloads:
         max_bytes -= len(payload)
         if max_bytes < 0:
             break
@@ -535,14 +539,14 @@ def _cut(run: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | Non
     if not count and not at_least_one:
         return None
     count = max(count, 1)
-    if count == len(run.payloads):
-        return run
-    return LogSlice(run.first, run.term, run.kind, run.payloads[:count])
+    if count == len(entries.payloads):
+        return entries
+    return LogSlice(entries.first, entries.term, entries.kind, entries.payloads[:count])
 
 
-def _join(found: list[LogSlice], run: LogSlice) -> None:
-    """Append ``run``, to the last run if it continues it."""
-    if found and (found[-1].term, found[-1].kind) == (run.term, run.kind):
-        found[-1].extend(run.payloads)
+def _join(found: list[LogSlice], entries: LogSlice) -> None:
+    """Append ``entries``, to the last run if it continues it."""
+    if found and (found[-1].term, found[-1].kind) == (entries.term, entries.kind):
+        found[-1].extend(entries.payloads)
     else:
-        found.append(LogSlice(run.first, run.term, run.kind, list(run.payloads)))
+        found.append(LogSlice(entries.first, entries.term, entries.kind, list(entries.payloads)))

@@ -98,13 +98,13 @@ def test_a_refused_snapshot_loses_no_committed_entry(monkeypatch: pytest.MonkeyP
     term = follower.store.log.term(before)
     assert term is not None
     first, count = before + 1, 2_000
-    run = LogSlice(Index(first), TERM, EntryKind.NORMAL, [RAISE_LEVEL] * count)
+    entries = LogSlice(Index(first), TERM, EntryKind.NORMAL, [RAISE_LEVEL] * count)
 
     def hear(message: m.Message) -> None:
         peers.handler.on_messages(LEADER.id, LEADER.incarnation, [message])
 
     last = first + count - 1
-    hear(m.AppendEntries(NodeId(1), *_head(), before, term, Index(0), run))
+    hear(m.AppendEntries(NodeId(1), *_head(), before, term, Index(0), entries))
     follower.run()
     hear(m.Heartbeat(NodeId(1), *_head(), Index(last), TERM, 0))
     hands.step_ms = ONE_STEP

@@ -8,13 +8,13 @@ from coord.model.limits import MIB
 from coord.node.core.proposals import Proposals
 
 
-def runs_of(queue):
+def batches_of(queue):
     """Propose everything."""
-    runs = []
-    while run := queue.next_run():
-        queue.proposed(run)
-        runs.append(run)
-    return runs
+    batches = []
+    while batch := queue.next_batch():
+        queue.proposed(batch)
+        batches.append(batch)
+    return batches
 
 
 def test_large_commands_are_proposed_in_order_and_few_at_a_time():
@@ -24,22 +24,22 @@ def test_large_commands_are_proposed_in_order_and_few_at_a_time():
     queue.add(commands[:3])
     queue.add(commands[3:])
 
-    runs = runs_of(queue)
+    batches = batches_of(queue)
 
-    assert [it for run in runs for it in run] == commands
-    assert all(len(run) == 1 or sum(map(len, run)) < 2 * MIB for run in runs)
+    assert [it for batch in batches for it in batch] == commands
+    assert all(len(batch) == 1 or sum(map(len, batch)) < 2 * MIB for batch in batches)
 
 
-def test_small_commands_share_one_run():
+def test_small_commands_share_one_batch():
     """They are written with one sync."""
     queue = Proposals()
     queue.add([b"x"] * 1_000)
 
-    assert runs_of(queue) == [[b"x"] * 1_000]
+    assert batches_of(queue) == [[b"x"] * 1_000]
 
 
 @pytest.mark.parametrize("batch", [[bytes(MIB)], [b"x"] * 1_000], ids=["bytes", "count"])
-@pytest.mark.parametrize("empty", [runs_of, Proposals.clear])
+@pytest.mark.parametrize("empty", [batches_of, Proposals.clear])
 def test_a_full_queue_refuses_commands_until_it_has_room(batch, empty):
     """Their gateways send them again."""
     queue = Proposals()
@@ -48,4 +48,4 @@ def test_a_full_queue_refuses_commands_until_it_has_room(batch, empty):
     empty(queue)
 
     assert queue.add(batch)
-    assert runs_of(queue) == [batch]
+    assert batches_of(queue) == [batch]

@@ -25,9 +25,9 @@ def heartbeat(commit: int = 7) -> Heartbeat:
 
 def append(*payloads: bytes) -> AppendEntries:
     """A Raft message that holds entries."""
-    run = LogSlice(Index(5), Term(3), EntryKind.NORMAL, list(payloads))
+    entries = LogSlice(Index(5), Term(3), EntryKind.NORMAL, list(payloads))
     return AppendEntries(
-        NodeId(2), NodeId(1), Incarnation(1), Term(3), Index(4), Term(2), Index(4), run
+        NodeId(2), NodeId(1), Incarnation(1), Term(3), Index(4), Term(2), Index(4), entries
     )
 
 

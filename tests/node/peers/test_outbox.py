@@ -23,8 +23,8 @@ def commit(to: NodeId, index: int, read_round: int = 0) -> Heartbeat:
 
 def entries(to: NodeId) -> AppendEntries:
     """The entry after index 7."""
-    run = LogSlice(Index(8), Term(1), EntryKind.NORMAL, [b"x"])
-    return AppendEntries(to, LEADER, Incarnation(1), Term(1), Index(7), Term(1), Index(7), run)
+    entries = LogSlice(Index(8), Term(1), EntryKind.NORMAL, [b"x"])
+    return AppendEntries(to, LEADER, Incarnation(1), Term(1), Index(7), Term(1), Index(7), entries)
 
 
 class Sent:

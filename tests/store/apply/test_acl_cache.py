@@ -44,11 +44,11 @@ def replay(directory, writes, changes_max, between_steps):
     session, machine, results = log.open_session(), log.machine, []
     left = [commands.STAMP.pack(1, 1) + log.command(session, it) for it in writes]
     while left:
-        piece = LogSlice(Index(machine.applied_index + 1), Term(1), EntryKind.NORMAL, left)
-        batch = run_out(machine.apply_steps([piece], changes_max), between_steps)
-        assert batch.last >= piece.first, "a batch applies at least one entry"
+        entries = LogSlice(Index(machine.applied_index + 1), Term(1), EntryKind.NORMAL, left)
+        batch = run_out(machine.apply_steps([entries], changes_max), between_steps)
+        assert batch.last >= entries.first, "a batch applies at least one entry"
         results += batch.results
-        left = left[batch.last + 1 - piece.first :]
+        left = left[batch.last + 1 - entries.first :]
     return results, contents(log.env)
 
 

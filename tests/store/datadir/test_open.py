@@ -235,9 +235,14 @@ def kept(machine: Machine, store: MemberStore) -> list[SnapshotMeta]:
 
 def rewrite_log(store: MemberStore, last: int, term: int) -> None:
     """Make the log end at ``last`` with an entry of ``term``, as no leader could have."""
-    run = store.log.slices(Index(last), Index(last), UNLIMITED)[0]
+    entries = store.log.slices(Index(last), Index(last), UNLIMITED)[0]
     store.log.write(
-        [LogWrite([LogSlice(run.first, Term(term), run.kind, run.payloads)], HardState(Term(term)))]
+        [
+            LogWrite(
+                [LogSlice(entries.first, Term(term), entries.kind, entries.payloads)],
+                HardState(Term(term)),
+            )
+        ]
     )
 
 
@@ -337,8 +342,8 @@ def test_a_log_may_outgrow_the_map_of_the_tree(tmp_path: Path) -> None:
     small = {"map_bytes": 16 << 20}
     store = open_directory(tmp_path / "data", **small)
     for index in range(1, 41):
-        run = LogSlice(Index(index), Term(1), EntryKind.NORMAL, [bytes(1 << 20)])
-        store.log.write([LogWrite([run], HardState(Term(1)))])
+        entries = LogSlice(Index(index), Term(1), EntryKind.NORMAL, [bytes(1 << 20)])
+        store.log.write([LogWrite([entries], HardState(Term(1)))])
     store.close(clean=True)
     store = open_directory(tmp_path / "data", **small)
     assert store.log.last_index() == 40

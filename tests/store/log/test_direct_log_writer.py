@@ -19,10 +19,10 @@ from coord.store.log.redo_environment import RedoEnvironment, open_log
 from tests.store.log_fixtures import (
     MAP_BYTES,
     lmdb_log_env,
+    make_slice,
     memory_log_env,
     read_all,
     redo_log_env,
-    run,
     snapshot,
 )
 from tests.store.select_loop import SelectLoop
@@ -40,7 +40,7 @@ class Bench:
 
     def submit(self, index: int, payload: bytes = b"x") -> None:
         """One entry."""
-        self.writer.submit(LogWrite([run(index, [payload])]), self.noting(index))
+        self.writer.submit(LogWrite([make_slice(index, [payload])]), self.noting(index))
 
     def noting(self, index: int) -> Callable[[BaseException | None], None]:
         """Reports into ``done``."""
@@ -121,7 +121,7 @@ def test_close_writes_what_is_queued(bench: Bench) -> None:
 def test_an_idle_writer_finishes_a_cut(bench: Bench) -> None:
     """Records below the marker are deleted without further writes."""
     for index in range(1, 601):
-        bench.log.write([LogWrite([run(index, [b"x"])])])
+        bench.log.write([LogWrite([make_slice(index, [b"x"])])])
     bench.log.set_snapshot(snapshot(600))
     bench.writer.submit(LogWrite(cut_before=Index(591)), bench.noting(0))
     while bench.log.has_backlog:

@@ -24,9 +24,9 @@ from tests.store.log_child import payload
 from tests.store.log_fixtures import (
     MAP_BYTES,
     lmdb_log_env,
+    make_slice,
     memory_log_env,
     read_all,
-    run,
     snapshot,
 )
 
@@ -60,7 +60,7 @@ def test_completions_come_in_order_and_after_durability(tmp_path: Path) -> None:
         return report
 
     for index in range(1, 201):
-        writer.submit(LogWrite([run(index, [b"x"])]), reporter(index))
+        writer.submit(LogWrite([make_slice(index, [b"x"])]), reporter(index))
     while len(done) < 200:
         loop.run_one()
     assert done == list(range(1, 201))
@@ -90,10 +90,10 @@ def test_what_gathers_during_a_commit_goes_into_one_transaction() -> None:
     log.write = slow  # type: ignore[method-assign]
     writer = ThreadLogWriter(log, loop.posted.put)
     done: list[int] = []
-    writer.submit(LogWrite([run(1, [b"x"])]), partial(_note, done, 1))
+    writer.submit(LogWrite([make_slice(1, [b"x"])]), partial(_note, done, 1))
     assert entered.wait(20)
     for index in range(2, 50):
-        writer.submit(LogWrite([run(index, [b"x"])]), partial(_note, done, index))
+        writer.submit(LogWrite([make_slice(index, [b"x"])]), partial(_note, done, index))
     proceed.set()
     loop.run_one()
     assert done == [1]
@@ -125,7 +125,7 @@ def test_a_broken_rule_reaches_the_loop_too() -> None:
     loop = Loop()
     writer = ThreadLogWriter(RaftLog(memory_log_env()), loop.posted.put)
     errors: list[BaseException | None] = []
-    writer.submit(LogWrite([run(5, [b"gap"])]), errors.append)
+    writer.submit(LogWrite([make_slice(5, [b"gap"])]), errors.append)
     loop.run_one()
     assert isinstance(errors[0], AssertionError)
     writer.close()
@@ -137,7 +137,7 @@ def test_close_drains_the_queue(tmp_path: Path) -> None:
     log, loop = RaftLog(env), Loop()
     writer = ThreadLogWriter(log, loop.posted.put)
     for index in range(1, 101):
-        writer.submit(LogWrite([run(index, [b"x"])]), lambda _: None)
+        writer.submit(LogWrite([make_slice(index, [b"x"])]), lambda _: None)
     writer.close()
     writer.close()
     assert log.last_index() == 100
@@ -148,7 +148,7 @@ def test_an_idle_writer_finishes_a_cut() -> None:
     """Records below the marker are deleted without further writes."""
     env = memory_log_env()
     log, loop = RaftLog(env), Loop()
-    log.write([LogWrite([run(i, [b"x"])]) for i in range(1, 2001)])
+    log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 2001)])
     log.set_snapshot(snapshot(2000))
     writer = ThreadLogWriter(log, loop.posted.put)
     writer.submit(LogWrite(cut_before=Index(1991)), lambda _: None)
@@ -199,19 +199,19 @@ from pathlib import Path
 from coord.model.errors import StorageError
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
-from tests.store.log_fixtures import lmdb_log_env, run
+from tests.store.log_fixtures import lmdb_log_env, make_slice
 log = RaftLog(lmdb_log_env(Path(sys.argv[1]), sync=True))
 resource.setrlimit(resource.RLIMIT_FSIZE, (400_000, 400_000))
 index = 0
 try:
     while True:
-        log.write([LogWrite([run(index + 1, [bytes(3_000)])])])
+        log.write([LogWrite([make_slice(index + 1, [bytes(3_000)])])])
         index += 1
 except StorageError as error:
     print(index, flush=True)
     print(error, flush=True)
 try:
-    log.write([LogWrite([run(index + 1, [b"small"])])])
+    log.write([LogWrite([make_slice(index + 1, [b"small"])])])
 except StorageError as error:
     print(error, flush=True)
 """

@@ -23,7 +23,7 @@ from coord.raft.types import (
 )
 from coord.store.engine.kv import Environment
 from coord.store.engine.memory_kv import MemoryEnvironment
-from coord.store.log.log_records import FORMAT, RUN_BYTES_MAX, Trust, index_of, key_of
+from coord.store.log.log_records import FORMAT, STORED_SLICE_BYTES_MAX, Trust, index_of, key_of
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
 from tests.store.log_fixtures import (
@@ -34,10 +34,10 @@ from tests.store.log_fixtures import (
     UNLIMITED,
     append,
     lmdb_log_env,
+    make_slice,
     memory_log_env,
     read_all,
     redo_log_env,
-    run,
     snapshot,
 )
 
@@ -69,8 +69,8 @@ def test_entries_and_hard_state_survive_reopening(env: Environment) -> None:
     """What one write holds is there together after reopening."""
     log = RaftLog(env)
     state = HardState(Term(3), NodeId(2))
-    log.write([LogWrite([run(1, numbered(1, 3), term=2)], state, MEMBERS)])
-    log.write([LogWrite([run(4, numbered(4, 1), term=3)])])
+    log.write([LogWrite([make_slice(1, numbered(1, 3), term=2)], state, MEMBERS)])
+    log.write([LogWrite([make_slice(4, numbered(4, 1), term=3)])])
     again = RaftLog(env)
     assert again.initial_state() == (state, MEMBERS, None)
     assert read_all(again) == read_all(log)
@@ -82,7 +82,9 @@ def test_one_batch_is_one_commit_in_order() -> None:
     """Later writes of a batch may truncate earlier ones; an injected fault drops all of them."""
     env = memory_log_env()
     log = RaftLog(env)
-    log.write([LogWrite([run(1, numbered(1, 5))]), LogWrite([run(3, [b"new"], term=2)])])
+    log.write(
+        [LogWrite([make_slice(1, numbered(1, 5))]), LogWrite([make_slice(3, [b"new"], term=2)])]
+    )
     assert read_all(log) == [(1, 1, b"entry 1"), (2, 1, b"entry 2"), (3, 2, b"new")]
     env.commit_error = OSError(28, "No space left on device")
     with pytest.raises(StorageError, match="No space left"):
@@ -102,7 +104,7 @@ def test_after_a_failed_commit_every_write_fails() -> None:
     assert log.last_index() == 0
 
 
-def test_truncation_inside_a_run_keeps_its_prefix(env: Environment) -> None:
+def test_truncation_inside_a_slice_keeps_its_prefix(env: Environment) -> None:
     """Entries replaced from the middle of a run on leave those before them as they were."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 10))
@@ -122,10 +124,10 @@ def test_a_gap_is_refused(env: Environment) -> None:
         append(log, 3, [b"c"])
 
 
-def test_long_runs_are_split(env: Environment) -> None:
+def test_long_slices_are_split(env: Environment) -> None:
     """A run above the limit becomes several records and reads back as one run."""
     log = RaftLog(env)
-    payloads = [bytes([at]) * (RUN_BYTES_MAX // 3) for at in range(8)]
+    payloads = [bytes([at]) * (STORED_SLICE_BYTES_MAX // 3) for at in range(8)]
     append(log, 1, payloads)
     with env.read() as txn:
         assert txn.count(env.table("log")) == 3
@@ -150,7 +152,7 @@ def test_slices_join_neighbours_and_respect_the_byte_limit(env: Environment) -> 
 def test_cut_moves_the_marker_at_once_and_deletes_in_slices(env: Environment) -> None:
     """After a cut the log starts there; old records go in bounded portions with later writes."""
     log = RaftLog(env)
-    log.write([LogWrite([run(i, [b"x"])]) for i in range(1, 1001)])
+    log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 1001)])
     log.set_snapshot(snapshot(900))
     log.write([LogWrite(cut_before=Index(901))])
     assert (log.first_index(), log.last_index()) == (901, 1000)
@@ -174,7 +176,7 @@ def test_what_was_cut_is_deleted_without_a_search(
     """A search would pass over all that was just deleted: each step longer than the last."""
     env = redo_log_env(tmp_path)
     log = RaftLog(env)
-    log.write([LogWrite([run(i, [b"x"])]) for i in range(1, 1001)])
+    log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 1001)])
     log.set_snapshot(snapshot(900))
     monkeypatch.setattr(env, "look", lambda: pytest.fail("LMDB was read"))
     log.write([LogWrite(cut_before=Index(901))])
@@ -186,7 +188,7 @@ def test_what_was_cut_is_deleted_without_a_search(
     env.close()
 
 
-def test_cut_inside_a_run_hides_its_head(env: Environment) -> None:
+def test_compaction_inside_a_slice_hides_its_head(env: Environment) -> None:
     """A run that straddles the cut stays as it is; its head cannot be read any more."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 100))
@@ -268,13 +270,13 @@ def test_install_keeps_a_log_that_holds_the_entry(env: Environment) -> None:
 def test_bootstrap_is_one_transaction(env: Environment) -> None:
     """Founding writes cluster id, term and the first membership together."""
     log = RaftLog(env)
-    log.bootstrap(b"cluster", run(1, [MEMBERS.encode()], kind=2), MEMBERS)
+    log.bootstrap(b"cluster", make_slice(1, [MEMBERS.encode()], kind=2), MEMBERS)
     for view in (log, RaftLog(env)):
         assert view.cluster_id == b"cluster"
         assert view.initial_state() == (HardState(Term(1)), MEMBERS, None)
         assert read_all(view) == [(1, 1, MEMBERS.encode())]
     with pytest.raises(AssertionError, match="only an empty directory"):
-        log.bootstrap(b"cluster", run(1, [b""]), MEMBERS)
+        log.bootstrap(b"cluster", make_slice(1, [b""]), MEMBERS)
 
 
 def test_a_node_that_joined_is_a_guest_until_it_is_settled(env: Environment) -> None:
@@ -292,7 +294,7 @@ def test_a_node_that_joined_is_a_guest_until_it_is_settled(env: Environment) -> 
 def test_a_founder_is_nobodys_guest(env: Environment) -> None:
     """Its own entry lists it."""
     log = RaftLog(env)
-    log.bootstrap(b"cluster", run(1, [b""]), MEMBERS)
+    log.bootstrap(b"cluster", make_slice(1, [b""]), MEMBERS)
 
     assert not log.is_guest
     assert not RaftLog(env).is_guest
@@ -404,9 +406,9 @@ def test_terms_are_found_again_on_opening(env: Environment) -> None:
     """Term boundaries are found by bisection, whatever the runs look like."""
     log = RaftLog(env)
     terms = [1] * 7 + [2] + [5] * 40 + [6, 7, 7, 9]
-    writes = [LogWrite([run(i, [b""], term)]) for i, term in enumerate(terms, 1)]
+    writes = [LogWrite([make_slice(i, [b""], term)]) for i, term in enumerate(terms, 1)]
     log.write(writes[:20])
-    log.write([LogWrite([run(21, [b""] * 28, 5)]), *writes[48:]])
+    log.write([LogWrite([make_slice(21, [b""] * 28, 5)]), *writes[48:]])
     again = RaftLog(env)
     assert [again.term(Index(i)) for i in range(1, len(terms) + 1)] == terms
 
@@ -439,12 +441,12 @@ class LogMachine(RuleBasedStateMachine):
         for index, payload in enumerate(payloads, first):
             self.entries[index] = (self.term, payload)
         self.last = first + len(payloads) - 1
-        return run(first, payloads, self.term)
+        return make_slice(first, payloads, self.term)
 
-    @rule(runs=st.lists(st.lists(st.integers(0, 20), min_size=1, max_size=6), max_size=4))
-    def append(self, runs: list[list[int]]) -> None:
+    @rule(slices=st.lists(st.lists(st.integers(0, 20), min_size=1, max_size=6), max_size=4))
+    def append(self, slices: list[list[int]]) -> None:
         """Several runs, as several writes of one transaction."""
-        self.log.write([LogWrite([self._append(self.last + 1, sizes)]) for sizes in runs])
+        self.log.write([LogWrite([self._append(self.last + 1, sizes)]) for sizes in slices])
 
     @precondition(lambda self: self.last > self.covered)
     @rule(data=st.data(), sizes=st.lists(st.integers(0, 20), min_size=1, max_size=4))

@@ -89,19 +89,19 @@ class Publication:
 
         Raises CompactedError if history has dropped a value.
         """
-        for count, (stream, run) in enumerate(in_order(heard, self.events), 1):
+        for count, (stream, positions) in enumerate(in_order(heard, self.events), 1):
             if not count % CHECKED_AT_ONCE:
                 yield _PAUSE
             if stream is not None:
                 yield from pushes(
                     conn.codec,
                     stream.watch_id,
-                    self._readable(conn, run),
+                    self._readable(conn, positions),
                     with_values=stream.with_values,
                     shared=self._encodings,
                 )
                 continue
-            for position in run:
+            for position in positions:
                 if self.has_long_acl:
                     for _ in self._load_acl(position):
                         yield _PAUSE
@@ -118,8 +118,8 @@ class Publication:
             frame = known[position] = conn.codec.one_shot(event)
         return frame
 
-    def _readable(self, conn: Connection, run: Feed) -> Iterator[WatchEvent | None]:
-        for count, position in enumerate(run, 1):
+    def _readable(self, conn: Connection, positions: Feed) -> Iterator[WatchEvent | None]:
+        for count, position in enumerate(positions, 1):
             if not count % CHECKED_AT_ONCE:
                 yield None
             if self.has_long_acl:

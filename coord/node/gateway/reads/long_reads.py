@@ -132,22 +132,22 @@ class LongReads:
     def _ephemerals(self, conn: Connection, xid: int, request: rq.Ephemerals) -> Steps[None]:
         """The session is paused, so it creates none meanwhile."""
         found, cursor = self._listings.follow(), b""
-        runs: list[list[str]] = []
+        sorted_pages: list[list[str]] = []
         while True:
             page, cursor = self._tree.reader.owned_page(conn.session, cursor, OWNED_AT_ONCE)
-            runs.append(sorted([it for it in page if it.startswith(request.prefix)]))
-            found.paths.update(runs[-1])
+            sorted_pages.append(sorted([it for it in page if it.startswith(request.prefix)]))
+            found.paths.update(sorted_pages[-1])
             if not cursor:
                 break
             yield
-        merged = merge(*runs)
+        merged = merge(*sorted_pages)
         parts: list[list[str]] = []
         pieces: list[bytes | bytearray] = []
         while part := list(islice(merged, OWNED_AT_ONCE)):
             parts.append(part)
             if conn.is_zookeeper:
                 pieces.append(packed_strings(part)[INT.size :])
-            if len(runs) > 1:
+            if len(sorted_pages) > 1:
                 yield
         if not conn.is_zookeeper:  # The HTTP backend asks for a session's locks.
             paths = [path for part in parts for path in part if path in found.paths]

@@ -149,10 +149,10 @@ class LeaderExpiry:
             elif stop <= index:
                 yield TICK_MS
             else:
-                for run in self._store.log.slices(Index(index + 1), stop, MIB):
-                    index = run.last
-                    if run.kind is EntryKind.NORMAL:
-                        found.update(filter(None, map(commands.expired_by, run.payloads)))
+                for entries in self._store.log.slices(Index(index + 1), stop, MIB):
+                    index = entries.last
+                    if entries.kind is EntryKind.NORMAL:
+                        found.update(filter(None, map(commands.expired_by, entries.payloads)))
                 yield None
 
     def _start(self) -> None:
