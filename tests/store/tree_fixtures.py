@@ -21,7 +21,7 @@ from coord.store.engine.kv import Environment, Table, WriteTxn
 from coord.store.engine.lmdb_kv import create_environment, open_environment
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.query.reader import TreeReader
-from coord.store.tables.schema import GRAVE_BLOB, GRAVE_NODE, U64, Tables, open_tables
+from coord.store.tables.schema import TOMBSTONE_BLOB, TOMBSTONE_NODE, U64, Tables, open_tables
 from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
 from coord.store.tables.znode_record import BLOB, CONTAINER, TTL, Node
@@ -78,13 +78,15 @@ def check_structure(env: Environment) -> None:
     tables = contents(env)
     nodes = {key: (Node.of(record), record) for key, record in tables["nodes"].items()}
     blobs = {record[node.data_at :] for node, record in nodes.values() if node.flags & BLOB}
-    graves = [(grave[8:9], grave[9:], grave[:8]) for grave in tables["graves"]]
-    buried = [key for what, key, _ in graves if what == GRAVE_BLOB]
-    assert sorted(tables["blobs"]) == sorted([*blobs, *buried])
+    tombstone_rows = [
+        (tombstone[8:9], tombstone[9:], tombstone[:8]) for tombstone in tables["graves"]
+    ]
+    deleted_blobs = [key for what, key, _ in tombstone_rows if what == TOMBSTONE_BLOB]
+    assert sorted(tables["blobs"]) == sorted([*blobs, *deleted_blobs])
     assert history_size(env) == _bytes_of(tables["journal"]) + _bytes_of(
-        {key: tables["blobs"][key] for key in buried}
+        {key: tables["blobs"][key] for key in deleted_blobs}
     )
-    tombstones = {key: revision for what, key, revision in graves if what == GRAVE_NODE}
+    tombstones = {key: revision for what, key, revision in tombstone_rows if what == TOMBSTONE_NODE}
     assert {key: record[4:] for key, record in tables["gone"].items()} == tombstones
     assert not tombstones.keys() & nodes.keys()
     owned = {U64.pack(node.owner) + key for key, (node, _) in nodes.items() if node.owner}

@@ -119,7 +119,7 @@ class ApplyContext:
     @property
     def history_size(self) -> int:
         """As in ``State``."""
-        return self._history_before + self.totals.size + self.tree.buried
+        return self._history_before + self.totals.size + self.tree.tombstone_bytes
 
     def others(self, name: str) -> Records:
         """Cache of one of the tables sessions, ended, ended_order, facts."""

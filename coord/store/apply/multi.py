@@ -75,7 +75,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if too_large is not None:
             return TooLargeError.code, too_large, (too_large,)
     undo: Undo = defaultdict(dict)
-    changes, before = len(tree.changes), (tree.limited, tree.buried, tree.added_nodes)
+    changes, before = len(tree.changes), (tree.limited, tree.tombstone_bytes, tree.added_nodes)
     copies = _begin(tree, undo, len(operations))
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
@@ -126,7 +126,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         return OK, bytes([operation[0] for operation in operations]), tuple(results)
     _restore(ctx, undo, copies, counted)
     del tree.changes[changes:]
-    tree.limited, tree.buried, tree.added_nodes = before
+    tree.limited, tree.tombstone_bytes, tree.added_nodes = before
     tree.row = []
     return _failed(failure, len(results), len(operations), tree.bounds)
 
@@ -247,4 +247,4 @@ def _copies(tree: Tree, operations: int) -> list[tuple[BehindTable, Layer]]:
 def _watch(tree: Tree, undo: Undo | None) -> None:
     """Have every table of the tree record what it changes (None: stop)."""
     tree.nodes.undo = tree.blobs.undo = tree.ephemerals.undo = undo
-    tree.reap.undo = tree.gone.undo = tree.graves.undo = undo
+    tree.reap.undo = tree.gone.undo = tree.tombstones.undo = undo

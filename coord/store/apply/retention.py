@@ -19,7 +19,7 @@ from coord.model.steps import Steps
 from coord.store.apply.batch import STEP_OPERATIONS, ApplyContext
 from coord.store.engine.kv import Table
 from coord.store.tables.journal_rows import block_end, block_key, block_of, rows_of
-from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, GRAVE_BLOB, U64, unseal
+from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL, TOMBSTONE_BLOB, U64, unseal
 from coord.store.tables.sessions import session_key
 
 _CHECKPOINT_MASK: Final = SESSION_FOLD_ENTRIES - 1
@@ -106,7 +106,7 @@ def _drop_block(ctx: ApplyContext) -> Steps[None]:
             ctx.journal.forget(key, record)
         start = page[-1][0] + b"\0"
         yield from _worked(ctx, sum([1 + len(record) // _OPERATION_BYTES for _, record in page]))
-    yield from _empty_graves(ctx, floor_of(block), floor_of(block + 1))
+    yield from _purge_tombstones(ctx, floor_of(block), floor_of(block + 1))
     ctx.first_block = block + 1
 
 
@@ -135,16 +135,16 @@ def _oldest_ms(ctx: ApplyContext) -> int | None:
     return None
 
 
-def _empty_graves(ctx: ApplyContext, before: int, floor: int) -> Steps[None]:
+def _purge_tombstones(ctx: ApplyContext, before: int, floor: int) -> Steps[None]:
     """Delete tombstones and superseded blobs that no kept row can name, now that the history floor
     moves from ``before``. One transaction may have left a thousand."""
     tree, table = ctx.tree, ctx.tables.graves
-    for grave, record in in_pages(ctx, table, U64.pack(before + 1), U64.pack(floor + 1)):
-        tree.graves.store(grave, None)
-        what, key = grave[8:9], grave[9:]
-        if what == GRAVE_BLOB:
+    for tombstone, record in in_pages(ctx, table, U64.pack(before + 1), U64.pack(floor + 1)):
+        tree.tombstones.store(tombstone, None)
+        what, key = tombstone[8:9], tombstone[9:]
+        if what == TOMBSTONE_BLOB:
             tree.blobs.store(key, None)
-            tree.buried -= U64.unpack(unseal("graves", grave, record))[0]
+            tree.tombstone_bytes -= U64.unpack(unseal("graves", tombstone, record))[0]
         else:
             tree.gone.store(key, None)
         yield from _worked(ctx, 1)

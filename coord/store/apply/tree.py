@@ -33,9 +33,9 @@ from coord.store.tables.journal_rows import CHANGE_HEAD, pack_change
 from coord.store.tables.records import Records
 from coord.store.tables.schema import (
     CRC_BYTES,
-    GRAVE_BLOB,
-    GRAVE_NODE,
     NO_CRC,
+    TOMBSTONE_BLOB,
+    TOMBSTONE_NODE,
     U64,
     PathKeys,
     Tables,
@@ -151,13 +151,11 @@ class Tree:
         "added_nodes",
         "blobs",
         "bounds",
-        "buried",
         "changes",
         "counted",
         "ephemerals",
         "ephemerals_max",
         "gone",
-        "graves",
         "index",
         "index_packed",
         "keys",
@@ -172,6 +170,8 @@ class Tree:
         "session",
         "sessions",
         "tables",
+        "tombstone_bytes",
+        "tombstones",
         "txn",
         "unread",
         "wall_ms",
@@ -206,7 +206,7 @@ class Tree:
         self.ephemerals = Records(txn, tables.ephemerals)
         self.reap = Records(txn, tables.reap)
         self.gone = Records(txn, tables.gone)
-        self.graves = Records(txn, tables.graves)
+        self.tombstones = Records(txn, tables.graves)
         self._prefixes = keys.cache
         self._last_parent = self._last_parent_key = self._last_parent_record = b""
         self._added_children = 0
@@ -237,7 +237,7 @@ class Tree:
         self.unread: dict[tuple[str, bytes], bytes] = {}
         self.added_nodes = self.added_ephemerals = 0
         """Creates less deletes."""
-        self.buried = 0
+        self.tombstone_bytes = 0
         """Bytes of blobs that this batch has left to history, less those it has deleted."""
 
     # -- operations, as coord.model.requests has their arguments and results ------------------
@@ -458,14 +458,14 @@ class Tree:
             node = Node.of(record)
             acl, data = packed_acl_of(record), self._old_value(path, record, node)
             self._unlist(key, record, node)
-            self._bury_blob(record, node)
+            self._add_blob_tombstone(record, node)
         else:
             acl_at: int = PATH_AT + path_length
             data_at: int = acl_at + acl_length
             acl, data = record[acl_at:data_at], record[data_at:]
         index, before = self.index_packed, record[STAT_AT:]
         self.gone.store(key, NO_CRC + index)
-        self.graves.store(index + GRAVE_NODE + key, NO_CRC)
+        self.tombstones.store(index + TOMBSTONE_NODE + key, NO_CRC)
         self.row.append(_pack_change_head(DELETED, changed, len(before), 0) + before)
         self.changes.append(
             _new(Change, (DELETED, path, self.index, None, None, before[:STAT_BYTES], data, acl))
@@ -479,7 +479,7 @@ class Tree:
         """Replace a node's data by what lies in the record, leaving no trace: Stat (but for the
         length), history and watchers know nothing of it."""
         node = Node.of(record)
-        self._bury_blob(record, node)
+        self._add_blob_tombstone(record, node)
         fields = node._replace(data_length=len(data), flags=node.flags & ~(BLOB | NULL))
         self.nodes.store(key, fields.head() + record[node.path_at : node.data_at] + data)
 
@@ -612,7 +612,7 @@ class Tree:
         if tombstone is not None:
             previous = tombstone[CRC_BYTES:]
             self.gone.store(key, None)
-            self.graves.store(previous + GRAVE_NODE + key, None)
+            self.tombstones.store(previous + TOMBSTONE_NODE + key, None)
         stat = stamped[STAT_AT:STAT_END]
         after = record[CRC_BYTES:]
         self.row.append(_pack_change_head(CREATED, previous, 0, len(after)) + after)
@@ -636,7 +636,7 @@ class Tree:
         if self.limited:
             quotas.charge(self, path.encode(), 0, length - node.data_length)
         self._unlist(key, record, node)
-        self._bury_blob(record, node)
+        self._add_blob_tombstone(record, node)
         flags, tail = node.flags & ~(BLOB | NULL) | (NULL if value is None else 0), data
         if length > INLINE_DATA_BYTES_MAX:
             flags |= BLOB
@@ -668,13 +668,15 @@ class Tree:
         self._put_new(self.blobs, key, data)
         return key
 
-    def _bury_blob(self, record: bytes, node: Node) -> None:
+    def _add_blob_tombstone(self, record: bytes, node: Node) -> None:
         """Superseded data stays readable until history has passed this entry."""
         if node.flags & BLOB:
             key = record[node.data_at :]
             size = len(key) + CRC_BYTES + node.data_length
-            self._put_new(self.graves, U64.pack(self.index) + GRAVE_BLOB + key, U64.pack(size))
-            self.buried += size
+            self._put_new(
+                self.tombstones, U64.pack(self.index) + TOMBSTONE_BLOB + key, U64.pack(size)
+            )
+            self.tombstone_bytes += size
 
     def _list(self, key: bytes, record: bytes) -> None:
         """Enter a node into the reaper's index if it waits to be reaped."""

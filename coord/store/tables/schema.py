@@ -39,8 +39,8 @@ _BLOB: Final = struct.Struct(">QH")
 HASH_BYTES: Final = 16
 _LONG_NAME_KEPT: Final = 470
 """With its hash this is longer than any short name, and still fits the key of a grave."""
-GRAVE_NODE: Final = b"n"
-GRAVE_BLOB: Final = b"b"
+TOMBSTONE_NODE: Final = b"n"
+TOMBSTONE_BLOB: Final = b"b"
 
 MEMBERSHIP: Final = b"membership"
 CLUSTER: Final = b"cluster"
