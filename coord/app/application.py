@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from coord.node.node import Node
     from coord.node.peers.transport import PeerTransport
     from coord.server.http.app import HttpDoor
-    from coord.store.datadir.corruption_marker import Suspicion
+    from coord.store.datadir.corruption_marker import CorruptionMarker
     from coord.store.datadir.open import MemberStore
 
 STOP_WITHIN_S: Final = 4.7
@@ -159,7 +159,7 @@ class Application:
         config: Config,
         parts: Parts,
         environment: Mapping[str, str],
-        suspicion: Suspicion,
+        suspicion: CorruptionMarker,
         tls: ServerTls | None = None,
         audit: Audit | None = None,
     ) -> None:

@@ -15,16 +15,16 @@ from pathlib import Path
 from coord.app.disk_errors import unwritable
 from coord.model.errors import StorageError
 from coord.store.datadir import modes
-from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.corruption_marker import CorruptionMarker
 
 
 @contextmanager
-def remembered(directory: Path) -> Iterator[Suspicion]:
+def remembered(directory: Path) -> Iterator[CorruptionMarker]:
     """While this lasts, a fatal signal is held against ``directory``, which is made if missing.
 
     Raises StorageError if nothing can be written there.
     """
-    suspicion = Suspicion(directory)
+    suspicion = CorruptionMarker(directory)
     try:
         directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
         file = suspicion.path.open("ab")

@@ -98,12 +98,12 @@ class Scrubber:
                 log.warning("cannot verify the data files: %s", error)
 
     async def _check_tree(self) -> None:
-        generation = self._store.log.trust.generation
+        generation = self._store.log.shutdown_marker.generation
         place = self._directory / f"{TREE_PREFIX}{generation}"
         try:
             await _unless_it_grows(place / DATA_FILE, self._check_environment("tree", place))
         except CorruptionError:
-            if self._store.log.trust.generation == generation:
+            if self._store.log.shutdown_marker.generation == generation:
                 raise
             log.info("verification skipped: the tree was replaced during the check")
 

@@ -18,11 +18,11 @@ from coord.store.engine.memory_kv import Image, MemoryEnvironment, pack_image, u
 from coord.store.engine.worker import InlineWorker
 from coord.store.log.log_records import Identity
 from coord.store.log.raft_log import RaftLog, format_records
+from coord.store.recovery.clean_shutdown import FileIdentity
 from coord.store.recovery.snapshot_file import checksum_of, open_sealed, seal_snapshot
 from coord.store.recovery.snapshot_store import SnapshotStore
 from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeKeeper
-from coord.store.recovery.trust import FileIdentity
 from coord.store.store import MemberStore, StoreOptions
 from coord.store.tables.tree_metadata import TreeFacts, check_facts, read_facts
 
@@ -194,7 +194,7 @@ class MemoryTrees:
         tree = self._disk.trees[generation]
         require(
             tree.image is not None,
-            "only-trusted-trees-are-opened",
+            "only-safe-trees-are-opened",
             f"generation {generation} is not what was written, or was not synced when power failed",
         )
         assert tree.image is not None

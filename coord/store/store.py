@@ -151,9 +151,9 @@ class MemberStore:
         fitting = max(MIB, self.space.headroom_bytes // _HEADROOM_PER_BUFFER_BYTE)
         self.tree.buffer_bytes = min(self._write_buffer_bytes, fitting)
 
-    def distrust_tree(self) -> None:
+    def invalidate_tree(self) -> None:
         """The tree is wrong: the next start builds it anew. Raises StorageError."""
-        self._keeper.distrust()
+        self._keeper.invalidate()
 
     def wait_worker(self, timeout_s: float) -> bool:
         """Wait for copying or checking that is under way; False if it still runs."""

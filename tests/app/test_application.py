@@ -29,7 +29,7 @@ from coord.model.errors import (
 )
 from coord.raft import MemberRole, Membership
 from coord.server import output
-from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.corruption_marker import CorruptionMarker
 from tests.node.single import Single
 
 
@@ -43,7 +43,7 @@ def application(tmp_path: Path) -> tuple[Application, list[int]]:
         "cluster.initial": ("1=127.0.0.1:1", "--initial"),
     }
     parts = Parts(exit_now=codes.append)
-    return Application(load(flags, {}, None), parts, {}, Suspicion(tmp_path)), codes
+    return Application(load(flags, {}, None), parts, {}, CorruptionMarker(tmp_path)), codes
 
 
 @pytest.mark.parametrize(
@@ -115,10 +115,10 @@ def test_damage_is_held_against_the_directory(
     """The next start finds the first reason; a disk that failed is no reason."""
     it, codes = application
     it._fatal(error)
-    assert Suspicion(tmp_path).reason() == held
+    assert CorruptionMarker(tmp_path).reason() == held
     it._fatal(CorruptionError("another"))
 
-    assert Suspicion(tmp_path).reason() == (held or "another")
+    assert CorruptionMarker(tmp_path).reason() == (held or "another")
     assert codes == [70 if isinstance(error, AssertionError) else 74, 74]
 
 

@@ -15,7 +15,7 @@ from coord.cli.server import compact
 from coord.cli.server.serve import serve_command
 from coord.config import load
 from coord.model.errors import CorruptionError, DirectoryInUseError, StorageError
-from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.corruption_marker import CorruptionMarker
 
 SHORT_WRITE = StorageError("log/data.mdb: commit failed: mdb_txn_commit: Input/output error")
 GIVEN = ("--id", "1", "--initial", "1=127.0.0.1:1", "--dir")
@@ -41,7 +41,7 @@ def test_the_fatal_line_names_a_full_disk(full, tmp_path, caplog):
     """It has no traceback, and the next start does not suspect the data."""
     flags = {"node.id": "1", "node.dir": str(tmp_path), "cluster.initial": "1=127.0.0.1:1"}
     config = load({key: (value, "--set") for key, value in flags.items()}, {}, None)
-    codes, suspicion = [], Suspicion(tmp_path)
+    codes, suspicion = [], CorruptionMarker(tmp_path)
 
     application.Application(config, Parts(exit_now=codes.append), {}, suspicion)._fatal(SHORT_WRITE)
 

@@ -24,7 +24,7 @@ def reboot(server):
     server.kill()
     with contextlib.closing(open_log(server.directory / "log", map_bytes=1 << 32)) as env:
         log = RaftLog(env)
-        log.write_trust(log.trust._replace(boot_id="an earlier boot"))
+        log.write_shutdown_marker(log.shutdown_marker._replace(boot_id="an earlier boot"))
 
 
 async def write(server):

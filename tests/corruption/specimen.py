@@ -1,8 +1,9 @@
 """A sound data directory, what it holds, and older versions of its files.
 
 It is built once, by a store that has founded a cluster, grown in rounds, taken snapshots and cut
-its log, then copied for each trial. A copied tree is another file (``coord.store.recovery.trust``),
-so each copy is adopted: its trust record names the file that lies there now.
+its log, then copied for each trial. A copied tree is another file
+(``coord.store.recovery.clean_shutdown``), so each copy is adopted: its clean-shutdown marker names
+the file that lies there now.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from coord.store.datadir.open import LOG, MemberStore, open_member_store
 from coord.store.datadir.verify_snapshot import verify
 from coord.store.engine.lmdb_kv import DATA_FILE
 from coord.store.engine.memory_kv import MemoryEnvironment
-from coord.store.log.log_records import Trust
+from coord.store.log.log_records import CleanShutdownMarker
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
 from coord.store.log.redo_file import REDO_FILE
@@ -195,10 +196,12 @@ class Specimen:
         shutil.copytree(self.directory, place)
         env = open_log(place / LOG, map_bytes=OPTIONS.map_bytes, half_bytes=OPTIONS.redo_half_bytes)
         log = RaftLog(env)
-        generation = log.trust.generation
+        generation = log.shutdown_marker.generation
         found = DirectoryTrees(place, OPTIONS.map_bytes).identity(generation)
         assert found is not None
-        log.write_trust(Trust(False, BOOT, found.device, found.inode, generation))
+        log.write_shutdown_marker(
+            CleanShutdownMarker(False, BOOT, found.device, found.inode, generation)
+        )
         append(log, LAST - _SLICE_ENTRIES)
         assert env.file is not None
         newest_at = env.file.position
@@ -222,7 +225,7 @@ def make_specimen(directory: Path) -> Specimen:
             _take_snapshot(store, loop)
             store.log.write([LogWrite(cut_before=store.cut_limit())])
         store.machine.flush_tree()
-        tree = f"tree-{store.log.trust.generation}"
+        tree = f"tree-{store.log.shutdown_marker.generation}"
         for name in (f"{LOG}/{DATA_FILE}", f"{LOG}/{REDO_FILE}", f"{tree}/{DATA_FILE}"):
             specimen.older.setdefault(name, []).append((directory / name).read_bytes())
     store.close(clean=False)

@@ -128,7 +128,7 @@ async def test_a_tree_damaged_below_a_node_is_built_anew(cluster: BusyCluster) -
     await cluster.audit()
 
 
-async def test_a_node_ended_by_a_signal_does_not_trust_its_tree(cluster: BusyCluster) -> None:
+async def test_a_node_ended_by_a_signal_invalidates_its_tree(cluster: BusyCluster) -> None:
     """The end of the mapped file is gone: reading it is fatal, and the next start knows."""
     struck = await cluster.leader() % 3 + 1
     os.truncate(data_of(cluster, struck, "tree-*"), 2 * PAGE)

@@ -11,7 +11,7 @@ from tests.corruption import campaign
 from tests.corruption.damage import KINDS, Damage
 from tests.corruption.places import place
 from tests.corruption.specimen import make_specimen
-from tests.corruption.trial import ENDING_WORKER, TRUSTING_WORKER, WORKER, Outcome, Trials
+from tests.corruption.trial import ENDING_WORKER, UNCHECKED_WORKER, WORKER, Outcome, Trials
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("corruption")]
 
@@ -45,7 +45,7 @@ def test_without_checks_the_trials_find_wrong_answers() -> None:
             raise _Wrong
 
     with place() as directory, pytest.raises(_Wrong):
-        campaign.run(directory, 48, SEED, judge, worker=TRUSTING_WORKER)
+        campaign.run(directory, 48, SEED, judge, worker=UNCHECKED_WORKER)
 
 
 def off_trials(worker: str) -> list[Outcome]:

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.corruption_marker import CorruptionMarker
 from coord.store.datadir.files import TREE_PREFIX
 from coord.store.datadir.open import LOG
 from coord.store.engine.lmdb_kv import DATA_FILE
@@ -34,7 +34,7 @@ from tests.corruption.damage import Damage
 from tests.corruption.specimen import LAST, MORE, Specimen
 
 WORKER: Final = "tests.corruption.worker"
-TRUSTING_WORKER: Final = "tests.corruption.trusting_worker"
+UNCHECKED_WORKER: Final = "tests.corruption.unchecked_worker"
 """Checks nothing: for the control."""
 ENDING_WORKER: Final = "tests.corruption.ending_worker"
 """Takes a damaged commit for the log's end: for the other control."""
@@ -229,6 +229,6 @@ class Trials:
         outcome.path.append(name)
         outcome.said.append(said)
         if name != "refused":
-            Suspicion(self._place).note(said)
+            CorruptionMarker(self._place).note(said)
         elif not any(named in said for named in _NAMED):
             outcome.problem = f"the refusal names no file: {said}"

@@ -57,17 +57,20 @@ class Inhabitant:
     def open(self, order: dict[str, Any]) -> dict[str, Any]:
         """As ``coord serve`` does before it serves."""
         directory = Path(order["dir"])
-        suspicion = self._exits.enter_context(remembered(directory))
+        corruption_marker = self._exits.enter_context(remembered(directory))
         try:
             self._store, _ = open_specimen(directory)
         except BaseException:
             self._exits.close()
             raise
-        self._exits.callback(lambda: suspicion)
+        self._exits.callback(lambda: corruption_marker)
         store = self._store
         if store.log.last_index() < order["last"]:
             raise WrongAnswerError(f"the log ends at {store.log.last_index()}")
-        return {"rebuilt": store.rebuilt_because, "generation": store.log.trust.generation}
+        return {
+            "rebuilt": store.rebuilt_because,
+            "generation": store.log.shutdown_marker.generation,
+        }
 
     def live(self, order: dict[str, Any]) -> dict[str, Any]:
         """Everything that it says is true, now and after more was written."""

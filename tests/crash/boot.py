@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from coord.store.recovery.trust import BOOT_ID
+from coord.store.recovery.clean_shutdown import BOOT_ID
 
 OTHER_BOOT: Final = "00000000-0000-4000-8000-000000000001"
 _SCRIPT: Final = 'mount --bind "$0" "$1" && shift && exec "$@"'

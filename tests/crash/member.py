@@ -28,8 +28,8 @@ from coord.store.datadir.open import MemberStore, StoreOptions, open_member_stor
 from coord.store.datadir.verify_snapshot import verify
 from coord.store.log.log_writer import LogWriter, OnDone
 from coord.store.log.raft_log import LogWrite
+from coord.store.recovery.clean_shutdown import read_boot_id
 from coord.store.recovery.snapshot_store import SnapshotPolicy
-from coord.store.recovery.trust import read_boot_id
 from tests.crash.oracle import Entry, pack_write
 from tests.crash.recorder import Marks
 from tests.store.store_fixtures import CLUSTER, Loop

@@ -57,13 +57,13 @@ def rebuilt_from_a_snapshot(member: Recorded) -> None:
 
 
 @workload
-def distrusted(member: Recorded) -> None:
+def invalidated(member: Recorded) -> None:
     """A tree whose digest was wrong is marked, and replaced at the next start."""
     founded(member)
     for _ in range(3):
         member.do(*member.sets(15))
         member.take()
-        member.store.distrust_tree()
+        member.store.invalidate_tree()
         member.stop(clean=False)
         member.open()
         member.apply()

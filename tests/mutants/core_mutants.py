@@ -18,7 +18,7 @@ FOCUSES: Final = {
     "wiped-disk-votes": "members",
     "two-changes-at-once": "changes",
     "change-before-first-commit": "young-leaders",
-    "change-trusts-old-answers": "removals-after-failures",
+    "change-counts-old-answers": "removals-after-failures",
     "old-majority-not-asked": "joint-elections",
     "voters-replaced-at-once": "members",
     "configuration-not-persisted": "restarts",
@@ -41,7 +41,7 @@ FOCUSES: Final = {
     "vote-for-shorter-log": "lagging-candidates",
     "stuck-leader-stays": "stuck",
     "transfer-never-ends": "elections",
-    "leader-trusts-itself-after-stall": "pauses",
+    "leader-stays-after-stall": "pauses",
 }
 """What is rare in any run, and the runs in which it is not."""
 

@@ -406,7 +406,7 @@ READS = (
         Run(9),
     ),
     Mutant(
-        "leader-trusts-itself-after-stall",
+        "leader-stays-after-stall",
         24,
         "node",
         "        raft = self._raft\n        raft.become_follower(raft.term, NO_NODE)",
@@ -439,7 +439,7 @@ MEMBERSHIPS = (
         Run(0, 3, membership=True),
     ),
     Mutant(
-        "change-trusts-old-answers",
+        "change-counts-old-answers",
         22,
         "membership",
         "raft.progress[m.id].read_round >= change.round",

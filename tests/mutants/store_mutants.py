@@ -230,12 +230,12 @@ RECOVERY: Final = (
         "if False:",
     ),
     one(
-        "untrusted-tree-opened",
+        "unsafe-tree-opened",
         (12, 34),
         "a tree that was not synced before the power went is not opened",
-        "coord.store.recovery.trust",
-        "    if trust.boot_id != boot_id:",
-        "    if not trust.boot_id:",
+        "coord.store.recovery.clean_shutdown",
+        "    if shutdown_marker.boot_id != boot_id:",
+        "    if not shutdown_marker.boot_id:",
     ),
     Mutant(
         "reads-from-old-tree",

@@ -130,7 +130,7 @@ class DirectoryMachine:
 
     def lose_power(self, store: MemberStore) -> None:
         """The tree may be anything now; make it something LMDB would choke on."""
-        tree = self.directory / f"tree-{store.log.trust.generation}" / DATA_FILE
+        tree = self.directory / f"tree-{store.log.shutdown_marker.generation}" / DATA_FILE
         store.close(clean=False)
         self.boot += 1
         if tree.exists():

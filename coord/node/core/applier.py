@@ -250,7 +250,7 @@ class Applier:
             self._committed[:0] = self._current
 
     def _given_up(self, error: Exception) -> CorruptionError:
-        self._store.distrust_tree()
+        self._store.invalidate_tree()
         return CorruptionError(
             f"the tree could not be written for {APPLY_FAILURES_TO_END * APPLY_RETRY_MS // 1_000} s"
             f" and is rebuilt at the next start: {error}"

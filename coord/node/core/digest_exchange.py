@@ -56,7 +56,7 @@ class DigestExchange:
     def _compare(self, node: NodeId, index: int, digest: int) -> None:
         voters = [member.id for member in self._driver.raft.membership.voters]
         if self._samples.note(node, index, digest, voters) is Verdict.MINORITY:
-            self._store.distrust_tree()
+            self._store.invalidate_tree()
             self._on_fatal(
                 CorruptionError(
                     f"the state of this server at revision {index} differs from the majority's; its"

@@ -86,7 +86,7 @@ def compact(directory: Path, on_step: Callable[[str], None]) -> Compacted:
             if store.machine.applied_index:
                 _drop_if_damaged(store, directory)
                 _keep_one_snapshot(store)
-                store.distrust_tree()
+                store.invalidate_tree()
         finally:
             store.close(clean=True)
         on_step("rebuilding the tree")

@@ -19,7 +19,7 @@ _READ_BYTES: Final = 4096
 _SIGNAL: Final = "Fatal Python error: "
 
 
-class Suspicion:
+class CorruptionMarker:
     """The file in one directory. Lasts until ``clear``, across processes."""
 
     def __init__(self, directory: Path) -> None:

@@ -32,8 +32,8 @@ from coord.store.engine.lmdb_kv import (
     sync_directory,
     sync_file,
 )
+from coord.store.recovery.clean_shutdown import FileIdentity
 from coord.store.recovery.snapshot_file import SnapshotFile, write_snapshot
-from coord.store.recovery.trust import FileIdentity
 from coord.store.tables.tree_metadata import TreeFacts, read_facts
 
 TREE_PREFIX: Final = "tree-"

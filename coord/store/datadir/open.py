@@ -15,7 +15,7 @@ from coord.model.errors import CorruptionError, ForeignDataError, StorageError
 from coord.raft.types import Incarnation, NodeId
 from coord.store.apply.state_machine import StateMachine
 from coord.store.datadir import modes
-from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.corruption_marker import CorruptionMarker
 from coord.store.datadir.files import (
     SNAPSHOTS,
     TREE_PREFIX,
@@ -37,10 +37,10 @@ from coord.store.engine.worker import ThreadWorker
 from coord.store.log.log_records import Identity
 from coord.store.log.raft_log import RaftLog, format_records
 from coord.store.log.redo_environment import open_log
+from coord.store.recovery.clean_shutdown import read_boot_id
 from coord.store.recovery.snapshot_store import SnapshotStore
 from coord.store.recovery.space import ReserveFile, SpaceGuard, free_bytes_of, snapshot_bytes_in
 from coord.store.recovery.tree_recovery import TreeKeeper
-from coord.store.recovery.trust import read_boot_id
 from coord.store.store import MemberStore, StoreOptions
 
 __all__ = ["MemberStore", "StoreOptions", "open_member_store"]
@@ -66,8 +66,8 @@ def open_member_store(
     """Open the directory, making what is missing in a new one, and rebuild the tree if it cannot
     be trusted. May take as long as copying the tree does.
 
-    If something is held against the directory (``suspicion``), a child process examines the log
-    before it is opened, and the tree is built anew.
+    If something is held against the directory (``CorruptionMarker``), a child process examines the
+    log before it is opened, and the tree is built anew.
 
     Replaceable in tests: ``free_bytes`` of the file system, ``boot_id`` of the machine,
     ``check_snapshot``, ``check_log``.
@@ -82,8 +82,8 @@ def open_member_store(
     lock = DirectoryLock(directory)
     closers: list[Callable[[], None]] = [lock.release]
     try:
-        suspicion = Suspicion(directory)
-        doubt = suspicion.reason()
+        corruption_marker = CorruptionMarker(directory)
+        doubt = corruption_marker.reason()
         if doubt and environment_exists(directory / LOG):
             check_log(directory / LOG)
         reserve = ReserveFile(directory, options.reserve_bytes)
@@ -103,7 +103,7 @@ def open_member_store(
             lambda tree: StateMachine(tree, options.limits),
             doubt=doubt,
         )
-        suspicion.clear()
+        corruption_marker.clear()
     except BaseException:
         _run_backwards(closers)
         raise

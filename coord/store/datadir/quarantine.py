@@ -14,7 +14,7 @@ from typing import Final
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
 from coord.raft.types import Index
 from coord.store.datadir import modes
-from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.corruption_marker import CorruptionMarker
 from coord.store.datadir.files import (
     REVOKED_FILE,
     SNAPSHOT_SUFFIX,
@@ -29,9 +29,9 @@ from coord.store.datadir.verify_snapshot import verify_in_child
 from coord.store.engine.lmdb_kv import open_reader, sync_directory
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
+from coord.store.recovery.clean_shutdown import read_boot_id, why_unsafe
 from coord.store.recovery.snapshot_file import SnapshotFile
 from coord.store.recovery.space import RESERVE_FILE
-from coord.store.recovery.trust import read_boot_id, why_untrusted
 from coord.store.tables.schema import open_tables
 from coord.store.tables.tree_metadata import TreeFacts, read_facts
 
@@ -137,13 +137,13 @@ class DirectoryDoctor:
 
     def _tree(self, log: RaftLog) -> Finding | None:
         """The tree that the next start would open; None if there has never been one."""
-        trust = log.trust
-        if trust.generation == 0:
+        shutdown_marker = log.shutdown_marker
+        if shutdown_marker.generation == 0:
             return None
-        place = self._directory / f"{TREE_PREFIX}{trust.generation}"
-        identity = DirectoryTrees(self._directory, 0).identity(trust.generation)
-        reason = Suspicion(self._directory).reason() or why_untrusted(
-            trust, identity, read_boot_id()
+        place = self._directory / f"{TREE_PREFIX}{shutdown_marker.generation}"
+        identity = DirectoryTrees(self._directory, 0).identity(shutdown_marker.generation)
+        reason = CorruptionMarker(self._directory).reason() or why_unsafe(
+            shutdown_marker, identity, read_boot_id()
         )
         if reason:
             return Finding(place, f"will be rebuilt at the next start: {reason}", will_rebuild=True)

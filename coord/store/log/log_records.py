@@ -116,7 +116,7 @@ def check_record(name: str, table: str, what: str, key: bytes, value: bytes) -> 
         )
 
 
-class Trust(NamedTuple):
+class CleanShutdownMarker(NamedTuple):
     """What the log knows about the tree's file, so that a tree which may be damaged is not
     opened.
 
@@ -185,4 +185,4 @@ MEMBERSHIP: Final = MetaRecord(b"membership", Membership.encode, Membership.deco
 GUEST: Final = MetaRecord(b"guest", _plain, _plain)
 """Whether the node joined a running cluster and has not been a voter of it since."""
 MARKER: Final = MetaRecord(b"marker", meta_to_list, meta_from_list)
-TRUST: Final = MetaRecord(b"trust", list, lambda parts: Trust(*parts))
+SHUTDOWN_MARKER: Final = MetaRecord(b"trust", list, lambda parts: CleanShutdownMarker(*parts))

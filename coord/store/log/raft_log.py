@@ -36,10 +36,10 @@ from coord.store.log.log_records import (
     IDENTITY,
     MARKER,
     MEMBERSHIP,
-    TRUST,
+    SHUTDOWN_MARKER,
+    CleanShutdownMarker,
     Identity,
     MetaRecord,
-    Trust,
     decode_slice,
     encode_slice,
     key_of,
@@ -64,8 +64,9 @@ class LogWrite:
     """Entries below are not needed any more: a verified snapshot covers them, and the core was
     told (``compacted``) before this is submitted, so that no read can race with the deletion."""
     install: SnapshotMeta | None = None
-    """The log starts after this snapshot; it comes with ``trust`` for the tree to be built."""
-    trust: Trust | None = None
+    """The log starts after this snapshot; it comes with ``shutdown_marker`` for the tree to be
+    built."""
+    shutdown_marker: CleanShutdownMarker | None = None
     settled: bool = False
     """This node is a guest no more."""
 
@@ -122,7 +123,9 @@ class RaftLog:
                 self._hard_state: HardState = self._load(txn, HARD_STATE) or HardState()
                 self._membership: Membership = self._load(txn, MEMBERSHIP) or Membership()
                 self._is_guest = bool(self._load(txn, GUEST))
-                self._trust: Trust = self._load(txn, TRUST) or Trust()
+                self._shutdown_marker: CleanShutdownMarker = (
+                    self._load(txn, SHUTDOWN_MARKER) or CleanShutdownMarker()
+                )
                 marker: SnapshotMeta | None = self._load(txn, MARKER)
                 self._view, starts = read_extent(self._name, txn, self._log, marker)
                 self._starts = LogStarts(starts, self._view.first)
@@ -233,9 +236,9 @@ class RaftLog:
         return self._cluster_id
 
     @property
-    def trust(self) -> Trust:
+    def shutdown_marker(self) -> CleanShutdownMarker:
         """The durable trust record of the tree."""
-        return self._trust
+        return self._shutdown_marker
 
     @property
     def has_backlog(self) -> bool:
@@ -348,8 +351,8 @@ class RaftLog:
                 view = self._cut(txn, view, write.cut_before)
             if write.install is not None:
                 view = self._install(txn, view, write.install)
-            if write.trust is not None:
-                self._store(txn, TRUST, write.trust)
+            if write.shutdown_marker is not None:
+                self._store(txn, SHUTDOWN_MARKER, write.shutdown_marker)
             if write.settled:
                 self._store(txn, GUEST, False)
         if self._starts.has_rubbish:
@@ -362,8 +365,8 @@ class RaftLog:
             self._hard_state = write.hard_state
         if write.membership is not None:
             self._membership = write.membership
-        if write.trust is not None:
-            self._trust = write.trust
+        if write.shutdown_marker is not None:
+            self._shutdown_marker = write.shutdown_marker
         if write.settled:
             self._is_guest = False
         if write.install is not None and self._view.marker == write.install:
@@ -371,14 +374,14 @@ class RaftLog:
         if write.install is not None or write.cut_before is not None:
             self._volume.cut(self._view.first, self._view.last)
 
-    def write_trust(self, trust: Trust) -> None:
+    def write_shutdown_marker(self, shutdown_marker: CleanShutdownMarker) -> None:
         """Make the trust record durable, here and now. Raises StorageError."""
-        self._write_meta(TRUST, trust)
-        self._trust = trust
+        self._write_meta(SHUTDOWN_MARKER, shutdown_marker)
+        self._shutdown_marker = shutdown_marker
 
     def join(self, cluster_id: bytes) -> None:
         """Remember that this directory belongs to a running cluster, as a guest. As
-        ``write_trust``."""
+        ``write_shutdown_marker``."""
         assert self._cluster_id in {None, cluster_id}, "a directory never changes its cluster"
         self._write_meta(GUEST, True)
         self._write_meta(CLUSTER, cluster_id)
@@ -386,7 +389,7 @@ class RaftLog:
 
     def bootstrap(self, cluster_id: bytes, first: LogSlice, membership: Membership) -> None:
         """Found a cluster: its id, the first term and the entry that holds the first membership,
-        in one transaction. As ``write_trust``."""
+        in one transaction. As ``write_shutdown_marker``."""
         assert self.is_empty(), "only an empty directory can found a cluster"
         state = HardState(first.term)
         with self._env.write() as txn:

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from coord.raft.types import SnapshotMeta
 from coord.store.engine.kv import Environment, ReadTxn
-from coord.store.recovery.trust import FileIdentity
+from coord.store.recovery.clean_shutdown import FileIdentity
 from coord.store.tables.tree_metadata import TreeFacts
 
 

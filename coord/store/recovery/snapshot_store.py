@@ -422,8 +422,10 @@ class _Installation:
             self._store.not_installed()
             self._on_done(outcome)
             return
-        trust = self._store.keeper.announced(self._generation)
-        self._store.submit(LogWrite(install=self._meta, trust=trust), self._recorded)
+        shutdown_marker = self._store.keeper.announced(self._generation)
+        self._store.submit(
+            LogWrite(install=self._meta, shutdown_marker=shutdown_marker), self._recorded
+        )
 
     def _recorded(self, error: BaseException | None) -> None:
         if error is not None:
@@ -440,8 +442,8 @@ class _Installation:
             # The log has already been replaced: from here on there is no way back.
             self._on_done(StorageError(f"the verified snapshot cannot be installed: {outcome}"))
             return
-        trust = self._store.keeper.completed(self._generation)
-        self._store.submit(LogWrite(trust=trust), self._named)
+        shutdown_marker = self._store.keeper.completed(self._generation)
+        self._store.submit(LogWrite(shutdown_marker=shutdown_marker), self._named)
 
     def _named(self, error: BaseException | None) -> None:
         if error is not None:

@@ -15,10 +15,10 @@ from coord.model.errors import CorruptionError
 from coord.raft.types import Index, SnapshotMeta, Term
 from coord.store.apply.state_machine import StateMachine
 from coord.store.engine.kv import Environment
-from coord.store.log.log_records import Trust
+from coord.store.log.log_records import CleanShutdownMarker
 from coord.store.log.raft_log import RaftLog
+from coord.store.recovery.clean_shutdown import why_unsafe
 from coord.store.recovery.interfaces import Shelf, TreeHome
-from coord.store.recovery.trust import why_untrusted
 from coord.store.tables.tree_metadata import FIRST_HISTORY, check_records
 from coord.store.tables.write_behind import WriteBehind
 
@@ -62,7 +62,7 @@ class TreeKeeper:
         self.rebuilt_because = ""
         """Why the tree was rebuilt at start; "" if it was not."""
         self._refuses_lost_entries = refuses_lost_entries
-        reason = doubt or self._open_trusted()
+        reason = doubt or self._open_if_safe()
         if reason is not None:
             self.rebuilt_because = self._rebuild(reason)
         self.adopt_cluster()
@@ -71,23 +71,27 @@ class TreeKeeper:
     @property
     def generation(self) -> int:
         """Number of the tree in use."""
-        return self._log.trust.generation
+        return self._log.shutdown_marker.generation
 
     # --- at start -------------------------------------------------------------------------------
 
-    def _open_trusted(self) -> str | None:
+    def _open_if_safe(self) -> str | None:
         """Open the tree of the trust record; the reason if that cannot be done."""
-        trust = self._log.trust
-        if trust.generation == 0:
+        shutdown_marker = self._log.shutdown_marker
+        if shutdown_marker.generation == 0:
             return NO_TREE_YET
-        reason = why_untrusted(trust, self._home.identity(trust.generation), self._boot_id)
+        reason = why_unsafe(
+            shutdown_marker, self._home.identity(shutdown_marker.generation), self._boot_id
+        )
         if reason is not None:
             return reason
-        self._log.write_trust(trust._replace(clean=False, boot_id=self._boot_id))
+        self._log.write_shutdown_marker(
+            shutdown_marker._replace(clean=False, boot_id=self._boot_id)
+        )
         engine: Environment | None = None
         env: WriteBehind | None = None
         try:
-            engine = self._home.open(trust.generation)
+            engine = self._home.open(shutdown_marker.generation)
             check_records(engine)
             env = WriteBehind(engine)
             machine = self._make_machine(env)
@@ -140,7 +144,7 @@ class TreeKeeper:
         reason, with what was found on the way."""
         log = self._log
         generation = max(self.generation, self._home.newest()) + 1
-        log.write_trust(self.announced(generation))
+        log.write_shutdown_marker(self.announced(generation))
         for meta in self._shelf.kept():
             if log.term(meta.index) != meta.term:
                 continue  # the log does not reach it, reaches back beyond it, or disagrees
@@ -162,7 +166,7 @@ class TreeKeeper:
                     f"before the log, which starts at {log.first_index()}"
                 )
             self._home.make_empty(generation)
-        log.write_trust(self.completed(generation))
+        log.write_shutdown_marker(self.completed(generation))
         self._use(*self._load(generation))
         return reason
 
@@ -188,15 +192,15 @@ class TreeKeeper:
 
     # --- while running --------------------------------------------------------------------------
 
-    def announced(self, generation: int) -> Trust:
+    def announced(self, generation: int) -> CleanShutdownMarker:
         """Trust record of a generation that is about to be built: nothing to open yet."""
-        return Trust(False, self._boot_id, 0, 0, generation)
+        return CleanShutdownMarker(False, self._boot_id, 0, 0, generation)
 
-    def completed(self, generation: int) -> Trust:
+    def completed(self, generation: int) -> CleanShutdownMarker:
         """Trust record of a generation that is whole on disk and about to be written."""
         file = self._home.identity(generation)
         assert file is not None, "a generation that was built has a file"
-        return Trust(False, self._boot_id, file.device, file.inode, generation)
+        return CleanShutdownMarker(False, self._boot_id, file.device, file.inode, generation)
 
     def build(self, generation: int, meta: SnapshotMeta) -> None:
         """Make a generation from a kept snapshot and load it; on a worker thread, because loading
@@ -217,10 +221,10 @@ class TreeKeeper:
         """Remove the generations that were replaced."""
         self._home.drop_others(self.generation, wait=False)
 
-    def distrust(self) -> None:
+    def invalidate(self) -> None:
         """The next start builds the tree anew, even after a clean close: the record names no
         file any more. Raises StorageError."""
-        self._log.write_trust(self.announced(self.generation))
+        self._log.write_shutdown_marker(self.announced(self.generation))
 
     def close(self, *, clean: bool, keep_open: bool = False) -> None:
         """``clean``: sync the tree and say so; else it is as after a kill. ``keep_open``: somebody
@@ -230,7 +234,7 @@ class TreeKeeper:
             self.env.sync()
             if self._next is not None:  # The trust record may name it already.
                 self._next[0].sync()
-            self._log.write_trust(self._log.trust._replace(clean=True))
+            self._log.write_shutdown_marker(self._log.shutdown_marker._replace(clean=True))
         if self._next is not None:
             self._next[0].close()
         if not keep_open:

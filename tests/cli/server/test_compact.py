@@ -115,7 +115,7 @@ def test_a_power_loss_after_any_log_commit_loses_nothing(tmp_path, monkeypatch):
         return call
 
     with monkeypatch.context() as patch:
-        for name in ("write", "write_trust"):
+        for name in ("write", "write_shutdown_marker"):
             patch.setattr(RaftLog, name, then_copy(getattr(RaftLog, name)))
         output = run(machine.directory).output
 

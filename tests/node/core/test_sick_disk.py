@@ -75,7 +75,7 @@ def test_a_tree_that_cannot_be_written_is_given_up(
     fatal = fatal_after(single, 2_000)
     assert isinstance(fatal, CorruptionError)
     assert "the tree could not be written for 30 s" in str(fatal)
-    assert single.store.log.trust.inode == 0
+    assert single.store.log.shutdown_marker.inode == 0
 
 
 @pytest.mark.uncompiled

@@ -10,7 +10,7 @@ import pytest
 
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
 from coord.store.datadir.check_process import CheckProcessError, check_in_child, judge
-from coord.store.datadir.corruption_marker import SUSPECT_FILE, Suspicion
+from coord.store.datadir.corruption_marker import SUSPECT_FILE, CorruptionMarker
 from coord.store.datadir.open import LOG
 from coord.store.engine.lmdb_kv import DATA_FILE
 from tests.store.store_fixtures import DirectoryMachine, catch_up, founded, grow
@@ -26,14 +26,14 @@ with remembered(Path(sys.argv[1])):
 
 def test_the_first_reason_stays_until_it_is_cleared(tmp_path: Path) -> None:
     """What came after it follows from it."""
-    suspicion = Suspicion(tmp_path)
-    assert suspicion.reason() == ""
-    suspicion.clear()
-    suspicion.note("table log, entry 7:\nchecksum")
-    suspicion.note("another")
-    assert Suspicion(tmp_path).reason() == "table log, entry 7: checksum"
-    suspicion.clear()
-    assert Suspicion(tmp_path).reason() == ""
+    marker = CorruptionMarker(tmp_path)
+    assert marker.reason() == ""
+    marker.clear()
+    marker.note("table log, entry 7:\nchecksum")
+    marker.note("another")
+    assert CorruptionMarker(tmp_path).reason() == "table log, entry 7: checksum"
+    marker.clear()
+    assert CorruptionMarker(tmp_path).reason() == ""
 
 
 def test_a_fatal_signal_leaves_its_name(tmp_path: Path) -> None:
@@ -41,7 +41,7 @@ def test_a_fatal_signal_leaves_its_name(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-c", DIES, str(tmp_path)], check=False)
     assert done.returncode < 0
     said = "the previous process was killed by a fatal signal: Segmentation fault"
-    assert Suspicion(tmp_path).reason() == said
+    assert CorruptionMarker(tmp_path).reason() == said
 
 
 def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
@@ -51,7 +51,7 @@ def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
     grow(store, 30)
     state = store.machine.digest
     machine.kill(store)
-    Suspicion(machine.directory).note("a page was not what it was")
+    CorruptionMarker(machine.directory).note("a page was not what it was")
     store = machine.open()
     assert store.rebuilt_because == "a page was not what it was"
     assert (machine.directory / SUSPECT_FILE).read_bytes() == b""
@@ -69,14 +69,14 @@ def test_a_suspect_log_is_examined_before_it_is_opened(tmp_path: Path) -> None:
     store = founded(machine)
     grow(store, 30)
     machine.kill(store)
-    Suspicion(machine.directory).note("it ended")
+    CorruptionMarker(machine.directory).note("it ended")
     file = machine.directory / LOG / DATA_FILE
     data = file.read_bytes()
     file.write_bytes(data[: len(data) // 2])
     for _ in range(2):
         with pytest.raises(CorruptionError, match=r"log/data\.mdb"):
             machine.open()
-    assert Suspicion(machine.directory).reason() == "it ended"
+    assert CorruptionMarker(machine.directory).reason() == "it ended"
     file.write_bytes(data)
 
 

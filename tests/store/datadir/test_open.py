@@ -25,7 +25,7 @@ from coord.raft.types import (
     Term,
 )
 from coord.store.datadir.open import open_member_store
-from coord.store.log.log_records import FORMAT, Trust
+from coord.store.log.log_records import FORMAT, CleanShutdownMarker
 from coord.store.log.raft_log import LogWrite
 from coord.store.store import MemberStore
 from tests.store.log_fixtures import MEMBERS, UNLIMITED, snapshot
@@ -113,7 +113,7 @@ def test_a_clean_close_survives_a_reboot(machine: Machine) -> None:
     store = machine.open()
     assert store.rebuilt_because == ""
     assert state_of(store) == before
-    assert not store.log.trust.clean
+    assert not store.log.shutdown_marker.clean
     machine.lose_power(store)
     store = machine.open()
     assert "before the machine restarted" in store.rebuilt_because
@@ -158,7 +158,7 @@ def test_power_loss_twice_and_a_kill_while_rebuilding(machine: Machine) -> None:
     for _ in range(3):
         machine.lose_power(store)
         store = machine.open()
-        generations.append(store.log.trust.generation)
+        generations.append(store.log.shutdown_marker.generation)
     machine.kill(store)
     store = machine.open()
     assert generations == [2, 3, 4]
@@ -260,7 +260,7 @@ def open_after_lost_entries(machine: Machine, proof: str) -> str:
     return because
 
 
-def test_a_tree_ahead_of_its_log_is_not_trusted(machine: Machine) -> None:
+def test_a_tree_ahead_of_its_log_is_rebuilt(machine: Machine) -> None:
     """Applied beyond the end of the log: the log was reverted or replaced. Nothing is applied
     before it is durable, so the node must not take part any more."""
     store = founded(machine)
@@ -272,7 +272,7 @@ def test_a_tree_ahead_of_its_log_is_not_trusted(machine: Machine) -> None:
     assert because in {"", "the tree has applied 51, but the log holds 1 to 40"}
 
 
-def test_a_tree_of_another_term_is_not_trusted(machine: Machine) -> None:
+def test_a_tree_of_another_term_is_rebuilt(machine: Machine) -> None:
     """The entry that was applied is not the one in the log."""
     store = founded(machine)
     grow(store, 50)
@@ -283,7 +283,7 @@ def test_a_tree_of_another_term_is_not_trusted(machine: Machine) -> None:
     assert because in {"", "the tree has applied 51 of term 1, but the log has term 2"}
 
 
-def test_a_tree_behind_its_log_is_not_trusted(machine: Machine) -> None:
+def test_a_tree_behind_its_log_is_rebuilt(machine: Machine) -> None:
     """Applied before the first entry of the log: entries would be skipped."""
     store = founded(machine)
     grow(store, 50)
@@ -296,11 +296,11 @@ def test_a_tree_behind_its_log_is_not_trusted(machine: Machine) -> None:
         machine.open()
 
 
-def test_a_distrusted_tree_is_rebuilt_even_after_a_clean_close(machine: Machine) -> None:
+def test_an_invalidated_tree_is_rebuilt_even_after_a_clean_close(machine: Machine) -> None:
     """A tree found to be wrong is not declared clean by closing."""
     store = founded(machine)
     grow(store, 20)
-    store.distrust_tree()
+    store.invalidate_tree()
     store.close(clean=True)
     store = machine.open()
     assert store.rebuilt_because == "the tree was never completed"
@@ -312,11 +312,11 @@ def test_the_record_is_dirty_before_the_tree_is_opened(machine: Machine) -> None
     store = founded(machine)
     store.close(clean=True)
     store = machine.open()
-    assert store.log.trust == Trust(
+    assert store.log.shutdown_marker == CleanShutdownMarker(
         clean=False,
         boot_id="boot 1",
-        device=store.log.trust.device,
-        inode=store.log.trust.inode,
+        device=store.log.shutdown_marker.device,
+        inode=store.log.shutdown_marker.inode,
         generation=1,
     )
     store.close(clean=True)
@@ -435,12 +435,12 @@ def test_a_simulated_disk_never_lets_a_lost_tree_be_opened() -> None:
     machine = SimMachine()
     store = founded(machine)
     grow(store, 5)
-    trust = store.log.trust
+    shutdown_marker = store.log.shutdown_marker
     machine.lose_power(store)
     machine.disk.boot = 1
-    with pytest.raises(AssertionError, match="only-trusted-trees-are-opened"):
+    with pytest.raises(AssertionError, match="only-safe-trees-are-opened"):
         machine.open()
-    assert trust.generation == 1
+    assert shutdown_marker.generation == 1
 
 
 def test_a_simulated_disk_may_lose_log_commits_that_were_not_synced() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from coord.model.errors import CorruptionError, NewerFormatError
 from coord.raft.types import Index
-from coord.store.datadir.corruption_marker import Suspicion
+from coord.store.datadir.corruption_marker import CorruptionMarker
 from coord.store.datadir.open import LOG
 from coord.store.datadir.quarantine import QUARANTINE, DirectoryDoctor
 from coord.store.engine.lmdb_kv import DATA_FILE, open_environment
@@ -119,7 +119,7 @@ def test_nothing_to_rebuild_from_loses_the_directory(machine: DirectoryMachine) 
 
 def test_a_suspect_tree_is_not_damage(machine: DirectoryMachine) -> None:
     """The next start builds it anew by itself."""
-    Suspicion(machine.directory).note("it was ended")
+    CorruptionMarker(machine.directory).note("it was ended")
     found = DirectoryDoctor(machine.directory).examine()
     assert found.damaged == ()
     tree = next(finding for finding in found.findings if finding.path.name == "tree-1")

@@ -12,7 +12,7 @@ from coord.model.errors import StorageError
 from coord.raft.types import Index
 from coord.store.engine import direct_io
 from coord.store.log.direct_log_writer import DirectLogWriter, writer_of
-from coord.store.log.log_records import Trust
+from coord.store.log.log_records import CleanShutdownMarker
 from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import RedoEnvironment, open_log
@@ -101,9 +101,9 @@ def test_a_fact_waits_for_what_is_on_its_way(bench: Bench) -> None:
     """It is written here and now, behind it; the report of what it waited for still comes."""
     for index in range(1, 40):
         bench.submit(index)
-        trust = Trust(False, f"boot {index}", 1, 2, index)
-        bench.log.write_trust(trust)
-        assert bench.log.trust == trust
+        shutdown_marker = CleanShutdownMarker(False, f"boot {index}", 1, 2, index)
+        bench.log.write_shutdown_marker(shutdown_marker)
+        assert bench.log.shutdown_marker == shutdown_marker
         assert bench.log.last_index() == index
     bench.wait(39)
     assert bench.done == [(index, None) for index in range(1, 40)]
@@ -160,7 +160,7 @@ def test_a_failure_behind_the_commits_is_reported_by_the_next(bench: Bench) -> N
     assert [type(error) for _, error in bench.done] == [type(None), StorageError, StorageError]
     assert "data.mdb: commit failed" in str(bench.done[1][1])
     with pytest.raises(StorageError):
-        bench.log.write_trust(Trust(True, "boot", 1, 2, 3))
+        bench.log.write_shutdown_marker(CleanShutdownMarker(True, "boot", 1, 2, 3))
 
 
 def _failing(failure: OSError) -> Callable[[direct_io.DirectFile], OSError]:

@@ -23,7 +23,13 @@ from coord.raft.types import (
 )
 from coord.store.engine.kv import Environment
 from coord.store.engine.memory_kv import MemoryEnvironment
-from coord.store.log.log_records import FORMAT, STORED_SLICE_BYTES_MAX, Trust, index_of, key_of
+from coord.store.log.log_records import (
+    FORMAT,
+    STORED_SLICE_BYTES_MAX,
+    CleanShutdownMarker,
+    index_of,
+    key_of,
+)
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
 from tests.store.log_fixtures import (
@@ -237,7 +243,7 @@ def test_cut_needs_a_snapshot_that_covers_it(env: Environment) -> None:
 def install(index: int, term: int) -> LogWrite:
     """Step 2 of an installation."""
     meta = snapshot(index, term, MORE_MEMBERS)
-    return LogWrite(install=meta, trust=Trust(clean=False, generation=7))
+    return LogWrite(install=meta, shutdown_marker=CleanShutdownMarker(clean=False, generation=7))
 
 
 @pytest.mark.parametrize(("index", "term"), [(50, 2), (5, 2), (10, 3)])
@@ -251,7 +257,7 @@ def test_install_discards_a_log_that_lacks_the_entry(
     for view in (log, RaftLog(env)):
         assert (view.first_index(), view.last_index()) == (index + 1, index)
         assert view.term(Index(index)) == term
-        assert view.trust == Trust(clean=False, generation=7)
+        assert view.shutdown_marker == CleanShutdownMarker(clean=False, generation=7)
         assert view.initial_state()[1:] == (MORE_MEMBERS, snapshot(index, term, MORE_MEMBERS))
     append(log, index + 1, [b"next"], term)
     assert read_all(RaftLog(env)) == [(index + 1, term, b"next")]
@@ -264,7 +270,7 @@ def test_install_keeps_a_log_that_holds_the_entry(env: Environment) -> None:
     log.write([install(5, 1)])
     for view in (log, RaftLog(env)):
         assert (view.first_index(), view.last_index()) == (1, 10)
-        assert view.trust.generation == 7
+        assert view.shutdown_marker.generation == 7
 
 
 def test_bootstrap_is_one_transaction(env: Environment) -> None:

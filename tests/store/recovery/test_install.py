@@ -14,7 +14,7 @@ from coord.raft.types import Index, SnapshotMeta, Term
 from coord.store.apply.state_machine import StateMachine
 from coord.store.datadir.files import SNAPSHOTS, snapshot_path
 from coord.store.engine.worker import deliver, outcome_of
-from coord.store.log.log_records import Trust
+from coord.store.log.log_records import CleanShutdownMarker
 from coord.store.store import MemberStore
 from tests.store.log_fixtures import MEMBERS, MORE_MEMBERS, read_all, snapshot
 from tests.store.store_fixtures import (
@@ -128,7 +128,7 @@ def test_install_replaces_log_and_tree(kind: Kind) -> None:
     del reader
     assert store.machine is not old
     assert_installed(store, leader)
-    assert store.log.trust.generation == 2
+    assert store.log.shutdown_marker.generation == 2
     write(store, 5, term=2)
     catch_up(store)
     before = state_of(store)
@@ -416,7 +416,7 @@ def test_after_the_log_was_replaced_a_failure_is_fatal(kind: Kind) -> None:
     leader.send(store)
     reported: list[BaseException | None] = []
     store.snapshots.install(leader.meta, reported.append)
-    while store.log.trust.generation == 1:
+    while store.log.shutdown_marker.generation == 1:
         assert machine.step(store)
     machine.damage_snapshot(leader.meta)
     settle(machine, store)
@@ -435,9 +435,9 @@ def test_the_marker_comes_with_the_generation(kind: Kind) -> None:
     leader.send(store)
     store.snapshots.install(leader.meta, lambda _: None)
     while store.log.first_index() == 1:
-        assert store.log.trust.generation == 1
+        assert store.log.shutdown_marker.generation == 1
         assert machine.step(store)
-    assert store.log.trust == Trust(False, "boot 1", 0, 0, 2)
+    assert store.log.shutdown_marker == CleanShutdownMarker(False, "boot 1", 0, 0, 2)
     settle(machine, store)
     store.close(clean=True)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from coord.store.log.log_records import Trust
+from coord.store.log.log_records import CleanShutdownMarker
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -30,7 +30,9 @@ def read_boot_id(path: Path = BOOT_ID) -> str:
         return ""
 
 
-def why_untrusted(trust: Trust, file: FileIdentity | None, boot_id: str) -> str | None:
+def why_unsafe(
+    shutdown_marker: CleanShutdownMarker, file: FileIdentity | None, boot_id: str
+) -> str | None:
     """The reason not to open the tree, or None.
 
     ``file``: what lies in the place of the tree's data file now. After a clean close the boot
@@ -38,16 +40,16 @@ def why_untrusted(trust: Trust, file: FileIdentity | None, boot_id: str) -> str 
     """
     if file is None:
         return "the tree file is missing"
-    if trust.inode == 0:
+    if shutdown_marker.inode == 0:
         return "the tree was never completed"
-    if file.device != trust.device:
+    if file.device != shutdown_marker.device:
         return "the tree file was moved to another device"
-    if file.inode != trust.inode:
+    if file.inode != shutdown_marker.inode:
         return "the tree file was replaced"
-    if trust.clean:
+    if shutdown_marker.clean:
         return None
-    if not trust.boot_id or not boot_id:
+    if not shutdown_marker.boot_id or not boot_id:
         return "the tree was not closed cleanly and the boot id cannot be read"
-    if trust.boot_id != boot_id:
+    if shutdown_marker.boot_id != boot_id:
         return "the tree was not closed cleanly before the machine restarted"
     return None

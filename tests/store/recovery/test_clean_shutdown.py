@@ -12,17 +12,17 @@ import pytest
 from coord.model.errors import DirectoryInUseError, StorageError
 from coord.store.datadir.lock import DirectoryLock
 from coord.store.engine.file_system import is_remote, kind_of, require_local
-from coord.store.log.log_records import Trust
-from coord.store.recovery.trust import FileIdentity, read_boot_id, why_untrusted
+from coord.store.log.log_records import CleanShutdownMarker
+from coord.store.recovery.clean_shutdown import FileIdentity, read_boot_id, why_unsafe
 
 ROOT = Path(__file__).parents[3]
 FILE = FileIdentity(device=5, inode=17)
-DIRTY = Trust(clean=False, boot_id="boot a", device=5, inode=17, generation=3)
+DIRTY = CleanShutdownMarker(clean=False, boot_id="boot a", device=5, inode=17, generation=3)
 CLEAN = DIRTY._replace(clean=True)
 
 
 @pytest.mark.parametrize(
-    ("trust", "file", "boot_id", "reason"),
+    ("shutdown_marker", "file", "boot_id", "reason"),
     [
         (DIRTY, FILE, "boot a", None),
         (CLEAN, FILE, "boot a", None),
@@ -40,11 +40,14 @@ CLEAN = DIRTY._replace(clean=True)
         (DIRTY._replace(device=0, inode=0), FILE, "boot a", "never completed"),
     ],
 )
-def test_each_reason_for_distrust(
-    trust: Trust, file: FileIdentity | None, boot_id: str, reason: str | None
+def test_each_reason_to_rebuild(
+    shutdown_marker: CleanShutdownMarker,
+    file: FileIdentity | None,
+    boot_id: str,
+    reason: str | None,
 ) -> None:
     """Boot, device and inode each count by themselves; a clean close makes the boot irrelevant."""
-    found = why_untrusted(trust, file, boot_id)
+    found = why_unsafe(shutdown_marker, file, boot_id)
     assert found is None if reason is None else found is not None and reason in found
 
 
